@@ -19,6 +19,8 @@ start_control --slurm "-t 60 -c 2 --mem 1G --comment '\$(touch expanded); *'"
 chmod 700 local
 refuses 'differs' init --slurm '-c 3'
 refuses 'provisioned worker has cores=2' batch run --cores 3 --range 1..1 -- echo {}
+refuses 'selector big' batch run --where big --range 1..1 -- echo {}
+refuses 'licence=1' batch run --needs licence=1 --range 1..1 -- echo {}
 refuses 'memory=1' batch run --memory 2GiB --range 1..1 -- echo {}
 refuses 'time limit' batch run --timeout 1h --range 1..1 -- echo {}
 px batch run -d --name b --timeout 57m --range 1..1 -- echo {} > "$TOP/batch.log" 2>&1 || fail "the submission"

@@ -199,6 +199,8 @@ pub enum Request {
     Amend(BatchId, Box<Amendment>),
     /// Returns a `Route` for answering a worker's input request with this token, or `Done` if it accepts no peers.
     InputRoute(BatchId, NodeId, u128),
+    /// Asks whether the provisioned workers share the control node's file system.
+    SharesFiles,
 }
 
 /// The end of a batch's submission.
@@ -310,6 +312,8 @@ pub enum Response {
     Storage(StorageResponse),
     /// The encoded addresses of the storage workers, with tickets.
     Route(Bytes),
+    /// Whether the provisioned workers share the control node's file system.
+    SharesFiles(bool),
 }
 
 #[cfg(test)]

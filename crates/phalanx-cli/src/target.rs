@@ -105,6 +105,11 @@ impl Target {
         login
     }
 
+    /// Returns whether this target has connected to an agent on this machine.
+    pub(crate) fn is_socket(&self) -> bool {
+        self.embedded.is_none() && self.address.is_empty() && self.login.get().is_none()
+    }
+
     pub(crate) fn is_embedded(&self) -> bool {
         self.embedded.is_some()
     }

@@ -113,6 +113,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::Stopped(..)
         | Request::InputRequests(_)
         | Request::InputRoute(..)
+        | Request::SharesFiles
         | Request::List(_)
         | Request::Find(_)
         | Request::Status { .. }

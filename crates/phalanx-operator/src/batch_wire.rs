@@ -35,6 +35,9 @@ impl Peer {
     }
 
     pub(crate) fn encode_request(self, request: &Request) -> Result<Bytes, BatchError> {
+        if !self.reads_fields && matches!(request, Request::SharesFiles) {
+            return Err(too_old("control node"));
+        }
         // The retention is an optional field, so that workers of 0.1.13 can run the batch.
         if let (false, Request::Check(spec) | Request::Create { spec, .. }) = (self.reads_fields, request)
             && spec.retention().is_some()

@@ -59,7 +59,8 @@ pub(super) async fn check(
     let is_empty =
         listed.nodes.iter().all(|it| view.member(&it.node).is_some() && !it.classes.contains(&spec.class));
     // Provisioned workers are alike, so one that is connected has answered for the future ones.
-    let has_sample = listed.nodes.iter().any(|it| it.status == NodeStatus::Ready && is_provisioned(&it.node));
+    let is_sample = |node| future.as_ref().is_some_and(|it| it.includes(node) && !it.outdated.contains(node));
+    let has_sample = listed.nodes.iter().any(|it| it.status == NodeStatus::Ready && is_sample(&it.node));
     if future.is_some() && misfit.is_none() && !has_sample {
         supply.request();
         let warning = format!("{problem}. The batch waits for a provisioned worker");

@@ -1,11 +1,13 @@
 //! The workers that a provisioner can start. Admission counts on them, and a batch's status explains the wait for them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::{NodeId, Resources};
 use tokio::sync::{Notify, watch};
 
+use super::scheduler::selector;
 use crate::model::{Activity, Spec, WaitReason};
 
 /// What is known about the workers that have not started yet.
@@ -19,6 +21,10 @@ pub struct FutureWorkers {
     pub time_limit: Option<Duration>,
     /// A sentence that says why they have not started.
     pub delay: Option<WaitReason>,
+    /// Whether they are Slurm jobs, which share the control node's file system.
+    pub is_slurm: bool,
+    /// The workers that were requested with other options, and may differ from the future ones.
+    pub outdated: BTreeSet<NodeId>,
 }
 
 impl FutureWorkers {
@@ -35,10 +41,27 @@ impl FutureWorkers {
         spec.needs.thousandths().filter_map(slots).min()
     }
 
+    /// Returns whether a batch needs labels or resources that these workers may lack.
+    #[must_use]
+    pub fn may_lack(&self, spec: &Spec) -> bool {
+        !spec.selector.is_empty() || self.size.fits(&spec.needs) == 0
+    }
+
     /// Explains why these workers cannot run a batch, if that is certain.
     #[must_use]
     pub fn misfit(&self, spec: &Spec) -> Option<String> {
-        if self.slots(spec) == Some(0) {
+        let is_custom = |(name, need): (&str, u64)| need > 0 && !["cores", "memory", "gpu"].contains(&name);
+        // Only the version of Python is unknown among the labels of a Slurm job.
+        if self.is_slurm
+            && !spec.selector.contains("python")
+            && let (Ok(Some(selector)), Ok(labels)) = (selector(spec), "temporary".parse())
+            && !selector.matches(&labels)
+        {
+            return Some(format!(
+                "workers from Slurm do not match the selector {selector}; choose their nodes with the sbatch options"
+            ));
+        }
+        if self.slots(spec) == Some(0) || (self.is_slurm && spec.needs.thousandths().any(is_custom)) {
             return Some(format!("an item needs {}, but a provisioned worker has {}", spec.needs, self.size));
         }
         let (timeout, limit) =
@@ -55,6 +78,8 @@ impl FutureWorkers {
 pub struct Supply {
     workers: watch::Sender<Option<FutureWorkers>>,
     wanted: Arc<Notify>,
+    /// Why each waiting batch was stalled while it had workers, by its name and revision.
+    obstacles: watch::Sender<BTreeMap<(String, u32), String>>,
 }
 
 impl Supply {
@@ -76,10 +101,41 @@ impl Supply {
         self.wanted.notify_one();
     }
 
+    pub(crate) fn is_slurm(&self) -> bool {
+        self.workers.borrow().as_ref().is_some_and(|it| it.is_slurm)
+    }
+
+    /// Remembers why a batch is stalled, because the reason disappears with the workers that gave it.
+    pub(crate) fn note_obstacle(&self, spec: &Spec, activity: &Activity) {
+        let key = (spec.name.clone(), spec.revision());
+        let reason = activity.waiting.iter().find(|it| it.is_stalled && **it != no_worker(spec));
+        self.obstacles.send_modify(|all| match reason {
+            _ if !activity.running.is_empty() => drop(all.remove(&key)),
+            Some(reason) => drop(all.entry(key).or_insert_with(|| reason.text.clone())),
+            None => {}
+        });
+    }
+
+    pub(crate) fn retain_obstacles(&self, is_waiting: impl Fn(&str) -> bool) {
+        self.obstacles.send_modify(|all| all.retain(|(batch, _), _| is_waiting(batch)));
+    }
+
     /// Adds the provisioner's reason to a batch whose items wait for resources.
     pub(crate) fn explain(&self, spec: &Spec, mut activity: Activity) -> Activity {
         let workers = self.get().filter(|it| activity.unplaced > 0 && it.misfit(spec).is_none());
-        if let Some(delay) = workers.and_then(|it| it.delay) {
+        let Some(workers) = workers else { return activity };
+        if let Some(reason) = activity.waiting.iter_mut().find(|it| **it == no_worker(spec)) {
+            if let Some(obstacle) = self.obstacles.borrow().get(&(spec.name.clone(), spec.revision())) {
+                reason.text = format!("No worker is left. Earlier: {obstacle}");
+            } else if workers.is_slurm
+                && workers.delay.is_none()
+                && spec.selector.is_empty()
+                && &*spec.class.name == "process"
+            {
+                reason.text = "The batch waits for the next Slurm job.".to_owned();
+            }
+        }
+        if let Some(delay) = workers.delay {
             activity.waiting.retain(|reason| delay.is_stalled || *reason != no_worker(spec));
             activity.waiting.push(delay);
         }
@@ -91,9 +147,9 @@ impl Supply {
 pub(super) fn no_worker(spec: &Spec) -> WaitReason {
     let selector =
         if spec.selector.is_empty() { String::new() } else { format!(" and matches {}", spec.selector) };
-    let kind = if spec.fields.has_critical() { "upgraded" } else { "connected" };
+    let options = if spec.fields.has_critical() { " and supports the batch's options" } else { "" };
     WaitReason {
-        text: format!("No {kind} worker has the class {}{selector}.", spec.class.name),
+        text: format!("No connected worker has the class {}{selector}{options}.", spec.class.name),
         is_stalled: true,
     }
 }

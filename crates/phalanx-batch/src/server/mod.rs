@@ -111,12 +111,16 @@ impl BatchService {
             queries.push(async move {
                 let (spec, unfinished) = (&stored.entry.header.spec, stored.entry.unfinished());
                 let Some(activity) = schedulers.activity(id).await else { return Some((spec.clone(), None)) };
+                schedulers.supply.note_obstacle(spec, &activity);
                 let running: u64 = activity.running.values().copied().map(u64::from).sum();
                 let wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
                 (wanted > running && !activity.is_held()).then(|| (spec.clone(), Some(wanted - running)))
             });
         }
-        stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await.into_iter().flatten().collect()
+        let demand = stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await;
+        let demand = Vec::from_iter(demand.into_iter().flatten());
+        schedulers.supply.retain_obstacles(|batch| demand.iter().any(|(spec, _)| spec.name == batch));
+        demand
     }
 }
 

@@ -80,6 +80,7 @@ impl Session {
             Request::CancelItems { id, indexes, kills, cursor } => {
                 Box::pin(self.cancel_items(id, indexes, kills, cursor)).await
             }
+            Request::SharesFiles => Ok(Response::SharesFiles(self.parts.schedulers.supply.is_slurm())),
             Request::Running(id) => self.running(id).await,
             Request::InputRequests(id) => self.input_requests(id).await,
             Request::InputRoute(id, worker, token) => self.input_route(id, &worker, token).await,

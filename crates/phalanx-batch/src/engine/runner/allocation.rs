@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::{Runner, next};
 use crate::engine::protocol::{Outlasted, failure, optional_field};
+use crate::model::Spec;
 
 /// How long before its deadline a worker may be signalled because of the time limit. Slurm sends a signal that is
 /// requested for 90 seconds before the end up to a minute early.
@@ -24,6 +25,10 @@ pub struct Allocation {
 }
 
 impl Allocation {
+    pub(super) fn has_time_for(&self, now: Instant, spec: &Spec) -> bool {
+        self.period.as_ref().is_none_or(|period| spec.timeout <= Some(period.end - now))
+    }
+
     /// Returns the latest start of an attempt that has had the whole allocation, if a stop at `now` is its end.
     pub(super) fn outlasted_before(&self, now: Instant) -> Option<Instant> {
         let Range { start, end } = self.period.clone()?;
@@ -41,12 +46,11 @@ impl<R> Runner<R> {
     /// Releases the results that are due, and refuses the batches whose timeout no longer fits. Returns when the next
     /// result is due.
     pub(super) fn apply_allocation(&mut self, now: Instant) -> Option<Instant> {
-        let left = self.allocation.period.as_ref().map(|period| period.end - now);
-        if left.is_none() && self.allocation.result_delay.is_zero() {
+        if self.allocation.period.is_none() && self.allocation.result_delay.is_zero() {
             return None;
         }
         for lane in self.lanes.values_mut() {
-            let is_too_long = lane.admission.is_ok() && left.is_some() && lane.spec.timeout > left;
+            let is_too_long = lane.admission.is_ok() && !self.allocation.has_time_for(now, &lane.spec);
             if is_too_long {
                 lane.admission =
                     Err("the batch's timeout exceeds the time that the worker has left".to_owned());

@@ -101,6 +101,7 @@ pub(super) struct Lane {
     pub(super) created_ms: u64,
     /// The limit on running items of the class, or why the worker refuses the batch.
     pub(super) admission: Result<Option<usize>, String>,
+    pub(super) checked_at: Instant,
     /// The largest share of any resource that the next item takes, in millionths.
     pub(super) weight: u64,
     pub(super) scheduler: Boot,
@@ -161,6 +162,7 @@ impl Lane {
             owner: owner.into(),
             created_ms: 0,
             admission,
+            checked_at: now,
             scheduler,
             epoch: 0,
             applied: 0,

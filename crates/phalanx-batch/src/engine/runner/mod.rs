@@ -40,6 +40,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// How long a batch may have no item here before its pooled processes are ended and checked.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The minimum interval between the checks of a refused batch.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The number of ended batches whose late orders are rejected.
 const ENDED_MAX: usize = 256;
 
@@ -237,12 +240,29 @@ impl<R> Runner<R> {
                 fenced.push(Report::fenced(&order, sequence));
             }
         }
+        self.review_refusals(now, admit);
         let earlier = self.callers.remove(from);
         let replied_at = earlier.as_ref().and_then(|caller| caller.replied_at);
         self.actions.extend(earlier.and_then(|caller| caller.open).map(|open| Action::Reply(open, None)));
         let caller =
             Caller { sequence, seen, accepts_results, heard_at: now, replied_at, open: Some(handle), fenced };
         self.callers.insert(from.clone(), caller);
+    }
+
+    /// Checks the refused batches again, because a missing program or directory may exist by now.
+    fn review_refusals(
+        &mut self,
+        now: Instant,
+        mut admit: impl FnMut(&Spec) -> Result<Option<usize>, String>,
+    ) {
+        let is_due = |lane: &&mut Lane| lane.admission.is_err() && now - lane.checked_at >= REVIEW_INTERVAL;
+        for lane in self.lanes.values_mut().filter(is_due) {
+            let admission = admit(&lane.spec);
+            lane.checked_at = now;
+            if admission != lane.admission && self.allocation.has_time_for(now, &lane.spec) {
+                (lane.admission, lane.version) = (admission, next(&mut self.version));
+            }
+        }
     }
 
     /// Returns whether an order's epoch is current, and creates the lane of a new batch.

@@ -97,7 +97,7 @@ pub(super) async fn run(control: Control, provision: Provision, cluster: String)
                     surveys.reset_after(EAGER_INTERVAL);
                 }
             }
-            () = supply.wanted() => if this.eager_surveys == 0 && !this.plan.has_batches() {
+            () = supply.wanted() => if this.eager_surveys == 0 && !this.plan.has_batches(now()) {
                 this.eager_surveys = EAGER_SURVEYS;
                 surveys.reset_after(EAGER_INTERVAL);
             },
@@ -110,15 +110,31 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
+impl Drop for Provisioner {
+    fn drop(&mut self) {
+        let workers = self.control.machines().list();
+        let names = Vec::from_iter(workers.iter().filter(|it| self.future.includes(it)).map(NodeId::as_str));
+        if self.future.is_slurm && !names.is_empty() {
+            tracing::warn!(
+                "Slurm jobs are kept for a restart of this node; to end them: scancel $(squeue -h -o %i -n {})",
+                names.join(",")
+            );
+        }
+    }
+}
+
 impl Provisioner {
     fn new(control: Control, provision: Provision, cluster: String) -> Self {
         let Provision { provider, prefix, limits, is_advertised } = provision;
+        let mut future = FutureWorkers { prefix, ..FutureWorkers::default() };
         let (has_status, is_temporary, provider) = match provider {
             ProviderSettings::Programs(programs) => {
                 (programs.status.is_some(), programs.is_temporary, Provider::Programs { programs, cluster })
             }
             ProviderSettings::Slurm(slurm) => {
-                (true, true, Provider::Slurm(Box::new(Slurm::new(slurm, limits))))
+                let slurm = Slurm::new(slurm, limits);
+                (future.is_slurm, future.outdated) = (true, slurm.outdated_workers());
+                (true, true, Provider::Slurm(Box::new(slurm)))
             }
         };
         let traits = Traits { has_status, is_temporary };
@@ -127,7 +143,7 @@ impl Provisioner {
             control,
             provider,
             traits,
-            future: FutureWorkers { prefix, ..FutureWorkers::default() },
+            future,
             max: limits.max,
             queried: None,
             query_error: None,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt, stream};
 use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
-use phalanx_batch::internal::FutureWorkers;
+use phalanx_batch::internal::{FutureWorkers, Spec};
 use phalanx_data::SetName;
 use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
 
@@ -42,13 +42,20 @@ pub(super) async fn survey(
         .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
     let mut demand = control.batch_demand().await;
     demand.retain(|(spec, _)| future.misfit(spec).is_none());
+    // A batch whose settings have changed counts as a new one, which has no backoff.
+    let key = |spec: &Spec| format!("{}/{}", spec.name, spec.revision());
     let snapshot = Snapshot {
         workers,
         missing: missing.collect(),
         recorded: control.machines().list().into_iter().filter(|worker| future.includes(worker)).collect(),
         waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
-        batches: demand.iter().filter_map(|(spec, items)| Some((spec.name.clone(), (*items)?))).collect(),
-        slots: demand.iter().filter_map(|(spec, _)| Some((spec.name.clone(), future.slots(spec)?))).collect(),
+        batches: demand.iter().filter_map(|(spec, items)| Some((key(spec), (*items)?))).collect(),
+        slots: demand.iter().filter_map(|(spec, _)| Some((key(spec), future.slots(spec)?))).collect(),
+        doubtful: demand
+            .iter()
+            .filter(|(spec, _)| future.may_lack(spec))
+            .map(|(spec, _)| key(spec))
+            .collect(),
         has_unknown_demand: demand.iter().any(|(_, items)| items.is_none()),
         status: BTreeMap::new(),
         has_sets: !control.data_sets().list().is_empty(),

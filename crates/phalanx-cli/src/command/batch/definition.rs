@@ -15,6 +15,7 @@ use phalanx_operator::api::batches::{
 };
 use phalanx_operator::forms::batch::{Values, spelling_warning};
 
+use super::login_node::resolve_directory;
 use super::missing_inputs;
 use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
 use super::submit::Part;
@@ -101,7 +102,12 @@ impl Definition {
         };
         read.map_err(|error| Failure::usage(unreadable(path, &error)))?;
         let (form, file) = BatchFile::parse(&name, &bytes, &params)?;
-        Ok(Self { form, directory: path.parent().unwrap_or(path).to_owned(), has_hosts: false, origin: Origin::File(file) })
+        Ok(Self {
+            form,
+            directory: path.parent().unwrap_or(path).to_owned(),
+            has_hosts: false,
+            origin: Origin::File(file),
+        })
     }
 
     pub(super) fn of_flags(form: BatchForm, words: Vec<OsString>, source: SourceArguments) -> Self {
@@ -214,8 +220,16 @@ impl Definition {
         let is_local = arguments.is_local() || source.file_columns.is_some();
         spec.cache_conflict().map_or(Ok(()), |problem| Err(FormError::new("cache", problem)))?;
         let uploads = UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store).await?;
-        let part = Part { id, spec, command, uploads, source, is_local };
-        let texts = missing_inputs::warnings(&self.form, form, &part, self.has_hosts || store.whole_files().is_some());
+        let mut part = Part { id, spec, command, uploads, source, is_local };
+        if self.has_hosts && form.dir.is_some() && form.image.is_none() {
+            resolve_directory(&mut part).map_err(|error| FormError::new("cwd", error))?;
+        }
+        let texts = missing_inputs::warnings(
+            &self.form,
+            form,
+            &part,
+            self.has_hosts || store.whole_files().is_some(),
+        );
         texts.iter().try_for_each(|text| warnings.input(text)).map_err(|it| FormError::new("", it))?;
         Ok(part)
     }

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 
 use super::connection::Connection;
 use super::forecast;
+use super::login_node::pin_directory;
 use super::source::unreadable;
 use super::submit::{Part, print_warnings, refuse_empty};
 use super::uploads::warn_of_lost_links;
@@ -23,11 +24,15 @@ use crate::target::Target;
 /// Checks a batch or the steps of a pipeline, and prints their commands.
 pub(super) async fn run(
     target: &Target,
-    parts: Vec<Part>,
+    mut parts: Vec<Part>,
     is_open: bool,
     format: Format,
 ) -> Result<(), Failure> {
-    let checked = match Connection::open(target).await {
+    let opened = Connection::open(target).await;
+    if let Ok(connection) = &opened {
+        pin_directory(target, connection, &mut parts).await?;
+    }
+    let checked = match opened {
         Ok(connection) if !is_open && parts.iter().any(|part| part.spec.is_cached()) => {
             return Box::pin(forecast::run(connection, parts, format)).await;
         }

@@ -164,7 +164,7 @@ impl Local {
         };
         match tokio::try_join!(biased; connection.call(Request::Change(id, Change::Cancel)), following) {
             Ok(_) => Ok(()),
-            Err(_) => Err(failure),
+            Err(summary) => Err(failure.with_hint(&summary.to_string())),
         }
     }
 

@@ -20,6 +20,7 @@ mod items;
 pub(super) mod lines;
 mod live;
 mod local;
+mod login_node;
 mod meter;
 mod missing_inputs;
 mod name_list;

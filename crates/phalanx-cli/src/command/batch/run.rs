@@ -22,6 +22,7 @@ use super::flags::{ProgramArguments, ResourceArguments, ScheduleArguments, Sched
 use super::follow::{Reader, is_final};
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
+use super::login_node::pin_directory;
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
@@ -192,7 +193,7 @@ impl Run {
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
         let store = PlanningStore(self.target.local_files());
-        let parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
+        let mut parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
         if let Some(files) = &store.0 {
             parts
                 .iter()
@@ -209,13 +210,15 @@ impl Run {
             return dry_run::run(&self.target, parts, form.open, self.format.output).await;
         }
         let connection = Connection::open(&self.target).await?;
+        pin_directory(&self.target, &connection, &mut parts).await?;
         let directory = self.out.as_deref().map(Directory::open).transpose()?;
         let directory = directory.map(|it| it.with_local_files(store.0));
         let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
-            let following = Box::pin(self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts));
+            let following =
+                Box::pin(self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts));
             return match local {
                 Some(local) => local.follow(&connection, id, following).await,
                 None => following.await,

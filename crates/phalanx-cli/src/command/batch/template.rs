@@ -12,6 +12,7 @@ use super::connection::Connection;
 use super::content::Discard;
 use super::definition::Definition;
 use super::dry_run;
+use super::login_node::pin_directory;
 use super::submit::{Part, submit, withdraw};
 use super::warnings::Warnings;
 use crate::command::interrupts::Interrupts;
@@ -37,7 +38,7 @@ pub(crate) async fn apply_schedule(
     let id = BatchId(SystemEntropy::new().bits64());
     let template = format!("template-{id}");
     let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
-    let parts = definition.prepare(&template, id, out.as_deref(), &Discard).await?;
+    let mut parts = definition.prepare(&template, id, out.as_deref(), &Discard).await?;
     check_cache(&definition.form, &parts)?;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
@@ -45,6 +46,7 @@ pub(crate) async fn apply_schedule(
         return dry_run::run(target, parts, false, format.output).await;
     }
     let connection = Connection::open(target).await?;
+    pin_directory(target, &connection, &mut parts).await?;
     submit(&connection, (id, &template), (parts, None), format.output, &mut Interrupts::listen()?).await?;
     let previous = connection.cx.batches().schedules().describe(&name).await.map(|status| status.schedule);
     let status = match connection.cx.batches().schedules().apply(schedule, id).await {

@@ -39,7 +39,9 @@ const PINNED_RETRY: Duration = Duration::from_secs(30);
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
 /// How long a batch gets no further temporary worker after it has not used one, which may have been on a faulty host.
-const UNUSED_RETRY: Duration = Duration::from_secs(30 * 60);
+/// The time doubles with each unused worker.
+const UNUSED_RETRY_MIN: Duration = Duration::from_secs(60);
+const UNUSED_RETRY_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The properties of a provider.
 #[derive(Debug, Clone, Copy, Default)]
@@ -65,6 +67,8 @@ pub(super) struct Snapshot {
     pub(super) batches: BTreeMap<String, u64>,
     /// The number of each batch's items that a new worker takes, if that is known.
     pub(super) slots: BTreeMap<String, u64>,
+    /// The batches that a new worker may be unable to run. They start with one worker.
+    pub(super) doubtful: BTreeSet<String>,
     /// Whether the scheduler of a batch has not responded.
     pub(super) has_unknown_demand: bool,
     /// What the provider has just reported. The status of all other machines is unknown.
@@ -116,6 +120,8 @@ pub(super) struct Plan {
     /// Since when each batch has had waiting items, or `None` if more workers would not help it. A time in the
     /// future postpones the batch.
     batches: BTreeMap<String, Option<Instant>>,
+    /// The last postponement of each batch that has left a new temporary worker unused.
+    postponements: BTreeMap<String, Duration>,
 }
 
 impl Plan {
@@ -130,6 +136,7 @@ impl Plan {
             start_error: None,
             unplaceable: 0,
             batches,
+            postponements: BTreeMap::new(),
         }
     }
 
@@ -252,16 +259,28 @@ impl Plan {
     /// hundreds, and items may be short, so each round at most doubles the busy machines.
     fn needed_by_batches(&mut self, now: Instant, snapshot: &Snapshot) -> usize {
         self.batches.retain(|batch, _| snapshot.batches.contains_key(batch));
+        self.postponements.retain(|batch, _| snapshot.batches.contains_key(batch));
         let (mut workers, mut first_round, is_temporary) = (0.0, 1, self.traits.is_temporary);
         for (batch, waiting) in &snapshot.batches {
             let Some(since) = *self.batches.entry(batch.clone()).or_insert(Some(now)) else { continue };
             // An older temporary worker proves nothing, because it may have too little time left for an item.
             let is_new = |it: &Machine| it.connected_at >= Some(since) && it.connected_at == it.idle_since();
             if self.usable().any(|it| it.is_unused(now, since) && (!is_temporary || is_new(it))) {
-                self.batches.insert(batch.clone(), is_temporary.then(|| now + UNUSED_RETRY));
+                let retry_at = is_temporary.then(|| {
+                    let last = self.postponements.entry(batch.clone());
+                    now + *last
+                        .and_modify(|it| *it = UNUSED_RETRY_MAX.min(*it * 2))
+                        .or_insert(UNUSED_RETRY_MIN)
+                });
+                self.batches.insert(batch.clone(), retry_at);
             } else if since <= now {
                 let slots = snapshot.slots.get(batch);
-                first_round = slots.map_or(first_round, |_| STARTS_MAX);
+                if slots.is_some()
+                    && !snapshot.doubtful.contains(batch)
+                    && !self.postponements.contains_key(batch)
+                {
+                    first_round = STARTS_MAX;
+                }
                 workers += *waiting as f64 / slots.map_or(1.0, |slots| *slots as f64);
             }
         }
@@ -423,8 +442,14 @@ impl Plan {
         let spare = self.available().saturating_sub(self.limits.min);
         let count = spare.min(DRAINS_MAX.saturating_sub(self.count(|state| state == State::Draining)));
         let is_expired = |since| now.saturating_duration_since(since) >= self.limits.idle;
-        let is_due =
-            |machine: &Machine| machine.idle_since().is_some_and(is_expired) && machine.backoff.is_over(now);
+        // A worker that was started for a postponed batch, and has never been busy, is not kept for later work.
+        let is_futile = |it: &Machine| {
+            !self.postponements.is_empty()
+                && it.connected_at.is_some_and(|at| it.idle_since() == Some(at) && it.is_unused(now, at))
+        };
+        let is_due = |it: &Machine| {
+            (it.idle_since().is_some_and(is_expired) || is_futile(it)) && it.backoff.is_over(now)
+        };
         let mut due: Vec<_> = self.machines.iter_mut().filter(|(_, machine)| is_due(machine)).collect();
         due.sort_by_key(|(_, machine)| machine.idle_since());
         due.into_iter().take(count).map(drain).collect()

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use phalanx::NodeId;
 use phalanx_batch::internal::WaitReason;
 
-use super::{LOST_MAX, Machine, Plan, Snapshot, State, UNUSED_RETRY};
+use super::{LOST_MAX, Machine, Plan, Snapshot, State};
 
 /// How long a provider may take to list a new machine.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
@@ -79,9 +79,9 @@ impl Plan {
         self.machines.get(worker).is_some_and(|machine| machine.has_ended)
     }
 
-    /// Returns whether the last snapshot had a batch that waits.
-    pub(in crate::agent::provision) fn has_batches(&self) -> bool {
-        !self.batches.is_empty()
+    /// Returns whether the last snapshot had a batch that waits, and is not postponed.
+    pub(in crate::agent::provision) fn has_batches(&self, now: Instant) -> bool {
+        self.batches.values().any(|since| *since <= Some(now))
     }
 
     /// Explains why waiting batches have no further workers yet.
@@ -89,15 +89,11 @@ impl Plan {
         let reason =
             self.machines.values().filter(|it| it.is_pending()).find_map(|it| it.pending_reason.as_ref());
         let reason = reason.filter(|it| !it.is_empty()).map(|it| format!(" ({it})")).unwrap_or_default();
-        let is_postponed = self.has_batches() && self.batches.values().all(|since| *since > Some(now));
         let (text, is_stalled) = match (&self.start_error, self.count(State::is_expected)) {
             (Some(error), _) => (format!("The provisioner {}.", error.trim_end_matches('.')), true),
-            (None, 0) if is_postponed => {
-                let minutes = UNUSED_RETRY.as_secs() / 60;
-                (
-                    format!("A new worker has taken no item, so the next starts within {minutes} minutes."),
-                    true,
-                )
+            (None, 0) if !self.has_batches(now) => {
+                let minutes = self.postponements.values().min()?.as_secs() / 60;
+                (format!("A new worker has taken no item, so the next starts within {minutes} min."), true)
             }
             (None, 0) => return None,
             (None, count) => (format!("Requested workers have not started yet: {count}{reason}."), false),

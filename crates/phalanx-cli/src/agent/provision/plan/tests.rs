@@ -442,8 +442,18 @@ fn unused_temporary_worker_is_replaced_and_the_batch_is_never_abandoned() {
     world.snapshot.batches.insert("long".to_owned(), 1);
     world.run(2 * MINUTE);
     assert_eq!(world.machines, [worker(2)].into());
-    world.run(25 * MINUTE);
+    world.run(MINUTE);
     assert_eq!((world.started, world.machines.len()), (2, 0));
-    world.run(10 * MINUTE);
-    assert_eq!(world.started, 3);
+    world.run(60 * MINUTE);
+    assert_eq!((world.started, world.machines.len()), (7, 0));
+    world.run(30 * MINUTE);
+    assert_eq!(world.started, 8);
+}
+
+#[test]
+fn doubtful_batch_starts_with_one_worker() {
+    let mut world = World::with_queue(20, 1_000);
+    world.snapshot.doubtful.insert("sweep".to_owned());
+    world.run(MINUTE);
+    assert_eq!(world.started, 1);
 }

@@ -22,6 +22,9 @@ use super::token::Tokens;
 use crate::config::{ProvisionLimits as Limits, SlurmSettings};
 pub(crate) use shape::Shape;
 
+/// Ends the name of the file that has the options with which a job was submitted.
+const OPTIONS_SUFFIX: &str = ".phalanx.options";
+
 const LOG_RETENTION: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// How long after `provision.idle` a worker exits by itself, in case no control node provisions any more.
@@ -55,13 +58,16 @@ impl Slurm {
     pub(super) async fn submit(&mut self, worker: &NodeId, tokens: &Tokens) -> Result<(), Failure> {
         let shape = self.check().await?;
         self.renew_token(tokens).await?;
+        let file = self.options_file(worker);
+        fs::write(&file, self.settings.options.words.join("\n"))
+            .map_err(|error| Failure::not_run(format!("cannot write {}: {error}", file.display())))?;
         let quoted = |path: &Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
         let idle = match self.limits.min {
             0 => format!("{}s", self.limits.idle.saturating_add(IDLE_MARGIN).as_secs()),
             _ => "never".to_owned(),
         };
         let mut script = format!(
-            "#!/bin/sh\nexec {} worker --as-me --node={worker} --idle-exit {idle} --join-file {}",
+            "#!/bin/sh\nexec {} worker --as-me --fresh-directories --node={worker} --idle-exit {idle} --join-file {}",
             quoted(&self.executable),
             quoted(&self.token_file())
         );
@@ -103,6 +109,12 @@ impl Slurm {
         let mut jobs: BTreeMap<_, _> = output.complete_stdout()?.lines().filter_map(parse_job).collect();
         for worker in workers {
             let log = self.log_file(worker);
+            // The job is cancelled and replaced, unless Slurm refuses the new options. A suspended job has a log.
+            if let Some(status @ Status::Pending(_)) = jobs.get_mut(worker.as_str())
+                && (self.shape.is_some() && self.is_outdated(worker) && !log.exists())
+            {
+                *status = Status::Preempted;
+            }
             // Slurm lists an ended job only for a while.
             if !jobs.contains_key(worker.as_str()) && log.exists() {
                 jobs.insert(worker.to_string(), Status::Ended("Slurm no longer lists its job".to_owned()));
@@ -118,6 +130,23 @@ impl Slurm {
             }
         }
         Ok(jobs)
+    }
+
+    /// Returns the workers that were requested with other options.
+    pub(super) fn outdated_workers(&self) -> BTreeSet<NodeId> {
+        let files = fs::read_dir(&self.settings.directory).into_iter().flatten().flatten();
+        let workers =
+            files.filter_map(|it| NodeId::new(it.file_name().to_str()?.strip_suffix(OPTIONS_SUFFIX)?).ok());
+        workers.filter(|worker| self.is_outdated(worker)).collect()
+    }
+
+    fn is_outdated(&self, worker: &NodeId) -> bool {
+        fs::read_to_string(self.options_file(worker))
+            .is_ok_and(|it| it != self.settings.options.words.join("\n"))
+    }
+
+    fn options_file(&self, worker: &NodeId) -> PathBuf {
+        self.settings.directory.join(format!("{worker}{OPTIONS_SUFFIX}"))
     }
 
     fn token_file(&self) -> PathBuf {
@@ -156,7 +185,8 @@ impl Slurm {
     fn remove_old_logs(&self) -> io::Result<()> {
         let now = self.token_file().metadata()?.modified()?;
         for entry in fs::read_dir(&self.settings.directory)?.flatten() {
-            if entry.file_name().to_string_lossy().ends_with(".phalanx.log")
+            let name = entry.file_name();
+            if [".phalanx.log", OPTIONS_SUFFIX].iter().any(|suffix| name.to_string_lossy().ends_with(suffix))
                 && now.duration_since(entry.metadata()?.modified()?).is_ok_and(|age| age > LOG_RETENTION)
             {
                 fs::remove_file(entry.path())?;
