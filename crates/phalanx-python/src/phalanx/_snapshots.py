@@ -6,7 +6,6 @@ A worker imports a module from its source, so it would miss whatever this proces
 from __future__ import annotations
 
 import ast
-import functools
 import os
 import sys
 from collections import Counter
@@ -25,7 +24,6 @@ from ._wire import SCALARS
 # The number of nested values of one global that are compared.
 _PARTS_MAX = 256
 
-_is_own_directory = functools.cache(_is_own_file)
 _snapshots: dict[str, Snapshot] = {}
 
 reloads: list[str] = []
@@ -184,7 +182,7 @@ class Snapshot:
 
 
 def _is_own(spec: ModuleSpec) -> bool:
-    return (file := spec.origin or "").endswith(".py") and _is_own_directory(os.path.dirname(file))
+    return (file := spec.origin or "").endswith(".py") and _is_own_file(os.path.dirname(file))
 
 
 def loaded() -> list[Snapshot]:

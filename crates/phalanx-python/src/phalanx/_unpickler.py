@@ -112,12 +112,12 @@ _ALLOWED = {(module, name) for module, names in _ALLOWED_NAMES.items() for name 
 }
 
 
-@functools.cache
 def check_trust(trust_workers: object) -> None:
-    if not isinstance(trust_workers, bool | None):
+    if isinstance(trust_workers, str | bytes):
         raise TypeError(f"trust_workers must be True, False or None, not {trust_workers!r}")
 
 
+@functools.cache
 def _is_own_file(file: str) -> bool:
     path = Path(file).resolve()
     libraries = [sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"), str(Path(__file__).parent)]
