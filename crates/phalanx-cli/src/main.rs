@@ -91,7 +91,8 @@ fn run(command: Command) -> Result<(), Failure> {
         command => {
             // A command's own workers must stay connected while a slow reader of the output blocks the main thread.
             let has_hosts = matches!(&command, Command::Batch(batch) if batch.has_hosts());
-            let mut builder = if has_hosts { Builder::new_multi_thread() } else { Builder::new_current_thread() };
+            let mut builder =
+                if has_hosts { Builder::new_multi_thread() } else { Builder::new_current_thread() };
             let runtime = runtime(builder.worker_threads(HOSTING_THREADS))?;
             let result = runtime.block_on(run_client_command(command));
             // Dropping the runtime would wait for a thread that is blocked reading the terminal.

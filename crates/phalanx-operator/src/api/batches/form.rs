@@ -6,7 +6,8 @@ use std::fmt::{self, Display};
 use std::path::PathBuf;
 
 use phalanx_batch::internal::{
-    ITEM_BYTES_MAX, Items, KillWhenLost, PAGE_BYTES_MAX, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+    ITEM_BYTES_MAX, Items, KillWhenLost, PAGE_BYTES_MAX, Requirements, Retention, RetryPolicy, Spec, Strict,
+    ThreadLimit,
 };
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{Command, Item, Piece, Pool, Word};

@@ -171,7 +171,10 @@ impl BatchForm {
         let shares = self.dir.is_some() && !local.share.is_empty();
         refuse([("cwd", shares)], "shared files need a fresh directory: remove `cwd` or `share`")?;
         let has_requirements = !self.requirements.is_empty();
-        refuse([("requirements", has_requirements && self.image.is_some())], "cannot be combined with `image`")?;
+        refuse(
+            [("requirements", has_requirements && self.image.is_some())],
+            "cannot be combined with `image`",
+        )?;
         let has_stray_wheels = local.wheels.is_some() && (!has_requirements || self.dir.is_some());
         refuse([("wheels", has_stray_wheels)], "needs `requirements`, and cannot be combined with `cwd`")?;
         let unpooled = [

@@ -12,8 +12,8 @@ use phalanx_jobs::items::{BatchId, Cause, ItemFailure, ItemRun, NamedFile, Pool}
 use tokio::time::sleep;
 
 use super::deliveries::{Deliveries, held_len};
-use super::shared_values;
 use super::environments::Entry;
+use super::shared_values;
 use crate::items::{Capture, Invocation, Spool, Template, before_start, blocking};
 use crate::process::items::directory::Owner;
 use crate::process::items::pool::Exchange;
@@ -138,7 +138,9 @@ impl Interpreter {
             let outcome = watch_with_memory_limit(&mut self.slot, attempt, run).await?;
             let requested = shared_values::requested(exchange.result().0).filter(|_| exchange.is_complete);
             let Some(blob) = requested else { return Ok(outcome) };
-            Box::pin(shared_values::stage(&self.slot.site, template, blob, run)).await.map_err(before_start)?;
+            Box::pin(shared_values::stage(&self.slot.site, template, blob, run))
+                .await
+                .map_err(before_start)?;
             *exchange = Exchange::with_values(Pool::Frames, run, &[])?;
         }
     }
