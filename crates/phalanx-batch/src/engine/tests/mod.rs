@@ -407,5 +407,5 @@ fn old_runners_get_batches_with_optional_fields_but_not_with_critical_ones() {
     world.run_for(ms(3_000));
     assert!(world.batches[&optional].is_complete());
     assert!(world.starts.iter().all(|start| start.batch == optional));
-    assert!(world.waiting(critical).contains("upgraded"));
+    assert!(world.waiting(critical).contains("supports the batch's options"));
 }
