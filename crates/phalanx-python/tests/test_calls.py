@@ -89,3 +89,17 @@ def test_event_loop_does_not_wait_for_a_cancellation(cluster: DevCluster) -> Non
             finally:
                 pool._session.bridge.process.send_signal(signal.SIGCONT)
             assert concurrent.futures.wait([future]).done and future.cancelled()
+
+
+def test_names_that_the_script_deletes_are_gone_in_a_warm_interpreter() -> None:
+    script = """
+import phalanx
+class Settings: rate = 5
+def read(): return getattr(Settings, "rate", 0), abs(-1)
+abs = str
+with phalanx.Executor.local(1) as pool:
+    assert pool.submit(read).result() == (5, "-1")
+    del Settings.rate, abs
+    assert pool.submit(read).result() == (0, 1)
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

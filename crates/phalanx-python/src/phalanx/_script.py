@@ -17,7 +17,7 @@ import threading
 import typing
 import weakref
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
@@ -38,6 +38,9 @@ pinned: set[Variable] = set()
 
 assigned: set[Variable] = set()
 """The variables that the current call has brought, which its shared values do not overwrite."""
+
+# The attributes of each class, and of `main`, that the client has sent.
+_received: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDictionary()
 
 _is_in_shared_value = False
 _caches: dict[str, tuple[bytes, Any]] = {}
@@ -143,18 +146,29 @@ def loading_shared_value() -> Iterator[None]:
 
 def _assignable(owner: object, values: dict[str, Any]) -> dict[str, Any]:
     values = {name: it for name, it in values.items() if (owner, name) not in pinned}
+    _received.setdefault(owner, set()).update(values)
     if _is_in_shared_value:
         return {name: it for name, it in values.items() if (owner, name) not in assigned}
     assigned.update((owner, name) for name in values)
     return values
 
 
+def _delete(owner: object, names: Iterable[str], sent: dict[str, Any]) -> None:
+    """Deletes those of `names` that the client has sent earlier, but no longer has."""
+    deleted = _received.get(owner, set()).intersection(names).difference(sent)
+    for name in () if _is_in_shared_value else _assignable(owner, dict.fromkeys(deleted)):
+        with suppress(AttributeError):
+            delattr(owner, name)
+
+
 def set_state(obj: Any, state: tuple[dict[str, Any], dict[str, Any], bool]) -> None:
     """Replaces cloudpickle's state setters for the functions and classes of the script."""
     attributes, slots, is_global = state
     if isinstance(obj, type):
+        _delete(obj, _received.get(obj, ()), attributes)
         cloudpickle.cloudpickle._class_setstate(obj, (_assignable(obj, attributes), slots))
     else:
+        _delete(main, cloudpickle.cloudpickle._extract_code_globals(obj.__code__), slots["__globals__"])
         slots["__globals__"] = _assignable(main, slots["__globals__"])
         cloudpickle.cloudpickle._function_setstate(obj, (attributes, slots))
     if is_global:
