@@ -113,7 +113,7 @@ impl RunnerHandle {
     pub async fn begin_shutdown(&self) {
         let (stopping, leaving) = (oneshot::channel().0, oneshot::channel().0);
         let _ = self.0.send(Input::Leave(stopping, leaving)).await;
-        // The runner must see this before the worker's new status, which does not tell a shutdown from a drain.
+        // The runner must see this before the worker's new status, which is the same for a shutdown and a drain.
         self.load().await;
     }
 }

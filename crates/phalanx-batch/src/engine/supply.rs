@@ -10,7 +10,7 @@ use tokio::sync::{Notify, watch};
 use super::scheduler::selector;
 use crate::model::{Activity, Spec, WaitReason};
 
-/// What is known about the workers that have not started yet.
+/// The known properties of the workers that have not started yet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct FutureWorkers {
     /// The part of their names before the hyphen.

@@ -71,7 +71,7 @@ pub(super) struct Snapshot {
     pub(super) doubtful: BTreeSet<String>,
     /// Whether the scheduler of a batch has not responded.
     pub(super) has_unknown_demand: bool,
-    /// What the provider has just reported. The status of all other machines is unknown.
+    /// The provider's latest report. The status of all other machines is unknown.
     pub(super) status: BTreeMap<NodeId, Status>,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
