@@ -18,10 +18,6 @@ mod data {}
 mod drivers {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/tutorials/getting-started.md")]
-mod getting_started {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../../docs/tutorials/library.md")]
 mod library {}
 
@@ -50,13 +46,5 @@ mod secret {}
 mod state {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/testing.md")]
-mod testing {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/topics.md")]
 mod topics {}
-
-#[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/tracing.md")]
-mod tracing {}

@@ -50,12 +50,11 @@ const END: &str = "<!-- end of the names -->\n";
 fn tables(definitions: &[&Definition]) -> String {
     let mut page = String::new();
     for (nodes, title) in [(ExportedBy::All, "Each node"), (ExportedBy::Control, "Control nodes")] {
-        write!(page, "\n### {title}\n\n| name | kind | labels | |\n|---|---|---|---|\n").unwrap();
+        write!(page, "\n### {title}\n\n| name | kind | labels |\n|---|---|---|\n").unwrap();
         for family in definitions.iter().filter(|family| family.nodes == nodes) {
             let kind = format!("{:?}", family.kind).to_lowercase();
             let labels: Vec<String> = family.labels.iter().map(|label| format!("`{label}`")).collect();
-            writeln!(page, "| `{}` | {kind} | {} | {} |", family.name, labels.join(", "), family.help)
-                .unwrap();
+            writeln!(page, "| `{}` | {kind} | {} |", family.name, labels.join(", ")).unwrap();
         }
     }
     page + "\n"
