@@ -103,3 +103,35 @@ with phalanx.Executor.local(1) as pool:
     assert pool.submit(read).result() == (0, 1)
 """
     subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_code_in_a_shared_value_sees_the_script_as_it_is_at_submit() -> None:
+    script = """
+import concurrent.futures, functools, phalanx
+class Model:
+    bias = 1
+    def read(self): return self.own, RATE, getattr(self, "bias", 0), abs(-1), type(model).__name__
+@functools.cache
+def rate(): return RATE
+RATE, abs, model = 1, str, Model()
+model.own = 1
+with phalanx.Executor.local(1) as pool:
+    original, model, cached = model, pool.put(model), pool.put(rate)
+    nested, pool = pool.put([model]), pool.options(cache=True)
+    def check(*expected):
+        assert pool.submit(lambda it: it.read(), model).result() == expected
+        assert pool.submit(lambda _, it: it[0].read(), Model, nested).result() == expected
+        assert [*pool.map(lambda _: model.read(), range(2), chunksize=2)] == [expected] * 2
+        assert pool.submit(lambda it: it(), cached).result() == RATE
+    check(1, 1, 1, "-1", "Model")
+    RATE = Model.bias = original.own = 2
+    check(1, 2, 2, "-1", "Model")
+    del Model.bias, abs
+    check(1, 2, 0, 1, "Model")
+    gate = concurrent.futures.Future()
+    waiting = pool.submit(lambda it: it.read(), pool.submit(lambda _: original, gate))
+    RATE = 3
+    gate.set_result(None)
+    assert waiting.result()[1] == 2
+"""
+    subprocess.run([sys.executable, "-c", script], check=True)

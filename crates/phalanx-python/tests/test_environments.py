@@ -114,7 +114,7 @@ def test_calls_run_the_modules_that_the_process_had_at_submit(cluster: DevCluste
 
 
 def test_changes_that_calls_miss_cause_one_warning_each(cluster: DevCluster, tmp_path: Path) -> None:
-    source = "import time\nSTART = time.time()\nV = 1\nD = dict(a=[1])\nclass C: x = 1\ndef f(): return 1\n"
+    source = "V = 1\nD = dict(a=[1])\nclass C: x = 1\ndef f(): return 1\n"
     for name in ("early", "late", "base"):
         (tmp_path / f"{name}.py").write_text(source)
     (tmp_path / "user.py").write_text("from base import V, f")
@@ -130,7 +130,7 @@ def test_changes_that_calls_miss_cause_one_warning_each(cluster: DevCluster, tmp
         importlib.reload(base)
         pool = phalanx.Executor()
         for late.C.x in 1, 2, 3, 1:
-            pool.submit(late.f).result()
+            pool.submit(lambda: (early, late, user) and None).result()
     """
     log = run(tmp_path, script).stderr
     assert sorted(re.findall("value of (.*), because", log)) == [

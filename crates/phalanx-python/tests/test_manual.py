@@ -68,6 +68,10 @@ def test_readme(tmp_path: Path) -> None:
     run_as_script(read_page("crates/phalanx-python/README.md", tmp_path), tmp_path)
 
 
+def test_recipe(tmp_path: Path) -> None:
+    run_as_script(read_page("docs/guides/recipes.md", tmp_path), tmp_path)
+
+
 def test_tutorial(cluster: DevCluster, tmp_path: Path) -> None:
     *first, last = read_page("docs/tutorials/python.md", tmp_path)
     run_as_script(first, tmp_path)

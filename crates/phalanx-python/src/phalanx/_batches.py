@@ -15,7 +15,7 @@ from typing import Any
 
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
-from . import _unpickler, _wire
+from . import _imports, _unpickler, _wire
 from ._bridge import Bridge, Reply, duration, logger
 from ._cluster_errors import ClusterError
 from ._fingerprint import Fingerprint
@@ -100,9 +100,10 @@ class Template:
         needs = tuple((name, "0" if name in ("cores", "memory") else it) for name, it in self.options.needs)
         options = dataclasses.replace(self.options, needs=needs, timeout=None, name=None, cache=False)
         query = dataclasses.replace(self, options=options, function=None)
+        modules = sorted(self.runtime.own_modules & _imports.pickled)
         if (key := (query.identity.hex, needs)) not in bridge.worker_packages:
             function = FunctionType(installed_packages.__code__, {})
-            call = _wire.pack(_wire.CALL, [_wire.dump((function, (), {}), cloudpickle.Pickler)])
+            call = _wire.pack(_wire.CALL, [_wire.dump((function, modules, {}), cloudpickle.Pickler)])
             bridge.worker_packages[key] = Fingerprint(query._run(bridge, b"".join(call))).hex()
         bridge.has_cached_work = True
         return self.identity.hex + bridge.worker_packages[key]

@@ -13,6 +13,7 @@ import pkgutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -33,9 +34,15 @@ sent_files: set[str] = set()
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 
 # The functions that pickles call on a worker, where this package has another name.
-_LOAD_MESSAGE, _NAMESPACE, _SET_STATE, _LASTING_CACHE = (
+_LOAD_MESSAGE, _NAMESPACE, _SET_STATE, _REFRESH, _LASTING_CACHE = (
     Reduction(pkgutil.resolve_name, f"{SHIPPED_PACKAGE}.{name}")
-    for name in ("_values:load_message", "_script:namespace", "_script:set_state", "_script:lasting_cache")
+    for name in (
+        "_values:load_message",
+        "_script:namespace",
+        "_script:set_state",
+        "_script:refresh",
+        "_script:lasting_cache",
+    )
 )
 
 
@@ -44,7 +51,8 @@ class _Pickler(_script.Pickler):
         if type(obj) is Reduction:
             return obj.reduced
         if isinstance(obj, (SharedValue, Future)):
-            return _LOAD_MESSAGE, (pickle.PickleBuffer(_wire.Placeholder(obj)),)
+            state = _script_state(getattr(obj, "_uses", ()))
+            return _LOAD_MESSAGE, (pickle.PickleBuffer(_wire.Placeholder(obj)),), state, None, None, _REFRESH
         _imports.note(obj)
         if type(obj) is CodeType:
             # Some versions of cloudpickle drop the file name, which a traceback needs.
@@ -72,6 +80,32 @@ class _Pickler(_script.Pickler):
         return Reduction(_LASTING_CACHE, version.digest(), _name(cached), decorator)
 
 
+class _TracingPickler(_Pickler):
+    """Collects the script's classes, and the names of the globals that its code uses, as keys of `uses`."""
+
+    def __init__(self, uses: dict[type | str, None], *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._uses = uses
+
+    def reducer_override(self, obj: Any) -> Any:
+        if type(obj) is SharedValue:
+            self._uses.update(dict.fromkeys(obj._uses))
+        elif type(obj) is FunctionType and obj.__globals__ is vars(sys.modules["__main__"]):
+            self._uses.update(dict.fromkeys(_script.used_globals(obj.__code__)))
+        elif isinstance(obj, type) and obj.__module__ == "__main__":
+            self._uses[obj] = None
+        return super().reducer_override(obj)
+
+
+def _script_state(uses: Sequence[type | str]) -> object:
+    """Returns the state for `_script.refresh`. `put` copies a value, but not the script around it."""
+    if not uses:
+        return None
+    main, names = vars(sys.modules["__main__"]), sorted(it for it in uses if isinstance(it, str))
+    _script.renew(values := {name: main[name] for name in names if name in main})
+    return names, values, sorted((it for it in uses if isinstance(it, type)), key=_name)
+
+
 def _into_script(obj: Any, reduced: Any) -> Any:
     """Changes cloudpickle's reduction of a function or class of the script to use the worker's `__main__`."""
     (make, args, state, *_), main = reduced, vars(sys.modules["__main__"])
@@ -94,7 +128,9 @@ class _VersionPickler(_script.Pickler):
             raise _NoVersionError
         if type(obj) is CodeType:
             return tuple, ((obj.co_code, obj.co_consts, obj.co_names),)
-        return (bytes, (obj._buffer,)) if type(obj) is SharedValue else super().reducer_override(obj)
+        if type(obj) is SharedValue:
+            return bytes, (obj._buffer,), _script_state(obj._uses)
+        return super().reducer_override(obj)
 
 
 def _name(value: object) -> str:
@@ -124,9 +160,11 @@ def _numbered(args: Sequence[object]) -> dict[str, object]:
     return {str(number): value for number, value in enumerate(args, 1)}
 
 
-def _dump(value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any]) -> _wire.Pickled:
+def _dump(
+    value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], pickler: Any = _Pickler
+) -> _wire.Pickled:
     try:
-        return _wire.dump(value, _Pickler)
+        return _wire.dump(value, pickler)
     except Exception as error:
         raise SerializationError(_unpicklable(error, function, {**_numbered(args), **kwargs})) from error
 
@@ -155,7 +193,13 @@ class Encoder:
         return capture
 
     def put(self, value: object) -> SharedValue:
-        return self._sharing.freeze(self._capture(_dump(value, None, [value], {}), True).resolve())
+        uses: dict[type | str, None] = {}
+        capture = self._capture(_dump(value, None, [value], {}, partial(_TracingPickler, uses)), True)
+        for dependency in capture.dependencies.values():
+            uses.update(dict.fromkeys(dependency.wait()._uses))
+        shared = self._sharing.freeze(capture.resolve())
+        shared._uses = [*uses]
+        return shared
 
     def function(self, function: Callable[..., Any]) -> Message:
         """Encodes the function that the chunks of a batch call."""
@@ -163,17 +207,23 @@ class Encoder:
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Capture:
         """Pickles one call with its function. The result refers to the memory of large arguments."""
-        return self._capture(_dump((function, args, kwargs), function, args, kwargs), self._is_eager)
+        uses: dict[type | str, None] = {}
+        pickled = _dump((function, args, kwargs), function, args, kwargs, partial(_TracingPickler, uses))
+        capture = self._capture(pickled, self._is_eager)
+        capture.classes = [it for it in uses if isinstance(it, type)]
+        return capture
 
     def calls(self, calls: Iterable[tuple[Any, ...]]) -> Iterator[_wire.Entry]:
         """Copies each call's arguments before it reads the next. An unpicklable call fails alone."""
-        record, are_scalars = _wire.Recorder(_Pickler).record, _wire.SCALARS.issuperset
+        record, scalars = _wire.Recorder(_Pickler).record, _wire.SCALARS
         for args in calls:
             try:
                 if len(args) == 1:
-                    entry = _wire.copy_flat(args[0]) or record(args, False)
+                    entry = (
+                        args if type(args[0]) in scalars else _wire.copy_flat(args[0]) or record(args, False)
+                    )
                 else:
-                    entry = args if are_scalars(map(type, args)) else record(args, False)
+                    entry = args if scalars.issuperset(map(type, args)) else record(args, False)
             except Exception as error:
                 entry = record(_unpicklable(error, None, _numbered(args)))
             if type(entry) is _wire.Large:

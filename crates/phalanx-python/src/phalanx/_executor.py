@@ -247,6 +247,7 @@ class Executor(concurrent.futures.Executor):
         except SerializationError as error:
             future.set_exception(error)
         else:
+            future._uses = call.classes
             # A module may be reloaded while the call waits for futures.
             template = session.template(options)
             session.when_ready(future, call, send)
@@ -412,7 +413,7 @@ class _Map:
 
 def _split_if_dependent(chunk: list[Entry]) -> list[list[Entry]]:
     """Gives each call its own item if one waits for a future, so that it delays and fails no other."""
-    is_dependent = any(type(call) is Capture and call.dependencies for call in chunk)
+    is_dependent = any(call.dependencies for call in chunk if type(call) is Capture)
     return [[call] for call in chunk] if is_dependent else [chunk]
 
 

@@ -24,8 +24,12 @@ if TYPE_CHECKING:
 _HARMLESS_OPTIONS = {"needs", "retries", "timeout", "priority", "max_running", "name"}
 
 
-def installed_packages() -> list[str]:
-    """Lists this interpreter's packages. Workers run this function too, so it must not use any global."""
+def installed_packages(*modules: str) -> list[str]:
+    """Lists this interpreter's packages. Workers run this function too, so it must not use any global.
+
+    A worker also imports `modules`, so that it compares them with the client's even if all calls are cached.
+    """
+    import contextlib
     import glob
     import os
     import sys
@@ -42,6 +46,9 @@ def installed_packages() -> list[str]:
                 with open(f"{path}/RECORD", errors="replace") as lines:
                     hashed = (it for it in lines if ",sha256=" in it and not it.startswith(".."))
                     found.update(it.strip() for it in hashed if ".dist-info/" not in it)
+    for module in modules:
+        with contextlib.suppress(Exception):
+            __import__(module)
     return sorted(found)
 
 
@@ -71,7 +78,8 @@ def _read_runtime(archive: bytes) -> tuple[Fingerprint, _OwnModules]:
     """Returns the hash of a runtime. Like its interpreters, a runtime reads each of the modules once."""
     fingerprint = Fingerprint(installed_packages())
     with zipfile.ZipFile(io.BytesIO(archive)) as files:
-        for name in sorted(files.namelist()):
+        # The client's globals only cause warnings.
+        for name in sorted({*files.namelist()} - {"globals"}):
             fingerprint.add(name)
             content = files.read(name)
             if name.endswith(".pickle") and "/" not in name:

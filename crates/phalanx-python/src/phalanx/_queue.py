@@ -68,6 +68,8 @@ class Future(concurrent.futures.Future[T]):
         self._index = _UNSENT
         self._has_notified = False
         self._key = ""
+        # The script's classes that the result may have. A call that waits for it brings their current state.
+        self._uses: Sequence[type] = ()
         self._classes: Classes | None = None
 
     def cancel(self) -> bool:

@@ -5,13 +5,14 @@ from __future__ import annotations
 import io
 import itertools
 import logging
+import marshal
 import os
 import sys
 import threading
 import time
 import zipfile
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import suppress
 from pathlib import Path
 from types import ModuleType
 
@@ -19,21 +20,27 @@ import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-igno
 
 from . import _imports, _snapshots, _unpickler
 from ._environment import Environment
+from ._file_watch import FileWatch
+from ._import_check import warning
+from ._snapshots import GlobalsWatch
 from ._wire import Buffer
 
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The version that a worker must have, because pickled functions contain bytecode."""
 
-_SHIPPED = ("_initializer.py", "_packages.py", "_script.py", "_values.py", "_wire.py", "_worker.py")
+_SHIPPED = "digest import_check import_hook initializer packages script values wire worker"
 
 _UPLOAD_BYTES_MAX = 256 << 20
 # The limits on a package that is uploaded automatically.
 _OWN_BYTES_MAX = 16 << 20
 _OWN_FILES_MAX = 10_000
 
-# A burst of calls spends this many seconds on checking modules for changes, and then this share of its time.
+# A burst of calls spends this many seconds on thorough checks for changes, and then this share of its time.
 _WATCH_TIME = 0.05
 _WATCH_SHARE = 0.02
+
+# The number of edits to one package at which their cost causes a warning.
+_FREQUENT_EDITS = 20
 
 # The agent has checked the version at its own start, but the interpreter may have been upgraded since.
 _MAIN = """\
@@ -55,6 +62,7 @@ class Archive(bytes):
     """The bytes of `runtime.zip`. They determine `uploads`, from which a worker builds the environment."""
 
     uploads: Mapping[str, Buffer] = {}
+    own_modules: frozenset[str] = frozenset()
 
 
 class Runtime:
@@ -66,17 +74,19 @@ class Runtime:
         self._lock = threading.RLock()
         self._entries: dict[str, bytes] = {}
         self._modules: dict[str, dict[str, bytes]] = {}
-        self._explicit: set[str] = set()
+        self._explicit: dict[str, list[Path]] = {}
         self._examined: set[str] = set()
         self._loaded: dict[Path, _snapshots.Snapshot] = {}
-        # The versions of each uploaded module's source files.
-        self._versions: dict[str, dict[Path, object]] = {}
+        self._globals: list[GlobalsWatch] = []
+        self._files: dict[str, FileWatch] = {}
+        self._edits: Counter[str] = Counter()
         self._reloads = len(_snapshots.reloads)
         self._watch_due = 0.0
         self._has_skipped_watch = False
         self._warned: set[str] = set()
         self._sizes: tuple[int, int] | None = None
         self._contents: object = None
+        self._needs_build = True
         self._archive = Archive()
 
     @property
@@ -86,33 +96,52 @@ class Runtime:
             sizes = len(sys.modules), len(_imports.pickled)
             is_replaced = any(sys.modules.get(it.spec.name) is not it.module for it in self._loaded.values())
             if is_replaced or sizes != self._sizes or self._reloads != len(_snapshots.reloads):
-                self._update(self._edited())
+                self._update(set())
                 self._sizes, self._watch_due = sizes, 0.0
             self._has_skipped_watch = (now := time.monotonic()) < self._watch_due
-            if not self._has_skipped_watch:
+            if self._has_skipped_watch:
+                self._watch(is_thorough=False)
+            elif self._globals or self._files:
                 start = time.thread_time()
-                self._warn_of_changes()
-                edited = self._edited()
+                self._watch(is_thorough=True)
                 pause = (time.thread_time() - start) / _WATCH_SHARE
                 self._watch_due = max(self._watch_due, now - _WATCH_TIME / _WATCH_SHARE) + pause
-                if edited or self._reloads != len(_snapshots.reloads):
-                    self._update(edited)
+            if self._needs_build:
+                self._build()
+                self._needs_build = False
             return self._archive
 
     def finish_watch(self) -> None:
         """Warns of changes that the last calls of a burst have not looked for."""
         if self._has_skipped_watch:
             with self._lock:
-                self._has_skipped_watch = False
-                self._warn_of_changes()
+                self._has_skipped_watch, self._watch_due = False, 0.0
+                self._warn_of_changes(is_thorough=True)
+                self._edited(is_thorough=True)
 
-    def _edited(self) -> set[str]:
-        """Returns the uploaded modules with an edited file that this process has yet to import."""
-        return {
-            name
-            for name, files in self._versions.items()
-            if any(path not in self._loaded and _version(path) != it for path, it in files.items())
-        }
+    def _watch(self, is_thorough: bool) -> None:
+        self._warn_of_changes(is_thorough)
+        edited = self._edited(is_thorough)
+        for name in edited & self._explicit.keys():
+            edited.remove(name)
+            if self._read_upload(name, self._explicit[name]) != self._modules[name]:
+                del self._files[name]
+                _logger.warning(
+                    "phalanx: calls get the files that %s had at its upload: upload it again", name
+                )
+        if edited or self._reloads != len(_snapshots.reloads):
+            before = dict(self._modules)
+            self._update(edited)
+            self._edits.update(it for it in edited if before.get(it) != self._modules.get(it))
+            for name in (it for it in edited if self._edits[it] == _FREQUENT_EDITS):
+                self._warn(f"each edit to the files of {name} starts new interpreters: keep output elsewhere")
+
+    def _edited(self, is_thorough: bool) -> set[str]:
+        edited = {name for name, files in self._files.items() if files.may_have_changed(is_thorough)}
+        for name in edited:
+            if self._files[name].was_late:
+                self._warn(f"recent calls may have missed an edit to one of the many files of {name}")
+        return edited
 
     def _update(self, outdated: set[str]) -> None:
         before, self._loaded = self._loaded, {it.path: it for it in _snapshots.loaded()}
@@ -124,27 +153,34 @@ class Runtime:
         elif names:
             # Only new interpreters import the files again.
             self._token, self._contents = os.urandom(16).hex(), None
-        self._build()
+        watches = {it.snapshot: it for it in self._globals}
+        self._globals = [
+            watches.get(it) or GlobalsWatch(it)
+            for it in self._loaded.values()
+            if not self.environment.is_enabled or it.spec.name.partition(".")[0] in self._examined
+        ]
+        self._needs_build = True
 
-    def _warn_of_changes(self) -> None:
-        for snapshot in self._loaded.values():
-            top = (module := snapshot.spec.name).partition(".")[0]
-            if self.environment.is_enabled and top not in self._examined:
-                continue
-            if names := sorted({f"{module}.{it}" for it in snapshot.changes()} - self._warned):
-                self._warned.update(names)
-                _logger.warning(
-                    "phalanx: calls do not get this process's value of %s, because workers import %s from "
-                    "its source: pass the value as an argument, set it in the executor's initializer or, "
-                    "after an edit, reload %s",
-                    *(", ".join(names), module, module),
-                )
-            if top not in self._modules and module not in self._warned and snapshot.is_edited():
-                self._warned.add(module)
-                _logger.warning(
-                    "phalanx: %s was edited after its import, so calls may run either version: reload it",
-                    module,
-                )
+    def _warn(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            _logger.warning("phalanx: %s", text)
+
+    def _warn_of_changes(self, is_thorough: bool) -> None:
+        for watch in self._globals:
+            if names := watch.check(is_thorough):
+                self._warn(warning(watch.snapshot.spec.name, names, "it has changed since the import"))
+
+    def _expected_globals(self) -> bytes:
+        """Returns the input of a worker's `ImportCheck`."""
+        modules = {
+            it.spec.name: (it.globals.roots, it.digests | dict.fromkeys(watch.changed, ""))
+            for watch in self._globals
+            if (it := watch.snapshot).is_reproducible and it.digests is not None
+            # An explicit upload asks for the current file.
+            if not (it.spec.name.partition(".")[0] in self._explicit and it.is_edited())
+        }
+        return marshal.dumps((sys.hexversion, {it.spec.name for it in self._loaded.values()}, modules))
 
     def add(self, name: str, content: bytes) -> None:
         """Adds a file to the archive."""
@@ -153,14 +189,29 @@ class Runtime:
 
     def upload(self, *modules: ModuleType | str | os.PathLike[str]) -> None:
         """Adds the current files of modules, packages, `.py` files or package directories."""
-        uploads = {name: _read_all(name, roots) for name, roots in map(_locate, modules)}
+        located = dict(map(_locate, modules))
         with self._lock:
-            self._modules.update(uploads)
-            self._explicit.update(uploads)
-            self._examined.difference_update(uploads)
-            self._versions = {name: it for name, it in self._versions.items() if name not in uploads}
+            self._modules.update({name: self._read_upload(name, roots) for name, roots in located.items()})
+            self._explicit.update(located)
+            self._examined.difference_update(located)
             self._sizes = None
-        _unpickler.uploaded_modules.update(uploads)
+        _unpickler.uploaded_modules.update(located)
+
+    def _read_upload(self, name: str, roots: list[Path]) -> dict[str, bytes]:
+        files = {target: path for root in roots for target, path in _list_files(name, root)}
+        if _size(files) > _UPLOAD_BYTES_MAX:
+            raise ValueError(
+                f"cannot upload {name}, which has more than {_UPLOAD_BYTES_MAX >> 20} MiB: install it on "
+                "the workers, or pass its data as arguments"
+            )
+        self._watch_files(name, roots, files)
+        return {target: path.read_bytes() for target, path in files.items()}
+
+    def _watch_files(self, name: str, roots: list[Path], files: dict[str, Path]) -> None:
+        directories = (directory for root in roots for directory, _ in _walk(root))
+        self._files[name] = FileWatch(
+            [*directories, *(it for it in files.values() if it not in self._loaded)]
+        )
 
     def _follow_imports(self, reloaded: set[str]) -> None:
         """Adds the caller's modules and the packages that the script and the pickles lead to."""
@@ -171,11 +222,11 @@ class Runtime:
             if name in self._examined:
                 continue
             roots = _imports.locate(name)
-            self._versions.pop(name, None)
             if name in self._explicit:
                 if roots and name in reloaded:
-                    self._modules[name] = _read_all(name, roots)
+                    self._modules[name] = self._read_upload(name, roots)
             elif not roots:
+                self._files.pop(name, None)
                 continue
             else:
                 self._examine(name, roots)
@@ -187,20 +238,26 @@ class Runtime:
     def _examine(self, name: str, roots: list[Path]) -> None:
         providers = self.environment.providers(name, roots)
         is_own = name == "phalanx" or (not providers and _unpickler._is_own_file(str(roots[0])))
-        if is_own and (files := _own_files(name, roots)):
+        if is_own and (files := _own_files(name, roots, self._warn)):
             if name != "phalanx":
-                self._versions[name] = {it: _version(it) for it in files.values() if it.suffix == ".py"}
+                self._watch_files(name, roots, files)
             self._modules[name] = {
                 target: self._loaded[path].source if path in self._loaded else path.read_bytes()
                 for target, path in files.items()
             }
         else:
             self._modules.pop(name, None)
+            self._files.pop(name, None)
             self.environment.add(name, providers)
 
     def _build(self) -> None:
         package, checked = _unpickler.SHIPPED_PACKAGE, self.environment.check_arguments()
-        contents = checked, dict(self._entries), dict(self._modules)
+        contents = (
+            checked,
+            dict(self._entries),
+            dict(self._modules),
+            [it.snapshot.digests for it in self._globals],
+        )
         if contents == self._contents:
             return
         uploads, buffer = self.environment.uploads(), io.BytesIO()
@@ -215,7 +272,9 @@ class Runtime:
             archive.writestr("__main__.py", main)
             archive.writestr("requirements.txt", uploads.get("requirements.txt", ""))
             archive.writestr(f"{package}/__init__.py", "")
-            for name in _SHIPPED:
+            if self._globals:
+                archive.writestr("globals", self._expected_globals())
+            for name in (f"_{it}.py" for it in _SHIPPED.split()):
                 archive.writestr(f"{package}/{name}", Path(__file__).with_name(name).read_bytes())
             for path in Path(cloudpickle.__file__).parent.glob("*.py"):
                 archive.writestr(f"cloudpickle/{path.name}", path.read_bytes())
@@ -226,31 +285,16 @@ class Runtime:
                     archive.writestr(f"modules/{name}", content)
         self._archive, self._contents = Archive(buffer.getvalue()), contents
         self._archive.uploads = uploads
+        self._archive.own_modules = frozenset(it.snapshot.spec.name for it in self._globals)
         if len(uploads) > 1:
             self._keep_wheels(self._archive)
-
-
-def _version(path: Path) -> object:
-    with suppress(OSError):
-        return (status := path.stat()).st_mtime_ns, status.st_size
-    return None
 
 
 def _size(files: dict[str, Path]) -> int:
     return sum(path.stat().st_size for path in files.values())
 
 
-def _read_all(name: str, roots: list[Path]) -> dict[str, bytes]:
-    files = {target: path for root in roots for target, path in _list_files(name, root)}
-    if _size(files) > _UPLOAD_BYTES_MAX:
-        raise ValueError(
-            f"cannot upload {name}, which has more than {_UPLOAD_BYTES_MAX >> 20} MiB: install it on "
-            "the workers, or pass its data as arguments"
-        )
-    return {target: path.read_bytes() for target, path in files.items()}
-
-
-def _own_files(name: str, roots: list[Path]) -> dict[str, Path]:
+def _own_files(name: str, roots: list[Path], warn: Callable[[str], None]) -> dict[str, Path]:
     """Returns the files of a module that is uploaded automatically, or none if that would be unsafe."""
     files = dict(itertools.islice((it for root in roots for it in _list_files(name, root)), _OWN_FILES_MAX))
     code = {target: path for target, path in files.items() if path.suffix == ".py"}
@@ -263,7 +307,7 @@ def _own_files(name: str, roots: list[Path]) -> dict[str, Path]:
     elif _size(kept) > _OWN_BYTES_MAX:
         kept, omitted = code, f"the large data files of {name}"
     if omitted:
-        _logger.warning("phalanx: only executor.upload(%s) sends %s", name, omitted)
+        warn(f"only executor.upload({name}) sends {omitted}")
     return {target: path for target, path in sorted(kept.items()) if os.access(path, os.R_OK)}
 
 
@@ -287,9 +331,16 @@ def _locate(module: ModuleType | str | os.PathLike[str]) -> tuple[str, list[Path
 
 
 def _list_files(name: str, root: Path) -> Iterator[tuple[str, Path]]:
-    """Yields each file's path on a worker and here. Skips hidden files, caches and virtual environments."""
+    """Yields each file's path on a worker and here."""
     if root.is_file():
         yield f"{name}.py" if root.suffix == ".py" else root.name, root
+    for directory, files in _walk(root):
+        for path in filter(Path.is_file, map(directory.joinpath, files)):
+            yield f"{name}/{path.relative_to(root).as_posix()}", path
+
+
+def _walk(root: Path) -> Iterator[tuple[Path, list[str]]]:
+    """Yields each directory and its files. Skips hidden files, caches and virtual environments."""
     visited = set()
     for parent, directories, files in os.walk(root, followlinks=True):
         real = os.path.realpath(parent)
@@ -298,6 +349,4 @@ def _list_files(name: str, root: Path) -> Iterator[tuple[str, Path]]:
             continue
         visited.add(real)
         directories[:] = [it for it in directories if not it.startswith(".") and it != "__pycache__"]
-        for path in (Path(parent, file) for file in files if not file.startswith(".")):
-            if path.is_file():
-                yield f"{name}/{path.relative_to(root).as_posix()}", path
+        yield Path(parent), [it for it in files if not it.startswith(".")]

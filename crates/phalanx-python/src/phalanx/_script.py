@@ -28,6 +28,8 @@ from . import _wire
 
 CachedFunction = type(functools.cache(abs))
 
+used_globals = cloudpickle.cloudpickle._extract_code_globals
+
 Variable = tuple[object, str]
 """A class or `main`, and the name of one of its attributes."""
 
@@ -61,7 +63,7 @@ class Reduction:
         return self.reduced
 
 
-def _renew(variables: dict[str, Any]) -> None:
+def renew(variables: dict[str, Any]) -> None:
     """Gives the receiving process its own locks and similar objects, as it would have after a fork."""
     for name, value in variables.items():
         if type(value) in _LOCKS:
@@ -98,7 +100,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         reduced = super().reducer_override(obj)
         if has_setter(obj, reduced) and obj.__module__ == "__main__":
             attributes, slots = reduced[2]
-            _renew(slots["__globals__"] if kind is FunctionType else attributes)
+            renew(slots["__globals__"] if kind is FunctionType else attributes)
             if kind is not FunctionType:
                 # `pickle` finds a nested class by this name, which cloudpickle drops.
                 attributes["__qualname__"] = obj.__qualname__
@@ -165,14 +167,23 @@ def set_state(obj: Any, state: tuple[dict[str, Any], dict[str, Any], bool]) -> N
     """Replaces cloudpickle's state setters for the functions and classes of the script."""
     attributes, slots, is_global = state
     if isinstance(obj, type):
+        if _is_in_shared_value and (obj, "__qualname__") in assigned:
+            return
         _delete(obj, _received.get(obj, ()), attributes)
         cloudpickle.cloudpickle._class_setstate(obj, (_assignable(obj, attributes), slots))
     else:
-        _delete(main, cloudpickle.cloudpickle._extract_code_globals(obj.__code__), slots["__globals__"])
+        _delete(main, used_globals(obj.__code__), slots["__globals__"])
         slots["__globals__"] = _assignable(main, slots["__globals__"])
         cloudpickle.cloudpickle._function_setstate(obj, (attributes, slots))
     if is_global:
         namespace(_assignable(main, {obj.__name__: obj}))
+
+
+def refresh(shared_value: object, state: tuple[list[str], dict[str, Any], list[type]]) -> None:
+    """Sets the globals that a shared value's code uses. Unpickling `state` has updated its classes."""
+    names, values, _ = state
+    _delete(main, names, values)
+    namespace(_assignable(main, values))
 
 
 def lasting_cache(version: bytes, name: str, decorate: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -183,7 +194,8 @@ def lasting_cache(version: bytes, name: str, decorate: Callable[[Any], Any]) -> 
             _caches[name] = version, decorate(function)
         return _caches[name][1]
 
-    return reuse
+    # The version in a shared value does not follow the globals.
+    return decorate if _is_in_shared_value else reuse
 
 
 def _support_spawning() -> None:

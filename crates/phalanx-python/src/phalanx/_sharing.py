@@ -60,6 +60,8 @@ class SharedValue:
         # A message, or a reference to one.
         self._buffer = buffer
         self._blobs = blobs
+        # The script's classes in the value, and the names of the globals that the value's code uses.
+        self._uses: Sequence[type | str] = ()
 
     def __repr__(self) -> str:
         return f"<SharedValue of {len(self._buffer) + sum(len(it.data) for it in self._blobs)} bytes>"
@@ -83,6 +85,8 @@ class Capture(_wire.Large):
         self.dependencies: dict[int, Dependency] = {}
         """The futures whose results are still missing, by the position of their buffers."""
         self.new_bytes = 0
+        self.classes: Sequence[type] = ()
+        """The script's classes in a call of `submit`."""
 
     def __len__(self) -> int:
         return super().__len__() + self.new_bytes

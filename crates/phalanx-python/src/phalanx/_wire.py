@@ -128,7 +128,7 @@ class Recorder:
 
 def dump_entries(entries: Sequence[Entry]) -> list[Pickled]:
     """Returns the pickle of a list in which `None` replaces each large entry, and then those entries."""
-    large = [entry.pickled for entry in entries if isinstance(entry, Large)]
+    large = [it.pickled for it in entries if type(it) is not tuple and isinstance(it, Large)]
     listed = [None if isinstance(entry, Large) else entry for entry in entries] if large else entries
     return [dump(listed, pickle.Pickler), *large]
 

@@ -24,6 +24,7 @@ import traceback
 import types
 import weakref
 import zipimport
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NoReturn
 
@@ -195,7 +196,13 @@ def _encode(results: list[_wire.Entry], failures: dict[int, _Failure]) -> list[_
 class _Worker:
     """Runs items one at a time. `directory` is the slot's directory."""
 
-    def __init__(self, directory: str, requests: io.BufferedReader, responses: io.BufferedWriter) -> None:
+    def __init__(
+        self,
+        directory: str,
+        requests: io.BufferedReader,
+        responses: io.BufferedWriter,
+        report_imports: Callable[[], None],
+    ) -> None:
         self.directory, self.requests, self.responses = directory, requests, responses
         self.number = 0
         self.item: _wire.Buffer = b""
@@ -205,6 +212,7 @@ class _Worker:
         self.initializer: bytes | None = None
         with suppress(OSError):
             self.initializer = zipimport.zipimporter(sys.argv[0]).get_data("initializer.pickle")
+        self.report_imports = report_imports
         self.function: Any = None
         # The function's message if it has values of `put`, of which each call gets its own copy.
         self.function_message: memoryview | None = None
@@ -290,7 +298,8 @@ class _Worker:
             os.fchdir(self.start)
             try:
                 # The next call may modify the value.
-                results[position] = _wire.copy_flat(value) or record(value, position + 1 < len(calls))
+                flat = (value,) if type(value) in _wire.SCALARS else _wire.copy_flat(value)
+                results[position] = flat or record(value, position + 1 < len(calls))
             except Exception as error:
                 subject = f"{type(value).__module__}.{type(value).__qualname__}"
                 failures.setdefault(position, _describe(error, "result", subject))
@@ -317,6 +326,7 @@ class _Worker:
             parts = self.write_result(parts, len(values), failures)
         for stream in self.streams:
             stream.flush()
+        self.report_imports()
         if failures:
             self.progress[0] = _UNFIT if any(it[0] == "unfit" for it in failures.values()) else 0
             # The agent shows the last line as the item's error.
@@ -387,12 +397,24 @@ def _detach_child(descriptors: list[int]) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
+def _check_imports(archive: str) -> Callable[[], None]:
+    """Returns a function that warns of imported modules that differ from the client's."""
+    try:
+        expected = zipimport.zipimporter(archive).get_data("globals")
+    except OSError:
+        return lambda: None
+    from ._import_check import ImportCheck
+
+    return ImportCheck(expected).report
+
+
 def main(has_modules: bool) -> None:
     archive = sys.argv[0]
     directory = os.path.dirname(archive)
     descriptors = [int(number) for number in os.environ.pop("PHALANX_FRAMES").split(",")]
     for descriptor in descriptors:
         os.set_inheritable(descriptor, False)
+    report_imports = _check_imports(archive)
     if has_modules:
         import zipfile
 
@@ -412,7 +434,7 @@ def main(has_modules: bool) -> None:
     os.register_at_fork(after_in_child=lambda: _detach_child(descriptors))
     try:
         with open(descriptors[0], "rb") as requests, open(descriptors[1], "wb") as responses:
-            _Worker(directory, requests, responses).serve()
+            _Worker(directory, requests, responses, report_imports).serve()
     except Terminated:
         faulthandler.unregister(signal.SIGTERM)
         signal.signal(signal.SIGTERM, signal.SIG_DFL)

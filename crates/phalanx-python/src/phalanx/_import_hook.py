@@ -1,0 +1,50 @@
+"""Observes the imports of the caller's modules. This module runs on both ends."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from types import ModuleType
+from typing import Any
+
+Observer = Callable[[ModuleType], Callable[[], object]]
+"""Runs before a module's code. Its result runs at the end of the outermost import."""
+
+_pending: list[Callable[[], object]] = []
+
+
+class Loader(SourceFileLoader):
+    observe: Observer
+
+    def exec_module(self, module: ModuleType) -> None:
+        is_outermost = not _pending
+        with suppress(OSError, AttributeError):
+            _pending.append(self.observe(module))
+        try:
+            super().exec_module(module)
+        finally:
+            # The modules of one import statement may fill each other's registries.
+            with suppress(IndexError):
+                while is_outermost:
+                    _pending.pop()()
+
+
+class _Finder:
+    def __init__(self, is_observed: Callable[[ModuleSpec], bool], observe: Observer) -> None:
+        self._is_observed, self._observe = is_observed, observe
+
+    def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
+        for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
+            if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
+                if type(spec.loader) is SourceFileLoader and self._is_observed(spec):
+                    spec.loader = loader = Loader(spec.loader.name, spec.loader.path)
+                    loader.observe = self._observe
+                return spec
+        return None
+
+
+def install(is_observed: Callable[[ModuleSpec], bool], observe: Observer) -> None:
+    if PathFinder in sys.meta_path:
+        sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder(is_observed, observe))

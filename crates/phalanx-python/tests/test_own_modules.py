@@ -1,0 +1,129 @@
+"""A call gets the files and globals that the caller's modules had at `submit`, or the caller is warned."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from pathlib import Path
+
+import pytest  # type: ignore[import-not-found, unused-ignore]
+from test_environments import run
+
+pytestmark = pytest.mark.usefixtures("cluster")
+
+VALUES = """
+import collections, threading, types, numpy
+NUMBER, KEYS, GONE = int("1"), dict(a=1), 1
+ARRAY, ROWS = numpy.zeros(100), [[n] for n in range(1000)]
+QUEUE, SPACE = collections.deque([1]), types.SimpleNamespace(lock=threading.Lock(), rate=1)
+LARGE, GENERATOR = numpy.zeros(1 << 20), numpy.random.default_rng(1)
+class Class: rate = 1
+class Slots: __slots__ = ["rate"]
+SLOTS = Slots()
+def work(): pass
+"""
+
+CHANGES = """
+own.NUMBER = own.ARRAY[-1] = own.ROWS[-1][0] = own.QUEUE[0] = own.SPACE.rate = own.Class.rate = 2
+own.SLOTS.rate = own.LARGE[-1] = own.NEW = own.GENERATOR.random()
+own.KEYS["b"] = own.KEYS.pop("a")
+del own.GONE
+"""
+
+CHANGED = "ARRAY Class GENERATOR GONE KEYS LARGE NEW NUMBER QUEUE ROWS SLOTS SPACE"
+
+# Makes every further call one of those in a burst that have no time for a thorough check.
+BURST = "pool.submit(own.work).result(); pool.submit(own.work); pool._session.runtime._watch_due = 1e99"
+
+
+def warned(directory: Path, script: str) -> str:
+    return " ".join(sorted(re.findall(r"own\.(\w+),", run(directory, script).stderr)))
+
+
+@pytest.mark.parametrize("first", ["own", "phalanx, own"])
+def test_any_changed_global_causes_a_warning_even_if_the_call_is_cached(tmp_path: Path, first: str) -> None:
+    (tmp_path / "own.py").write_text(VALUES)
+    call = "import phalanx\nphalanx.Executor().options(cache=True).submit(own.work).result()"
+    assert warned(tmp_path, f"import {first}\n{call}") == ""
+    assert warned(tmp_path, f"import {first}\n{CHANGES}{call}") == CHANGED
+
+
+def test_change_for_one_call_of_a_burst_causes_a_warning(tmp_path: Path) -> None:
+    (tmp_path / "own.py").write_text(VALUES)
+    script = f"""
+        import phalanx, own
+        pool = phalanx.Executor()
+        {BURST}
+        for place in "NUMBER ARRAY[-1] ROWS[-1][0] QUEUE[0] SPACE.rate Class.rate".split():
+            exec(f"old = own.{{place}}; own.{{place}} = 2; pool.submit(own.work); own.{{place}} = old")
+        own.LARGE[-1] = 2
+        pool.submit(own.work)
+    """
+    assert warned(tmp_path, script) == "ARRAY Class LARGE NUMBER QUEUE ROWS SPACE"
+
+
+def test_state_of_one_process_causes_no_warning(tmp_path: Path) -> None:
+    source = """
+        import dataclasses, enum, functools, logging, pathlib, queue, re, threading, typing, pandas
+        from os import environ
+        from random import choice
+        from numpy.random.mtrand import _rand
+        LOG, LOCK, JOBS, _cache = logging.getLogger("own"), threading.Lock(), queue.Queue(), {}
+        PATHS, WORDS = [pathlib.Path(__file__).parent / "data", __file__], set("abcdefgh")
+        PATTERN, T, TABLE = re.compile("a"), typing.TypeVar("T"), pandas.DataFrame({"a": [1], "b": ["x"]})
+        class Mode(enum.Flag): A, B = 1, 2
+        @dataclasses.dataclass
+        class Model:
+            modes: set = dataclasses.field(default_factory=lambda: set(Mode))
+            @functools.cached_property
+            def size(self): return 1
+        MODEL = Model()
+        @functools.cache
+        def work(memo={}):
+            LOG.setLevel("INFO"), LOCK.acquire(), JOBS.put(1), TABLE.loc[0], TABLE["a"].sum()
+            _cache[1] = memo[1] = MODEL.size, Mode.A | Mode.B, choice("ab")
+    """
+    (tmp_path / "own.py").write_text(textwrap.dedent(source))
+    script = "import phalanx, own; own.work(); phalanx.Executor().submit(own.work).result()"
+    assert run(tmp_path, script).stderr == ""
+
+
+def test_calls_get_the_current_data_files(tmp_path: Path) -> None:
+    (tmp_path / "own/data").mkdir(parents=True)
+    source = """
+        import pathlib
+        DATA = pathlib.Path(__file__).with_name("data")
+        def work(): return "".join(it.read_text() for it in DATA.glob("*"))
+        AT_IMPORT = work()
+    """
+    (tmp_path / "own/__init__.py").write_text(textwrap.dedent(source))
+    script = f"""
+        import phalanx, own
+        pool, futures = phalanx.Executor(), []
+        {BURST}
+        for text in "a", "b", "":
+            (own.DATA / "file").write_text(text) if text else (own.DATA / "file").unlink()
+            futures.append(pool.submit(own.work))
+        assert [it.result() for it in futures] == ["a", "b", ""]
+        pool.upload(own)
+        (own.DATA / "file").touch()
+        pool.submit(own.work)
+    """
+    log = run(tmp_path, script).stderr
+    assert "value of own.AT_IMPORT, because" in log and "upload it again" in log
+
+
+def test_calls_follow_autoreload(tmp_path: Path) -> None:
+    (tmp_path / "own.py").write_text("def work():\n    return 1\n")
+    script = """
+        import os, pathlib
+        from IPython.core.interactiveshell import InteractiveShell
+        cell = InteractiveShell.instance().run_cell
+        cell("%load_ext autoreload\\n%autoreload 2")
+        cell("import phalanx, own; pool = phalanx.Executor()")
+        cell("print(pool.submit(own.work).result())")
+        pathlib.Path("own.py").write_text("def work():\\n    return 22\\n")
+        cell("print(pool.submit(own.work).result())")
+    """
+    done = run(tmp_path, script)
+    assert done.stdout == "1\n22\n" and "phalanx:" not in done.stderr
