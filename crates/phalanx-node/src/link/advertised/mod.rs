@@ -6,6 +6,7 @@
 //! `problems` finds advertised addresses that cannot work, including configured ones, and `reporter` reports
 //! them to operators.
 
+mod echo;
 mod machine;
 mod observation;
 mod problems;
@@ -22,7 +23,7 @@ use phalanx_membership::driver::MembershipHandle;
 use phalanx_membership::{ClusterView, Liveness};
 use phalanx_transport::Link;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::gossip::Gossip;
 use super::links::SharedLinks;
@@ -89,7 +90,9 @@ impl AdvertisedAddresses {
                 let observed = observations(&links, &mut machine);
                 let is_member =
                     |node: &NodeId| view.member(node).is_some_and(|member| member.liveness != Liveness::Left);
-                if selector.update(&machine, observed, &addresses_of_others(&view), is_member) {
+                let others = addresses_of_others(&view);
+                let is_changed = selector.update(&machine, observed, &others, is_member);
+                if selector.echo(Instant::now(), &machine, &others) || is_changed {
                     let addresses = selector.addresses();
                     tracing::info!(%addresses, "this node's advertised addresses changed");
                     if context.membership.move_to(addresses.clone()).await.is_err() {

@@ -20,7 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use phalanx_base::{Address, AddressList, NodeId};
+use tokio::time::Instant;
 
+use super::echo::Echoes;
 use super::machine::{Machine, is_advertisable};
 use super::observation::{Evidence, Observation, WorkerRoute};
 
@@ -43,6 +45,9 @@ pub(super) struct AddressSelector {
     /// stops advertising them. Otherwise, two nodes that drop a shared address at the same time would both
     /// advertise it again.
     shared: BTreeSet<SocketAddr>,
+    echoes: Echoes,
+    /// The shared addresses that follow `advertised` for the moment.
+    echoed: Vec<SocketAddr>,
     /// For each local address, the number of workers on other machines that reach this node through it. An
     /// address stays in the map when its count drops to zero, because the workers may return.
     workers: BTreeMap<IpAddr, usize>,
@@ -56,7 +61,16 @@ impl AddressSelector {
     pub(super) fn new(port: u16, machine: &Machine) -> Self {
         let (observations, shared) = (BTreeMap::new(), BTreeSet::new());
         let (workers, used_here) = (BTreeMap::new(), BTreeSet::new());
-        let mut selector = Self { port, advertised: Vec::new(), observations, shared, workers, used_here };
+        let mut selector = Self {
+            port,
+            advertised: Vec::new(),
+            observations,
+            shared,
+            echoes: Echoes::default(),
+            echoed: Vec::new(),
+            workers,
+            used_here,
+        };
         if !selector.update(machine, BTreeMap::new(), &BTreeSet::new(), |_| false) {
             selector.advertised.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
         }
@@ -65,7 +79,8 @@ impl AddressSelector {
 
     /// Returns the addresses to advertise, best first.
     pub(super) fn addresses(&self) -> AddressList {
-        let addresses = self.advertised.iter().copied().map(Address::from);
+        let addresses =
+            self.advertised.iter().chain(self.echoed.iter().take(ADVERTISED_MAX)).copied().map(Address::from);
         AddressList::new(addresses)
             .expect("the number of advertised addresses is within the limit of an address list")
     }
@@ -113,6 +128,13 @@ impl AddressSelector {
         }
         self.advertised = best;
         true
+    }
+
+    /// Starts and ends [echoes](super::echo). Call this after each update. Returns whether the addresses changed.
+    pub(super) fn echo(&mut self, now: Instant, machine: &Machine, others: &BTreeSet<SocketAddr>) -> bool {
+        let is_dropped = |it: &SocketAddr| machine.has(it.ip()) && !self.advertised.contains(it);
+        let echoed = self.echoes.update(now, self.shared.intersection(others).copied().filter(is_dropped));
+        std::mem::replace(&mut self.echoed, echoed) != self.echoed
     }
 
     /// Ranks the candidate addresses, and returns the best ones in order.

@@ -177,6 +177,26 @@ fn shared_address_is_advertised_only_if_there_is_no_other() {
 }
 
 #[test]
+fn peer_that_missed_a_shared_address_drops_it_too() {
+    let node = |public| Fixture::new(&["10.0.2.15"]).link("b", "10.0.2.15", reached(public));
+    let (mut nodes, start) = ([node("1.2.3.4:7000"), node("5.6.7.8:7000")], Instant::now());
+    for second in 0..60 {
+        // The first node drops the address before the second one looks.
+        let (own, other) = (second % 2, 1 - second % 2);
+        let others = nodes[other].selector.addresses().iter().filter_map(Address::socket_addr).collect();
+        let node = &mut nodes[own];
+        node.others = others;
+        node.select();
+        node.selector.echo(
+            start + std::time::Duration::from_secs(second as u64),
+            &node.machine,
+            &node.others,
+        );
+        assert!(second < 15 || node.select() == ["1.2.3.4:7000", "5.6.7.8:7000"][own], "after {second} s");
+    }
+}
+
+#[test]
 fn node_with_two_routes_does_not_flap() {
     let (one, two) = ("10.0.0.1", "10.0.1.1");
     let mut fixture = Fixture::new(&[one, two]).link("b", two, from(two));
