@@ -17,6 +17,12 @@ const DEVICES_MAX: usize = 1_024;
 /// The size of a device's slot, in thousandths like all amounts here.
 const DEVICE: u64 = 1_000;
 
+/// The format number that begins an encoded reservation.
+const FORMAT: u8 = 1;
+
+/// A resource, the ID of a device if it has any, and an amount. Slot indexes would not survive a reconfiguration.
+type EncodedShare<'a> = (&'a str, Option<&'a str>, u64);
+
 /// The start extension with the resources that a task reserves.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Needs(pub(crate) Resources);
@@ -247,6 +253,25 @@ impl Ledger {
         reservation
     }
 
+    /// Repeats a task's reservation from an earlier process. The task already runs, so if the worker has fewer resources
+    /// now, the task gets what is left of them. Returns `None` unless `encoded` is from [`Reservation::encode`].
+    pub(crate) fn restore(&self, encoded: &[u8]) -> Option<Reservation> {
+        let (FORMAT, stored) = postcard::from_bytes::<(u8, Vec<EncodedShare<'_>>)>(encoded).ok()? else {
+            return None;
+        };
+        let (mut state, mut shares) = (self.state(), BTreeMap::<String, Shares>::new());
+        for (name, device, amount) in stored {
+            let Some(pool) = state.pools.get_mut(name) else { continue };
+            let slot = pool.devices.iter().position(|id| Some(id.as_str()) == device);
+            let Some(slot) = slot.or(pool.devices.is_empty().then_some(0)) else { continue };
+            let amount = amount.min(pool.slot_size - pool.used[slot]);
+            pool.used[slot] += amount;
+            pool.used_by_tasks[slot] += amount;
+            shares.entry(name.to_owned()).or_default().push((slot, amount));
+        }
+        Some(Reservation { ledger: self.clone(), shares: shares.into_iter().collect(), is_task: true })
+    }
+
     fn take(&self, state: &mut State, needs: &Resources, is_task: bool) -> Option<Reservation> {
         let mut all = Vec::new();
         for (name, need) in nonzero(needs) {
@@ -336,6 +361,15 @@ impl State {
 }
 
 impl Reservation {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let (state, mut stored) = (self.ledger.state(), Vec::<EncodedShare<'_>>::new());
+        for (name, shares) in &self.shares {
+            let device = |slot: usize| Some(state.pools.get(name)?.devices.get(slot)?.as_str());
+            stored.extend(shares.iter().map(|&(slot, amount)| (name.as_str(), device(slot), amount)));
+        }
+        postcard::to_stdvec(&(FORMAT, stored)).expect("names and numbers always encode")
+    }
+
     /// Returns what must be free besides this reservation for `needs` to fit. A fraction of a device does not count
     /// toward a larger need, because the rest might become free on another device.
     pub(crate) fn shortfall(&self, needs: &Resources) -> Resources {
@@ -382,6 +416,24 @@ mod tests {
 
     fn resources(text: &str) -> Resources {
         text.parse().unwrap()
+    }
+
+    #[test]
+    fn restored_reservation_has_the_same_devices_after_a_reconfiguration() {
+        let ledger = |cores, ids: [&str; 2]| {
+            Ledger::with_devices(resources(cores), [("gpu".into(), ids.map(Into::into).into())].into())
+                .unwrap()
+        };
+        let before = ledger("cores=4", ["a", "b"]).reserve(&resources("cores=3,gpu=1")).unwrap();
+        assert_eq!(before.encode(), b"\x01\x02\x05cores\x00\xb8\x17\x03gpu\x01\x01a\xe8\x07");
+        let smaller = ledger("cores=2", ["b", "a"]);
+        let after = smaller.restore(&before.encode()).unwrap();
+        assert_eq!(
+            (after.environment(), smaller.usage().used),
+            (before.environment(), resources("cores=2,gpu=1"))
+        );
+        drop(after);
+        assert!(smaller.free() == smaller.total() && smaller.restore(&[]).is_none());
     }
 
     fn gpus(reservation: &Reservation) -> String {

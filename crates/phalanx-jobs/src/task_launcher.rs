@@ -76,6 +76,7 @@ impl TaskLauncher {
         let caller = Boot { node: self.worker.clone(), generation: Generation::from_u64(run.batch.0) };
         let life = TaskShared {
             devices: run.devices.clone(),
+            reservation: Vec::new(),
             artifacts: None,
             kept: false,
             item: Some((run.index, run.attempt)),

@@ -1,15 +1,14 @@
 //! A worker's event logs across restarts. Each run of the worker's process is a boot. The logs of an earlier
 //! boot are kept until their handlers have processed the tasks' ends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
 use bytes::Bytes;
 use phalanx_base::{Generation, NodeId, planted};
 
 use super::event_logs::{BootLogs, PendingAck};
-use super::limits::DispatchedBatches;
-use super::{ControlEvent, Effects, HandledClasses};
+use super::{ControlEvent, DriverRequest, Effects, HandledClasses};
 use crate::wire::TaskId;
 
 /// The maximum number of a worker's earlier incarnations whose event logs are retained because their event
@@ -38,19 +37,13 @@ pub(super) struct Boots {
     /// The event logs of earlier worker processes. They are kept until the event handlers have been notified
     /// that the tasks ended.
     closing: VecDeque<BootLogs>,
-    /// The batches of this worker's events that handlers are processing.
-    dispatched: DispatchedBatches,
+    /// Whether the driver has been asked for the tasks that survived the last restart.
+    has_requested_survivors: bool,
 }
 
 impl Boots {
     pub(super) fn new(worker: NodeId, handled: HandledClasses) -> Self {
-        Self {
-            worker,
-            handled,
-            current: None,
-            closing: VecDeque::new(),
-            dispatched: DispatchedBatches::default(),
-        }
+        Self { worker, handled, current: None, closing: VecDeque::new(), has_requested_survivors: false }
     }
 
     /// Returns the event logs of the current worker process, or `None` if the worker has never connected.
@@ -91,18 +84,25 @@ impl Boots {
         self.closing.push_back(last);
         self.closing.retain(|closing| !closing.is_done());
         if self.closing.len() > CLOSING_BOOTS_MAX
-            && let Some(mut oldest) = self.closing.pop_front()
+            && let Some(oldest) = self.closing.pop_front()
         {
-            oldest.close(now, |_| false, &mut self.dispatched, fx);
-            oldest.abandon();
+            oldest.abandon(fx);
         }
+        // The next restart abandons the oldest boot, so its handlers cannot wait any longer for a list of tasks.
+        if self.closing.len() == CLOSING_BOOTS_MAX {
+            self.handle_survivors(now, self.closing[1].generation(), &BTreeSet::new(), fx);
+        }
+        self.has_requested_survivors = false;
         self.update_state_budget();
     }
 
     /// Discards this node's state of the event logs of the current worker process. Another control node
     /// handles the events now, so the local state would become stale.
     pub(super) fn reset(&mut self, generation: Generation, fx: &mut Effects) {
-        self.current = Some(BootLogs::new(self.worker.clone(), generation, self.handled.clone()));
+        let next = BootLogs::new(self.worker.clone(), generation, self.handled.clone());
+        if let Some(last) = self.current.replace(next) {
+            last.abandon(fx);
+        }
         self.update_state_budget();
         fx.event(ControlEvent::Forgotten(self.worker.clone()));
     }
@@ -116,10 +116,39 @@ impl Boots {
     /// those tasks are lost. Skips tasks that the current worker process has listed, because they survived
     /// the restart.
     pub(super) fn report_lost_tasks(&mut self, now: Instant, fx: &mut Effects) {
-        let current = self.current.as_ref();
-        for closing in &mut self.closing {
-            let continues = |task: &TaskId| current.is_some_and(|current| current.contains(task));
-            closing.close(now, continues, &mut self.dispatched, fx);
+        if let Some(generation) = self.generation() {
+            self.handle_survivors(now, generation, &BTreeSet::new(), fx);
+        }
+    }
+
+    /// Replaces [`report_lost_tasks`](Self::report_lost_tasks) when no session will list the tasks that survived the
+    /// restart. The driver then queries the worker through its current owner.
+    pub(super) fn request_survivors(&mut self, now: Instant, fx: &mut Effects) {
+        if fx.requests.is_none() || !self.closing.iter().any(BootLogs::has_open_tasks) {
+            self.report_lost_tasks(now, fx);
+        } else if let Some(generation) = self.generation()
+            && !std::mem::replace(&mut self.has_requested_survivors, true)
+        {
+            fx.request(DriverRequest::ListSurvivors(self.worker.clone(), generation));
+        }
+    }
+
+    /// Reports the tasks of the boots before `generation` as lost, except for `survivors` and the tasks that a later
+    /// boot has listed.
+    pub(super) fn handle_survivors(
+        &mut self,
+        now: Instant,
+        generation: Generation,
+        survivors: &BTreeSet<TaskId>,
+        fx: &mut Effects,
+    ) {
+        let mut boots = self.closing.make_contiguous();
+        while let [boot, later @ ..] = boots
+            && boot.generation() < generation
+        {
+            let is_listed = |task: &TaskId| later.iter().chain(&self.current).any(|logs| logs.contains(task));
+            boot.close(now, |task| survivors.contains(task) || is_listed(task), fx);
+            boots = later;
         }
         self.drop_done();
     }
@@ -127,14 +156,14 @@ impl Boots {
     /// Dispatches the next batch of a task of the current boot to its handler.
     pub(super) fn dispatch(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
         if let Some(current) = &mut self.current {
-            current.dispatch(now, task, &mut self.dispatched, fx);
+            current.dispatch(now, task, fx);
         }
     }
 
     /// Dispatches the next batch to each idle handler of the current boot.
     pub(super) fn dispatch_all(&mut self, now: Instant, fx: &mut Effects) {
         if let Some(current) = &mut self.current {
-            current.dispatch_all(now, &mut self.dispatched, fx);
+            current.dispatch_all(now, fx);
         }
     }
 
@@ -144,7 +173,7 @@ impl Boots {
     pub(super) fn dispatch_held_back(&mut self, now: Instant, serves_current: bool, fx: &mut Effects) {
         let current = self.current.iter_mut().filter(|_| serves_current);
         for logs in current.chain(&mut self.closing) {
-            logs.dispatch_held_back(now, &mut self.dispatched, fx);
+            logs.dispatch_held_back(now, fx);
         }
     }
 
@@ -157,13 +186,12 @@ impl Boots {
         fx: &mut Effects,
     ) -> Option<PendingAck> {
         let BatchResult { generation, task, through, checkpoint } = result;
-        self.dispatched.end(generation, task);
         if self.generation() == Some(generation) {
             return self.current.as_mut()?.handled(task, through, checkpoint);
         }
         for closing in self.closing.iter_mut().filter(|closing| closing.generation() == generation) {
             if closing.handled(task, through, None).is_some() {
-                closing.dispatch(now, task, &mut self.dispatched, fx);
+                closing.dispatch(now, task, fx);
             }
         }
         self.drop_done();

@@ -55,7 +55,7 @@ pub struct DrainProgress {
     /// at most [`BLOCKED_NAMED_MAX`], starting with those that an operator can act on.
     pub blocked: Vec<Blocked>,
     /// Whether the drain has finished. Workers counted in `left` then stay, because no other control node can
-    /// take them.
+    /// take them or the drain was cancelled.
     pub done: bool,
 }
 

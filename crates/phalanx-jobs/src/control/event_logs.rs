@@ -13,7 +13,7 @@ use phalanx_base::{Generation, NodeId, TraceParent, planted};
 use super::limits::{
     DispatchedBatches, ENTRIES_MAX, EVENTS_BYTES_MAX, LimitExceeded, STATES_BYTES_MAX, TASKS_MAX,
 };
-use super::{ControlEvent, Effects, Handle, HandledClasses};
+use super::{ControlEvent, DriverRequest, Effects, Handle, HandledClasses};
 use crate::class::CLASS_NAME_BYTES_MAX;
 use crate::events::{Cursor, EVENTS_IN_FLIGHT_MAX, LOGS_MAX, Received};
 use crate::lifecycle::EndSummary;
@@ -35,6 +35,7 @@ pub(crate) struct BootLogs {
     tasks: BTreeMap<TaskId, TaskEventLog>,
     waiting: usize,
     waiting_bytes: usize,
+    dispatched: DispatchedBatches,
     /// The tasks whose event log entries are deferred until the event handlers have capacity.
     held_back: BTreeSet<TaskId>,
     /// The job classes for whose tasks this node stores the event handler's state.
@@ -77,6 +78,7 @@ impl BootLogs {
             tasks: BTreeMap::new(),
             waiting: 0,
             waiting_bytes: 0,
+            dispatched: DispatchedBatches::default(),
             held_back: BTreeSet::new(),
             handled,
             states_bytes: 0,
@@ -221,13 +223,7 @@ impl BootLogs {
 
     /// Closes the event logs after a worker restart. Each task's handler is sent a notice of lost events,
     /// followed by a `Lost` outcome. Skips tasks that survived the restart, because they get new logs.
-    pub(super) fn close(
-        &mut self,
-        now: Instant,
-        continues: impl Fn(&TaskId) -> bool,
-        dispatched: &mut DispatchedBatches,
-        fx: &mut Effects,
-    ) {
+    pub(super) fn close(&mut self, now: Instant, continues: impl Fn(&TaskId) -> bool, fx: &mut Effects) {
         if std::mem::replace(&mut self.is_closed, true) {
             return;
         }
@@ -238,15 +234,22 @@ impl BootLogs {
             let end = EventBody::Ended(TaskEnd::Lost);
             log.waiting.extend([(first, EventBody::Gap { through: OPEN_END }), (OPEN_END, end)]);
         }
-        self.dispatch_all(now, dispatched, fx);
+        self.dispatch_all(now, fx);
     }
 
-    /// Abandons the event logs of this worker process, and warns if any deferred entries are left
-    /// undelivered.
-    pub(super) fn abandon(&mut self) {
-        if !self.held_back.is_empty() {
-            self.warn_limit_exceeded(LimitExceeded::Boots);
+    /// Drops the event logs, and cancels the handlers that are still running.
+    pub(super) fn abandon(mut self, fx: &mut Effects) {
+        if !self.is_idle() {
+            if self.is_closed {
+                self.warn_limit_exceeded(LimitExceeded::Boots);
+            }
+            fx.request(DriverRequest::CancelHandlers(self.worker, self.generation));
         }
+    }
+
+    /// Returns whether [`close`](Self::close) could report a task as lost.
+    pub(super) fn has_open_tasks(&self) -> bool {
+        !self.is_closed && self.tasks.values().any(|log| !log.ended)
     }
 
     /// Returns whether this worker process has ended and all entries of its event logs have been handled.
@@ -374,50 +377,34 @@ impl BootLogs {
     }
 
     /// Passes the next batch of events to each task's event handler, unless that handler is busy.
-    pub(crate) fn dispatch_all(
-        &mut self,
-        now: Instant,
-        dispatched: &mut DispatchedBatches,
-        fx: &mut Effects,
-    ) {
+    pub(crate) fn dispatch_all(&mut self, now: Instant, fx: &mut Effects) {
         let mut tasks: Vec<TaskId> = self.tasks.keys().cloned().collect();
         if planted!("unsorted") {
             tasks.sort_by_cached_key(shuffled);
         }
         for task in tasks {
-            self.dispatch(now, &task, dispatched, fx);
+            self.dispatch(now, &task, fx);
         }
     }
 
     /// Passes the event batches that were held back to their event handlers, for as long as the handlers have
     /// capacity.
-    pub(crate) fn dispatch_held_back(
-        &mut self,
-        now: Instant,
-        dispatched: &mut DispatchedBatches,
-        fx: &mut Effects,
-    ) {
-        while dispatched.has_capacity()
+    pub(crate) fn dispatch_held_back(&mut self, now: Instant, fx: &mut Effects) {
+        while self.dispatched.has_capacity()
             && let Some(task) = self.held_back.pop_first()
         {
-            self.dispatch(now, &task, dispatched, fx);
+            self.dispatch(now, &task, fx);
         }
     }
 
     /// Passes a task's next batch of events to its event handler. Does nothing if that handler is still busy,
     /// or if the limit on batches in progress across all handlers is reached.
-    pub(crate) fn dispatch(
-        &mut self,
-        now: Instant,
-        task: &TaskId,
-        dispatched: &mut DispatchedBatches,
-        fx: &mut Effects,
-    ) {
+    pub(crate) fn dispatch(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
         let Some(log) = self.tasks.get_mut(task) else { return };
         if log.dispatched_through.is_some() || log.waiting.is_empty() {
             return;
         }
-        if !dispatched.has_capacity() {
+        if !self.dispatched.has_capacity() {
             self.held_back.insert(task.clone());
             return;
         }
@@ -437,7 +424,7 @@ impl BootLogs {
         }
         log.dispatched_at = Some(now);
         log.ended |= matches!(entries.last(), Some((_, EventBody::Ended(_))));
-        dispatched.begin(self.generation, task, &entries);
+        self.dispatched.begin(task, &entries);
         self.states_bytes -= log.state_bytes();
         let restore = log.restore.take();
         self.states_bytes += log.state_bytes();
@@ -462,6 +449,7 @@ impl BootLogs {
         // Ignore the result of a batch that an earlier incarnation of this proxy dispatched.
         let log = self.tasks.get_mut(task).filter(|log| log.dispatched_through == Some(through))?;
         log.dispatched_through = None;
+        self.dispatched.end(task);
         if through > log.cursor.handled() {
             self.states_bytes -= log.state_bytes();
             log.cursor.handle(through);

@@ -12,6 +12,7 @@ use phalanx_base::{NodeId, NodeStatus, Role, planted};
 
 use super::block_reason::Blocker;
 use super::claim::Claim;
+use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{BlockReason, ControlEvent, Effects};
 use crate::config::OFFER_MARGIN;
@@ -80,8 +81,13 @@ impl Proxy {
     /// acknowledged first, so the receiving control node neither misses nor repeats events.
     pub(super) fn offer_when_idle(&mut self, now: Instant, fx: &mut Effects) {
         let is_idle = self.boots.current().is_none_or(|logs| logs.is_resumed() && logs.is_idle());
+        if is_idle || planted!("offer-while-busy") {
+            self.offer(now, fx);
+        }
+    }
+
+    fn offer(&mut self, now: Instant, fx: &mut Effects) {
         if let Claim::HandingOver(_, handover) = &mut self.claim
-            && (is_idle || planted!("offer-while-busy"))
             && handover.handle_quiet(now)
         {
             self.sender.count_offer();
@@ -125,7 +131,7 @@ impl Proxy {
         }
     }
 
-    /// Advances the handover's timers and fails it if the current stage has timed out.
+    /// Advances the handover's timers. A stage that times out fails the handover, unless it waits for a handler.
     pub(super) fn handle_handover_timeout(&mut self, now: Instant, fx: &mut Effects) {
         let Claim::HandingOver(_, handover) = &mut self.claim else { return };
         handover.handle_timeout(now);
@@ -133,7 +139,15 @@ impl Proxy {
             && handover.until() <= now
         {
             let blocker = self.stage_blocker(now, handover);
-            self.fail_handover(now, blocker, fx);
+            if matches!(blocker.reason, BlockReason::Handler { .. })
+                && self.boots.current().is_some_and(BootLogs::is_resumed)
+            {
+                // The handler's batch is unacknowledged, so the worker sends it to the receiver.
+                tracing::warn!(worker = %self.worker, why = %blocker.reason, "handing over without waiting any longer; the next owner repeats these events");
+                self.offer(now, fx);
+            } else {
+                self.fail_handover(now, blocker, fx);
+            }
         }
     }
 

@@ -3,17 +3,15 @@
 //! | data from a worker | limit |
 //! |---|---|
 //! | task states, for classes whose events are handled here | [`STATES_BYTES_MAX`] |
-//! | queued events, and events dispatched to handlers | [`EVENTS_BYTES_MAX`] each |
+//! | queued events, and the dispatched events of each of five boots | [`EVENTS_BYTES_MAX`] each |
 //! | task IDs with their classes and instances | [`TASKS_MAX`], about 500 bytes each |
 //! | labels and classes | one frame, 16 KiB |
 //!
-//! The total is about 300 MiB across all boots of the worker. Each limit is the sum of the largest legal
+//! The total is about 370 MiB across all boots of the worker. Each limit is the sum of the largest legal
 //! values, so a typically configured worker stays far below it. Exceeding a limit affects only that worker,
 //! which loses a task state or its link.
 
 use std::collections::BTreeMap;
-
-use phalanx_base::Generation;
 
 use crate::class::JOB_CLASSES_MAX;
 use crate::events::{EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, LOGS_MAX};
@@ -56,18 +54,17 @@ pub(super) enum LimitExceeded {
     /// The worker restarted too often while event handlers for the tasks of its earlier processes were still
     /// running.
     #[error(
-        "it restarts repeatedly while event handlers are busy: some handlers are not notified that \
-         their tasks are lost"
+        "it restarts repeatedly while event handlers are busy: those handlers are cancelled, and are not \
+         notified that their tasks are lost"
     )]
     Boots,
 }
 
-/// The batches of one worker's events that handlers are processing, including events from earlier runs of the
-/// worker process.
+/// The batches of one boot's events that handlers are processing.
 #[derive(Debug, Default)]
 pub(super) struct DispatchedBatches {
     /// The entry count and size in bytes of each batch.
-    batches: BTreeMap<(Generation, TaskId), (usize, usize)>,
+    batches: BTreeMap<TaskId, (usize, usize)>,
     entries: usize,
     bytes: usize,
 }
@@ -77,17 +74,15 @@ impl DispatchedBatches {
         self.entries < ENTRIES_MAX && self.bytes < EVENTS_BYTES_MAX
     }
 
-    pub(super) fn begin(&mut self, generation: Generation, task: &TaskId, entries: &[(u64, EventBody)]) {
-        // Replace any batch of this task that an earlier incarnation of the proxy dispatched.
-        self.end(generation, task);
+    pub(super) fn begin(&mut self, task: &TaskId, entries: &[(u64, EventBody)]) {
         let bytes = entries.iter().map(|(_, body)| body.bytes()).sum();
-        self.batches.insert((generation, task.clone()), (entries.len(), bytes));
+        self.batches.insert(task.clone(), (entries.len(), bytes));
         self.entries += entries.len();
         self.bytes += bytes;
     }
 
-    pub(super) fn end(&mut self, generation: Generation, task: &TaskId) {
-        if let Some((entries, bytes)) = self.batches.remove(&(generation, task.clone())) {
+    pub(super) fn end(&mut self, task: &TaskId) {
+        if let Some((entries, bytes)) = self.batches.remove(task) {
             self.entries -= entries;
             self.bytes -= bytes;
         }

@@ -198,11 +198,22 @@ const TRACED_BATCHES_MAX: usize = 1_024;
 /// The traces of the events in a batch, by sequence number.
 pub(crate) type EventTraces = Vec<(u64, TraceParent)>;
 
+/// An action for this crate's own I/O driver. [`ControlEvent`] is released, and cannot gain variants.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum DriverRequest {
+    /// Drop the futures of the event handlers that run for this boot of a worker.
+    CancelHandlers(NodeId, Generation),
+    /// Query the tasks of a worker that has restarted, and pass them to [`ShardCore::handle_survivors`].
+    ListSurvivors(NodeId, Generation),
+}
+
 /// The output of the proxies that the I/O driver has not yet acted on. The driver drains it after each call.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     transmits: VecDeque<Transmit>,
     events: VecDeque<ControlEvent>,
+    /// `None` if the driver does not poll for requests.
+    requests: Option<VecDeque<DriverRequest>>,
     /// The exit statuses that workers reported. Each status is queued before the event that reports the end
     /// of its task.
     exit_statuses: VecDeque<(NodeId, TaskId, TaskEnding)>,
@@ -229,6 +240,12 @@ impl Effects {
 
     fn event(&mut self, event: ControlEvent) {
         self.events.push_back(event);
+    }
+
+    fn request(&mut self, request: DriverRequest) {
+        if let Some(requests) = &mut self.requests {
+            requests.push_back(request);
+        }
     }
 
     fn exit_status(&mut self, worker: NodeId, task: TaskId, exit_status: TaskEnding) {

@@ -165,7 +165,7 @@ impl Proxy {
         }
         self.claim = Claim::Redirected;
         self.retire(now);
-        self.boots.report_lost_tasks(now, fx);
+        self.boots.request_survivors(now, fx);
         match (was_handed_over, self.generation()) {
             (true, Some(generation)) => self.boots.reset(generation, fx),
             _ => self.boots.lose(),

@@ -176,8 +176,8 @@ impl Proxy {
         self.apply_placement(now, owners, fx);
         if !matches!(self.claim, Claim::Attaching { .. }) {
             // This node is not claiming the worker, so it will not get the list of tasks that survived a
-            // restart. Report the old tasks as lost now.
-            self.boots.report_lost_tasks(now, fx);
+            // restart.
+            self.boots.request_survivors(now, fx);
         }
     }
 
@@ -214,7 +214,7 @@ impl Proxy {
         assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
         self.boots.lose();
-        self.boots.report_lost_tasks(now, fx);
+        self.boots.request_survivors(now, fx);
         if self.claim != Claim::Redirected {
             self.claim = Claim::None;
         }

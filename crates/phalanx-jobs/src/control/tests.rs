@@ -1,8 +1,9 @@
 //! Tests of a proxy's defenses against misbehaving workers, and of its memory limits.
 
+use super::boots::Boots;
 use super::event_logs::BootLogs;
-use super::limits::{DispatchedBatches, EVENTS_BYTES_MAX, STATES_BYTES_MAX, TASKS_MAX};
-use super::{ControlEvent, Effects, HandledClasses};
+use super::limits::{EVENTS_BYTES_MAX, STATES_BYTES_MAX, TASKS_MAX};
+use super::{ControlEvent, DriverRequest, Effects, HandledClasses, LinkEnd, Proxy};
 use crate::events::{EVENTS_IN_FLIGHT_MAX, LOGS_MAX};
 use crate::session::Violation;
 use crate::wire::{CHECKPOINT_BYTES_MAX, CallId, ClassId, EventBody, EventEntry, Kind, TaskId, TaskSnapshot};
@@ -60,7 +61,7 @@ fn snapshot_count_is_bounded_and_enforced() {
 
 #[test]
 fn event_flood_and_skipped_number_are_violations() {
-    let (mut logs, mut dispatched, mut fx) = (new_logs(), DispatchedBatches::default(), Effects::default());
+    let (mut logs, mut fx) = (new_logs(), Effects::default());
     logs.open(task(1), class(), None);
     let emitted = || EventBody::Emitted(Bytes::new());
     for sequence in 1..=2 * EVENTS_IN_FLIGHT_MAX as u64 {
@@ -76,47 +77,46 @@ fn event_flood_and_skipped_number_are_violations() {
         Ok(true),
         "events of an unknown task are ignored"
     );
-    logs.dispatch_all(now(), &mut dispatched, &mut fx);
+    logs.dispatch_all(now(), &mut fx);
     assert_eq!(batches(&mut fx).len(), 1);
 }
 
 #[test]
 fn gap_through_maximum_number_is_accepted() {
-    let (mut logs, mut dispatched, mut fx) = (new_logs(), DispatchedBatches::default(), Effects::default());
+    let (mut logs, mut fx) = (new_logs(), Effects::default());
     logs.open(task(1), class(), None);
     assert_eq!(logs.receive(event(&task(1), 1, EventBody::Gap { through: u64::MAX })), Ok(false));
     let after = event(&task(1), u64::MAX, EventBody::Emitted(Bytes::new()));
     assert_eq!(logs.receive(after), Ok(true), "no entry can follow the gap");
-    logs.close(now(), |_| false, &mut dispatched, &mut fx);
+    logs.close(now(), |_| false, &mut fx);
 }
 
 #[test]
 fn one_batch_is_dispatched_at_a_time_and_stale_results_are_ignored() {
-    let (mut logs, mut dispatched, mut fx) = (new_logs(), DispatchedBatches::default(), Effects::default());
+    let (mut logs, mut fx) = (new_logs(), Effects::default());
     logs.open(task(1), class(), None);
     for sequence in 1..=3 {
         logs.receive(event(&task(1), sequence, EventBody::Emitted(Bytes::new()))).unwrap();
-        logs.dispatch(now(), &task(1), &mut dispatched, &mut fx);
+        logs.dispatch(now(), &task(1), &mut fx);
     }
     assert_eq!(batches(&mut fx).len(), 1);
     assert!(!logs.is_idle());
     assert_eq!(logs.handled(&task(1), 3, None), None, "the result of another batch is ignored");
     assert!(logs.handled(&task(1), 1, None).is_some());
     assert_eq!(logs.handled(&task(1), 1, None), None);
-    logs.dispatch(now(), &task(1), &mut dispatched, &mut fx);
+    logs.dispatch(now(), &task(1), &mut fx);
     assert_eq!(batches(&mut fx)[0].len(), 2);
 }
 
 #[test]
 fn ended_tasks_are_remembered_while_their_ack_may_be_lost() {
-    let (mut logs, mut dispatched, mut fx) = (new_logs(), DispatchedBatches::default(), Effects::default());
+    let (mut logs, mut fx) = (new_logs(), Effects::default());
     let last = 3 * EVENTS_IN_FLIGHT_MAX as u64;
     for number in 1..=last {
         logs.open(task(number), class(), None);
         let end = EventBody::Ended(crate::outcome::TaskEnd::Stopped);
         logs.receive(event(&task(number), 1, end)).unwrap();
-        logs.dispatch(now(), &task(number), &mut dispatched, &mut fx);
-        dispatched.end(Generation::from_u64(1), &task(number));
+        logs.dispatch(now(), &task(number), &mut fx);
         assert!(logs.handled(&task(number), 1, Some(Bytes::from_static(b"state"))).is_some());
         assert!(!logs.contains(&task(number)), "the ended task's log is removed");
     }
@@ -172,13 +172,13 @@ fn late_link_of_earlier_boot_is_closed() {
 
 #[test]
 fn restart_loses_only_tasks_that_do_not_continue() {
-    let (mut logs, mut dispatched, mut fx) = (new_logs(), DispatchedBatches::default(), Effects::default());
+    let (mut logs, mut fx) = (new_logs(), Effects::default());
     for number in [1, 2] {
         logs.open(task(number), class(), None);
         logs.receive(event(&task(number), 1, EventBody::Emitted(Bytes::new()))).unwrap();
     }
     assert!(!logs.is_done(), "the boot has not been closed yet");
-    logs.close(now(), |id| *id == task(2), &mut dispatched, &mut fx);
+    logs.close(now(), |id| *id == task(2), &mut fx);
     let delivered = std::mem::take(&mut fx.events).into_iter().filter_map(|event| match event {
         ControlEvent::Handle(batch) => Some((batch.task, batch.entries)),
         _ => None,
@@ -188,7 +188,7 @@ fn restart_loses_only_tasks_that_do_not_continue() {
         (u64::MAX, EventBody::Ended(crate::outcome::TaskEnd::Lost)),
     ];
     assert_eq!(delivered.collect::<Vec<_>>(), [(task(1), lost)]);
-    logs.close(now(), |_| false, &mut dispatched, &mut fx);
+    logs.close(now(), |_| false, &mut fx);
     assert!(batches(&mut fx).is_empty(), "the loss is reported only once");
     assert!(logs.handled(&task(1), u64::MAX, None).is_some());
     assert!(logs.is_done());
@@ -208,9 +208,9 @@ fn resume_tasks(logs: &mut BootLogs, count: usize) {
 /// Dispatches an event of task `number`, and returns the saved state that its event handler is restored from,
 /// if any.
 fn restored(logs: &mut BootLogs, number: u64) -> Option<Bytes> {
-    let (mut dispatched, mut fx) = (DispatchedBatches::default(), Effects::default());
+    let mut fx = Effects::default();
     logs.receive(event(&task(number), 2, EventBody::Emitted(Bytes::new()))).unwrap();
-    logs.dispatch(now(), &task(number), &mut dispatched, &mut fx);
+    logs.dispatch(now(), &task(number), &mut fx);
     fx.events.into_iter().find_map(|event| match event {
         ControlEvent::Handle(batch) => batch.restore,
         _ => None,
@@ -255,33 +255,47 @@ fn interrupted_sessions_leave_bounded_number_of_tasks() {
     }
 }
 
-/// A worker sends 1 MiB events for many tasks, over several restarts, to handlers that never return. The
-/// total size of the dispatched events must stay within `EVENTS_BYTES_MAX`.
+fn new_boots() -> (Boots, Effects) {
+    let boots = Boots::new(NodeId::new("w").unwrap(), HandledClasses::default());
+    (boots, Effects { requests: Some([].into()), ..Effects::default() })
+}
+
+/// A worker sends 1 MiB events for many tasks, over several restarts, to handlers that never return.
 #[test]
-fn dispatched_bytes_are_bounded_across_boots() {
-    let (mut dispatched, mut fx, megabyte) =
-        (DispatchedBatches::default(), Effects::default(), Bytes::from(vec![0; 1 << 20]));
-    let mut batch_counts = Vec::new();
-    for boot in 1..=3 {
-        let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(boot));
-        let mut logs = BootLogs::new(worker, generation, HandledClasses::default());
-        let mut flood = None;
-        for number in 1..100 {
-            logs.open(task(number), class(), None);
-            flood = logs.receive(event(&task(number), 1, EventBody::Emitted(megabyte.clone()))).err();
-            if flood.is_some() {
-                break;
-            }
-            logs.dispatch(now(), &task(number), &mut dispatched, &mut fx);
-        }
-        assert_eq!(flood, Some(Violation::Flood));
-        batch_counts.push(batches(&mut fx).len());
-        if boot == 3 {
-            // When a handler of the first boot returns, one deferred batch is dispatched.
-            dispatched.end(Generation::from_u64(1), &task(1));
-            logs.dispatch_held_back(now(), &mut dispatched, &mut fx);
-            assert_eq!(batches(&mut fx).len(), 1);
-        }
+fn stuck_handlers_neither_block_later_boots_nor_accumulate() {
+    let ((mut boots, mut fx), megabyte) = (new_boots(), Bytes::from(vec![0; 1 << 20]));
+    for boot in 1..=7 {
+        boots.begin(now(), Generation::from_u64(boot), &mut fx);
+        let flood = (1..100).map(task).find_map(|task| {
+            let logs = boots.current_mut().unwrap();
+            logs.open(task.clone(), class(), None);
+            let received = logs.receive(event(&task, 1, EventBody::Emitted(megabyte.clone())));
+            boots.dispatch(now(), &task, &mut fx);
+            received.err()
+        });
+        assert_eq!((flood, batches(&mut fx).len()), (Some(Violation::Flood), EVENTS_BYTES_MAX >> 20));
     }
-    assert_eq!(batch_counts, [EVENTS_BYTES_MAX >> 20, 0, 0]);
+    boots.current_mut().unwrap().handled(&task(1), 1, None).unwrap();
+    boots.dispatch_held_back(now(), true, &mut fx);
+    assert_eq!(batches(&mut fx).len(), 1, "a handler that returns frees capacity for one deferred batch");
+    let cancel = |boot| DriverRequest::CancelHandlers(NodeId::new("w").unwrap(), Generation::from_u64(boot));
+    assert_eq!(fx.requests.unwrap(), [1, 2].map(cancel));
+}
+
+#[test]
+fn interrupted_list_of_tasks_loses_only_those_that_the_worker_lacks() {
+    let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(2));
+    let ((mut boots, mut fx), mut proxy) =
+        (new_boots(), Proxy::new(worker.clone(), HandledClasses::default()));
+    boots.begin(now(), Generation::from_u64(1), &mut fx);
+    (1..=3).for_each(|number| boots.current_mut().unwrap().open(task(number), class(), None));
+    boots.begin(now(), generation, &mut fx);
+    boots.current_mut().unwrap().begin(2).unwrap();
+    boots.current_mut().unwrap().resume(snapshot(&task(1), 0)).unwrap();
+    proxy.boots = boots;
+    (0..2).for_each(|_| proxy.lose(now(), LinkEnd::Lost, &mut fx));
+    assert!(batches(&mut fx).is_empty() && !proxy.is_disposable());
+    assert_eq!(fx.requests.take().unwrap(), [DriverRequest::ListSurvivors(worker, generation)]);
+    proxy.boots.handle_survivors(now(), generation, &[task(2)].into(), &mut fx);
+    assert!(matches!(&*fx.events.make_contiguous(), [ControlEvent::Handle(lost)] if lost.task == task(3)));
 }

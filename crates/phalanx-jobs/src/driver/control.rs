@@ -1,8 +1,9 @@
 //! The control node's service, which runs the proxy shards, calls between control nodes, and the
 //! application's calls on this node.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -27,7 +28,7 @@ use crate::ownership::{Directory, Owners};
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
 use crate::spans::{Tracer, current_trace};
-use crate::wire::{CallId, TaskId};
+use crate::wire::{CallId, Instance, TaskId};
 
 /// The number of changes that a subscriber may lag behind before it misses some and is notified of that.
 const CHANGES_MAX: usize = 4_096;
@@ -61,7 +62,7 @@ pub(super) struct Inner {
     pub(super) peers: mpsc::Sender<peers::Input>,
     pub(super) relayed_links: LinkNumbers,
     spawn: Arc<dyn Spawn>,
-    owners: watch::Sender<Arc<dyn Owners>>,
+    pub(super) owners: watch::Sender<Arc<dyn Owners>>,
     /// When this node learned of the current roster.
     roster_since: Mutex<Instant>,
     mass_failure: watch::Receiver<bool>,
@@ -96,7 +97,7 @@ impl ControlService {
         let (changes, _) = broadcast::channel(CHANGES_MAX);
         let (peers, inbox) = mpsc::channel(INBOX_MAX);
         let exit_statuses = Arc::<ExitStatuses>::default();
-        let count = shards.max(1);
+        let (count, list_survivors) = (shards.max(1), Arc::new(OnceLock::new()));
         let (losses, losses_receiver) = watch::channel(vec![LossCounts::default(); count]);
         let shards: Vec<mpsc::Sender<shard::Input>> = (0..count)
             .map(|number| {
@@ -112,6 +113,7 @@ impl ControlService {
                     losses: (number, losses.clone()),
                     peers: peers.downgrade(),
                     tracer: tracer.clone(),
+                    list_survivors: list_survivors.clone(),
                 };
                 spawn.spawn(Box::pin(Shard::new(settings, inbox, sender.downgrade()).run()));
                 sender
@@ -124,7 +126,7 @@ impl ControlService {
         let (owners, owners_receiver) = watch::channel(owners);
         let relayed_links = LinkNumbers::default();
         spawn.spawn(Box::pin(relay::maintain(owners_receiver, peers.downgrade(), relayed_links.clone())));
-        Self(Arc::new(Inner {
+        let inner = Arc::new(Inner {
             boot,
             local,
             peers,
@@ -142,7 +144,16 @@ impl ControlService {
             location_lookups: AtomicU64::new(0),
             callers: CallerCounts::default(),
             tracer,
-        }))
+        });
+        let service = Arc::downgrade(&inner);
+        let list: shard::ListSurvivors = Box::new(move |worker, generation| {
+            service
+                .upgrade()
+                .into_iter()
+                .for_each(|inner| Self(inner).list_survivors(worker.clone(), generation));
+        });
+        list_survivors.get_or_init(|| list);
+        Self(inner)
     }
 
     /// Registers a new link to a worker, to another control node, or to this node's own worker.
@@ -216,6 +227,18 @@ impl ControlService {
             .collect();
         workers.sort_by(|a, b| a.worker.cmp(&b.worker));
         workers
+    }
+
+    /// Returns the tasks of these jobs that run on the workers that this node hosts. Calls no worker.
+    #[doc(hidden)]
+    pub async fn hosted_tasks_of(&self, jobs: BTreeSet<String>) -> Vec<(NodeId, TaskId, Instance)> {
+        let jobs = &Arc::new(jobs);
+        let requests = self.0.local.shards().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
+            shard.send(shard::Input::TasksOf(jobs.clone(), reply)).await.ok()?;
+            response.await.ok()
+        });
+        join_all(requests).await.into_iter().flatten().flatten().collect()
     }
 
     /// Drops this node's state for a lost worker that will not return. Calls on this node, including those

@@ -73,19 +73,29 @@ impl ControlService {
     /// progress is counted from the time of that report.
     ///
     /// The drain runs until it finishes or the service stops, even if the [`Drain`] is dropped. Concurrent
-    /// drains count the same workers, and the earliest deadline applies.
+    /// drains count the same workers, and the earliest deadline applies. If the node stops leaving, the drain
+    /// finishes at once, and releases no worker.
     #[must_use]
     pub fn drain(&self, options: DrainOptions) -> Drain {
         let (sender, progress) = watch::channel(DrainProgress::default());
         let service = self.clone();
-        self.spawn().spawn(Box::pin(async move { service.run_drain(options, sender).await }));
+        let mut owners = self.0.owners.subscribe();
+        let was_leaving = owners.borrow().is_leaving();
+        self.spawn().spawn(Box::pin(async move {
+            let cancelled = async { drop(owners.wait_for(|owners| !owners.is_leaving()).await) };
+            tokio::select! {
+                biased;
+                () = cancelled, if was_leaving => sender.send_modify(|progress| progress.done = true),
+                () = service.run_drain(options, &sender) => {}
+            }
+        }));
         Drain { progress }
     }
 
-    async fn run_drain(self, options: DrainOptions, progress: watch::Sender<DrainProgress>) {
+    async fn run_drain(&self, options: DrainOptions, progress: &watch::Sender<DrainProgress>) {
         // A deadline that overflows the clock means no deadline.
         let deadline = now().checked_add(options.deadline);
-        if !self.watch_drain(deadline, &progress).await {
+        if !self.watch_drain(deadline, progress).await {
             self.release_all().await;
             // Replies to in-flight calls still arrive over the old links.
             let _ = timeout(LINGER, self.handed_over()).await;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::{AbortHandle, Abortable};
 use phalanx_base::{Generation, NodeId, Spawn};
 use tokio::sync::mpsc;
 
@@ -38,6 +39,8 @@ pub(super) struct HandlerStates {
     handlers: EventHandlers,
     states: BTreeMap<(NodeId, TaskId), StoredState>,
     latest_batches: LatestBatches,
+    /// The running handlers, by the numbers of their batches.
+    running: BTreeMap<u64, (NodeId, Generation, AbortHandle)>,
     durations: ByClass<Durations>,
     tracer: Option<Arc<dyn Tracer>>,
 }
@@ -92,6 +95,7 @@ impl HandlerStates {
             handlers,
             states: BTreeMap::new(),
             latest_batches: LatestBatches::default(),
+            running: BTreeMap::new(),
             durations,
             tracer,
         }
@@ -146,8 +150,11 @@ impl HandlerStates {
             class: class.name.clone().into_owned(),
             traces,
         });
+        let (abort, aborted) = AbortHandle::new_pair();
+        self.running.insert(number, (key.0, generation, abort));
         spawn.spawn_user(Box::pin(async move {
-            let (state, checkpoint) = handler.handle(cx, state, entries, scopes).await;
+            let handling = Abortable::new(handler.handle(cx, state, entries, scopes), aborted);
+            let Ok((state, checkpoint)) = handling.await else { return };
             let state = (!ended).then_some(StoredState { class, state });
             let handled = HandledBatch { checkpoint, state, ..handled };
             // A stopped shard no longer tracks its tasks.
@@ -166,10 +173,19 @@ impl HandlerStates {
         {
             durations.note(now().saturating_duration_since(since));
         }
+        self.running.remove(number);
         let is_last = self.latest_batches.end(worker, task, *number);
         if let Some(state) = state.take().filter(|_| is_last && follows) {
             self.states.insert((worker.clone(), task.clone()), state);
         }
+    }
+
+    /// Drops the futures of the handlers that run for one boot of a worker. Their batches never count as handled.
+    pub(super) fn cancel(&mut self, worker: &NodeId, generation: Generation) {
+        let cancelled =
+            self.running.extract_if(.., |_, (node, boot, _)| node == worker && *boot == generation);
+        cancelled.for_each(|(_, (.., handler))| handler.abort());
+        self.latest_batches.forget(worker, |boot, _| boot != generation);
     }
 
     /// Adds the event handler state of each of `tasks` to a handover offer, as long as the offer has space.

@@ -1,13 +1,18 @@
-//! Collects the kept tasks from a starting worker's handlers. A kept task is one that survived a restart of
-//! the worker's process.
+//! Finds the kept tasks, which have survived a restart of a worker's process. The worker collects them from its
+//! handlers. A control node that has no session with the worker queries it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use phalanx_base::Spawn;
-use tokio::time::timeout;
+use phalanx_base::{Generation, NodeId, Spawn};
+use tokio::time::{sleep, timeout};
 
+use super::control::ControlService;
+use super::shard::Input;
+use super::worker_handle::WorkerHandle;
 use crate::registry::{AnyKept, JobHandlers};
+use crate::wire::TaskId;
 
 /// How long a handler is given to report its tasks that outlived the previous worker process. The handler may
 /// have to read the disk for this. The worker has no owner during this time.
@@ -45,4 +50,41 @@ pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) ->
             Vec::new()
         }
     }
+}
+
+/// How long a restarted worker may be unreachable before its earlier tasks count as lost. The worker's proxy
+/// outlasts this.
+const SURVIVORS_TIMEOUT: Duration = Duration::from_secs(60);
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl ControlService {
+    /// Queries a worker in the background, and sends its tasks to the shard of its proxy.
+    pub(super) fn list_survivors(&self, worker: NodeId, generation: Generation) {
+        let (tasks, shard) = (known_tasks(self.worker(worker.clone())), self.0.local.shard(&worker).clone());
+        self.spawn().spawn(Box::pin(async move {
+            // A stopped shard no longer tracks its tasks.
+            let _ = shard.send(Input::Survivors(worker, generation, tasks.await)).await;
+        }));
+    }
+}
+
+/// Returns the running and ended tasks that a worker knows, or none if it does not respond in time.
+async fn known_tasks(worker: WorkerHandle) -> BTreeSet<TaskId> {
+    let query = async {
+        loop {
+            // In this order, a task that ends between the two calls is still listed.
+            if let Ok(running) = worker.tasks().await
+                && let Ok(ended) = worker.ended_tasks().await
+            {
+                return running
+                    .into_iter()
+                    .map(|it| it.task)
+                    .chain(ended.into_iter().map(|it| it.task))
+                    .collect();
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    };
+    timeout(SURVIVORS_TIMEOUT, query).await.unwrap_or_default()
 }

@@ -1,6 +1,7 @@
 //! The I/O driver of one shard, which runs the proxies of many workers on one async task.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
@@ -19,7 +20,8 @@ use crate::call_map::CallMap;
 use crate::carrier::Carrier;
 use crate::config::Config;
 use crate::control::{
-    ControlEvent, DrainProgress, LinkEnd, LossCounts, MissedWorker, ProxyCall, ShardCore, WorkerLink,
+    ControlEvent, DrainProgress, DriverRequest, LinkEnd, LossCounts, MissedWorker, ProxyCall, ShardCore,
+    WorkerLink,
 };
 use crate::counts::{CallTally, CallTimer, ControlCounts};
 use crate::extensions::Extensions;
@@ -27,7 +29,9 @@ use crate::ownership::Owners;
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
-use crate::wire::{CallId, Declined, HostedWorker, Hosting, Kind, Message, Offer, Opening, Wanted};
+use crate::wire::{
+    CallId, Declined, HostedWorker, Hosting, Instance, Kind, Message, Offer, Opening, TaskId, Wanted,
+};
 
 /// A message in a shard driver's inbox.
 pub(super) enum Input {
@@ -45,14 +49,19 @@ pub(super) enum Input {
     Changes(Option<u64>, oneshot::Sender<ShardChanges>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
     WhenDrained(oneshot::Sender<()>),
+    TasksOf(Arc<BTreeSet<String>>, oneshot::Sender<Vec<(NodeId, TaskId, Instance)>>),
     ReleaseAll,
     DrainProgress(oneshot::Sender<DrainProgress>),
     Counts(oneshot::Sender<ControlCounts>),
     Handled(HandledBatch),
+    Survivors(NodeId, Generation, BTreeSet<TaskId>),
     Wanted(NodeId, Wanted),
     Offer(NodeId, Offer),
     Declined(NodeId, Declined),
 }
+
+/// Starts a query that ends with [`Input::Survivors`].
+pub(super) type ListSurvivors = Box<dyn Fn(&NodeId, Generation) + Send + Sync>;
 
 /// The settings and dependencies of a shard's driver.
 pub(super) struct ShardSettings {
@@ -69,6 +78,8 @@ pub(super) struct ShardSettings {
     /// The peer driver's inbox. The reference is weak because the peer driver holds the shards' inboxes.
     pub(super) peers: mpsc::WeakSender<peers::Input>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
+    /// Set as soon as the service that owns the shard exists.
+    pub(super) list_survivors: Arc<OnceLock<ListSurvivors>>,
 }
 
 pub(super) struct Shard {
@@ -91,6 +102,7 @@ pub(super) struct Shard {
     /// The callers of `handed_over` that are waiting for this shard to drain.
     drain_waiters: Vec<oneshot::Sender<()>>,
     alarm: Alarm,
+    list_survivors: Arc<OnceLock<ListSurvivors>>,
     tracer: Option<Arc<dyn Tracer>>,
 }
 
@@ -119,6 +131,7 @@ impl Shard {
             published_losses: LossCounts::default(),
             drain_waiters: Vec::new(),
             alarm: Alarm::default(),
+            list_survivors: settings.list_survivors,
             tracer: settings.tracer,
         }
     }
@@ -203,6 +216,7 @@ impl Shard {
                 self.drain_waiters.push(reply);
             }
             Input::Forget(worker, reply) => drop(reply.send(self.core.handle_forget(&worker))),
+            Input::TasksOf(jobs, reply) => drop(reply.send(self.core.tasks_of(&jobs))),
             Input::ReleaseAll => self.core.release_all(now()),
             Input::DrainProgress(reply) => drop(reply.send(self.core.drain_progress(now()))),
             Input::Counts(reply) => drop(reply.send(self.counts())),
@@ -224,6 +238,7 @@ impl Shard {
                 drop(reply.send(workers.collect()));
             }
             Input::Handled(handled) => self.handle_handled(handled),
+            Input::Survivors(worker, boot, tasks) => self.core.handle_survivors(now(), &worker, boot, &tasks),
             Input::Wanted(by, wanted) => self.core.handle_wanted(now(), &by, &wanted),
             Input::Offer(from, offer) => self.core.handle_offer(now(), from, offer),
             Input::Declined(by, declined) => self.core.handle_declined(now(), &by, &declined),
@@ -275,6 +290,13 @@ impl Shard {
                 }
             } else if let Some((worker, task, exit_status)) = self.core.poll_ending() {
                 self.exit_statuses.insert(&worker, task, exit_status);
+            } else if let Some(request) = self.core.poll_request() {
+                match request {
+                    DriverRequest::CancelHandlers(worker, boot) => self.states.cancel(&worker, boot),
+                    DriverRequest::ListSurvivors(worker, boot) => {
+                        self.list_survivors.get().into_iter().for_each(|list| list(&worker, boot))
+                    }
+                }
             } else if let Some(event) = self.core.poll_event() {
                 self.handle_event(event);
             } else {

@@ -193,7 +193,13 @@ impl Outbox {
     }
 
     fn next_with_unsent(&self) -> Option<TaskId> {
-        let unsent = |(_, log): &(&TaskId, &Log)| log.first_unsent().is_some();
+        // The last quarter of the window is reserved for tasks with nothing in flight. Otherwise, one task whose
+        // handler is stuck would block the events of all others.
+        let is_crowded = self.in_flight >= EVENTS_IN_FLIGHT_MAX / 4 * 3
+            || self.in_flight_bytes >= EVENTS_IN_FLIGHT_BYTES_MAX / 4 * 3;
+        let unsent = |(_, log): &(&TaskId, &Log)| {
+            (!is_crowded || log.in_flight.is_empty()) && log.first_unsent().is_some()
+        };
         let after = self.last_served.as_ref().and_then(|last_served| {
             self.logs.range((std::ops::Bound::Excluded(last_served), std::ops::Bound::Unbounded)).find(unsent)
         });
@@ -220,6 +226,22 @@ mod tests {
 
     fn class() -> ClassId {
         ClassId { name: "test".into(), version: 1 }
+    }
+
+    #[test]
+    fn unacknowledged_task_does_not_block_other_tasks() {
+        for (count, size) in [(2 * EVENTS_IN_FLIGHT_MAX, 0), (12, 1 << 20)] {
+            let mut outbox = Outbox::new(16 << 20);
+            let event = EventBody::Emitted(vec![0; size].into());
+            (1..=2).for_each(|number| outbox.open(task(number), class(), None));
+            (0..count).for_each(|_| assert!(outbox.push(&task(1), event.clone())));
+            while outbox.poll_send().is_some() {}
+            for sequence in 1..=3 {
+                outbox.push(&task(2), event.clone());
+                assert_eq!(outbox.poll_send().unwrap().0, task(2));
+                outbox.ack(&task(2), sequence, None);
+            }
+        }
     }
 
     #[test]

@@ -126,9 +126,15 @@ impl WorkerCore {
         &self.accounts.ledger
     }
 
-    /// Returns the environment variables that name a task's devices.
-    pub(crate) fn device_variables(&self, task: &TaskId) -> Vec<(String, String)> {
-        self.accounts.reservations.get(task).map(|(own, _)| own.environment()).unwrap_or_default()
+    pub(crate) fn reservation(&self, task: &TaskId) -> Option<&Reservation> {
+        self.accounts.reservations.get(task).map(|(own, _)| own)
+    }
+
+    /// Reserves what a kept task had reserved before the worker restarted.
+    pub(crate) fn restore_reservation(&mut self, task: &TaskId, instance: Option<Instance>, encoded: &[u8]) {
+        if let Some(reservation) = self.accounts.ledger.restore(encoded) {
+            self.accounts.reservations.insert(task.clone(), (reservation, instance));
+        }
     }
 
     /// Retains the resources of an ended attempt for a successor that starts after `backoff`, or frees them.

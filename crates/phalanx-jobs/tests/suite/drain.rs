@@ -62,7 +62,7 @@ fn moved_worker_is_counted_and_unconnected_worker_is_reported() {
 }
 
 #[test]
-fn handler_that_never_returns_is_reported_with_its_task() {
+fn handler_that_never_returns_is_reported_and_then_left_behind() {
     let mut world = World::attached();
     world.automatic = false;
     let [task, other] = [world.call("a", start()), world.call("a", start())].map(TaskId);
@@ -77,16 +77,12 @@ fn handler_that_never_returns_is_reported_with_its_task() {
     world.settle();
     let handler = |task: &TaskId| BlockReason::Handler { task: task.clone(), class: class() };
     assert_eq!(blocked(&world), (handler(&task), 7), "the longest-running handler should be reported");
-    // The handover times out after 30 seconds and is retried 10 seconds later. The reason stays the same.
-    for passed in 1..=9 {
-        world.advance(10 * SECOND);
-        assert_eq!(blocked(&world), (handler(&task), 7 + 10 * passed));
-    }
+    world.advance(10 * SECOND);
     assert!(blocked(&world).0.to_string().contains("work's events has not returned for task a@"));
     assert!(world.handle_one("a"));
-    assert_eq!(blocked(&world), (handler(&other), 90), "the other handler should be reported next");
-    assert!(world.handle_one("a"));
-    world.advance(GIVING_STEP_MAX + GIVING_PAUSE);
+    assert_eq!(blocked(&world), (handler(&other), 10), "the other handler should be reported next");
+    world.advance(GIVING_STEP_MAX);
+    assert!(world.handle_one("b") && !world.handle_one("b"), "only the stuck batch should be repeated");
     assert_eq!(counts(&progress(&world)), [1, 1, 0, 0, 0]);
     assert_eq!(world.history.missing(world.worker.boot.generation), []);
 }

@@ -3,7 +3,7 @@
 mod moves;
 mod timers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
@@ -16,10 +16,11 @@ use self::timers::Timers;
 use super::boots::BatchResult;
 use super::change_log::ChangeLog;
 use super::drain::{Blocked, BlockedList, DrainProgress, Draining};
+use super::event_logs::BootLogs;
 use super::mass::{Losses, Presence};
 use super::{
-    ControlEvent, Effects, Handle, HandledClasses, LinkEnd, LossCounts, MissedWorker, Proxy, ProxyCall,
-    WorkerLink,
+    ControlEvent, DriverRequest, Effects, Handle, HandledClasses, LinkEnd, LossCounts, MissedWorker, Proxy,
+    ProxyCall, WorkerLink,
 };
 use crate::config::Config;
 use crate::counts::ControlCounts;
@@ -30,7 +31,8 @@ use crate::ownership::Owners;
 use crate::session::LinkNumber;
 use crate::transmit::Transmit;
 use crate::wire::{
-    CallId, ClassId, Declined, Frame, HostedWorker, Hosting, Kind, Offer, TaskId, TracedFrame, Wanted,
+    CallId, ClassId, Declined, Frame, HostedWorker, Hosting, Instance, Kind, Offer, TaskId, TracedFrame,
+    Wanted,
 };
 
 /// The maximum number of proxies in one shard, so that 16 shards hold a million workers.
@@ -265,6 +267,40 @@ impl ShardCore {
         }
         self.drop_proxy(worker);
         Forgotten::Dropped
+    }
+
+    /// Completes a [`DriverRequest::ListSurvivors`].
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver serves requests"))]
+    pub(crate) fn handle_survivors(
+        &mut self,
+        now: Instant,
+        worker: &NodeId,
+        generation: Generation,
+        tasks: &BTreeSet<TaskId>,
+    ) {
+        if let Some(proxy) = self.proxies.get_mut(worker) {
+            proxy.boots.handle_survivors(now, generation, tasks, &mut self.effects);
+        }
+    }
+
+    /// Returns the next request. The shard makes no requests before the first call. Poll this before the events, so that
+    /// a cancellation cannot hit a later batch.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver serves requests"))]
+    pub(crate) fn poll_request(&mut self) -> Option<DriverRequest> {
+        self.effects.requests.get_or_insert_default().pop_front()
+    }
+
+    /// Returns the tasks of these jobs that run on the workers hosted here.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver lists tasks"))]
+    pub(crate) fn tasks_of(&self, jobs: &BTreeSet<String>) -> Vec<(NodeId, TaskId, Instance)> {
+        let mut found = Vec::new();
+        for (worker, proxy) in self.proxies.iter().filter(|(_, proxy)| proxy.serving().is_some()) {
+            for (task, _, instance) in proxy.boots.current().into_iter().flat_map(BootLogs::running) {
+                let instance = instance.filter(|instance| jobs.contains(instance.job()));
+                found.extend(instance.map(|instance| (worker.clone(), task.clone(), instance.clone())));
+            }
+        }
+        found
     }
 
     /// Removes a proxy and emits [`ControlEvent::Forgotten`].

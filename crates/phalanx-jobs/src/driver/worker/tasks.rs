@@ -20,6 +20,7 @@ use crate::driver::transfers::receive;
 use crate::extensions::Extensions;
 use crate::items::artifact::ArtifactSource;
 use crate::outcome::{Cap, Reason, TaskEnd};
+use crate::ledger::Reservation;
 use crate::registry::{AnyJob, JobHandlers, TaskParts};
 use crate::spans::Scope;
 use crate::transfer::{OutgoingTransfer, TRANSFERS_WAITING_MAX, Transfer};
@@ -83,7 +84,7 @@ impl RunningTasks {
         job: Arc<dyn AnyJob>,
         on_disconnect: OnDisconnect,
         granted_lease: Option<Instant>,
-        devices: Vec<(String, String)>,
+        reservation: Option<&Reservation>,
         scope: Option<Scope>,
         new: NewTask,
     ) {
@@ -99,7 +100,8 @@ impl RunningTasks {
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let life = TaskShared {
-            devices,
+            devices: reservation.map(Reservation::environment).unwrap_or_default(),
+            reservation: reservation.map(Reservation::encode).unwrap_or_default(),
             artifacts: self.artifacts.clone(),
             kept,
             item: None,
