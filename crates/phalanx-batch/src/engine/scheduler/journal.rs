@@ -5,10 +5,11 @@
 //! workers, and grants the items beyond the window at once.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Generation, NodeId};
+use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_jobs::items::Cause;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -138,6 +139,9 @@ impl Tally {
 /// The enlisted workers, each with whether it matches the batch's selector.
 pub(super) type Roll = BTreeMap<NodeId, bool>;
 
+/// A run of a scheduler's own worker, and the items that count a loss if it dies.
+pub(super) type LocalGrants = Option<(Boot, Ranges)>;
+
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Checkpoint {
     pub(crate) tally: Tally,
@@ -146,24 +150,35 @@ pub(crate) struct Checkpoint {
     /// Whether the failures are encoded as a trailing bitmap, which version 0.1.13 would ignore.
     #[serde(skip)]
     pub(crate) is_compact: bool,
+    /// Encoded after the bitmap, if there are any.
+    #[serde(skip)]
+    local: LocalGrants,
 }
 
 impl Checkpoint {
     pub(crate) fn encode(&mut self) -> Bytes {
+        let Some(local) = self.local.as_ref().map(encode) else { return self.encode_tally(false) };
+        [self.encode_tally(true), local].concat().into()
+    }
+
+    fn encode_tally(&mut self, needs_bitmap: bool) -> Bytes {
         // Failures expire only after the upgrade.
         if self.is_compact || self.tally.failed.1 > 0 {
             return encode(&(&*self, &self.tally.failed));
         }
         self.tally.failed_ranges = self.tally.failed.0.runs().collect();
-        let bytes = encode(self);
+        let bytes = if needs_bitmap { encode(&(&*self, <(Bitmap, u64)>::default())) } else { encode(self) };
         self.tally.failed_ranges = Ranges::default();
         bytes
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let (mut this, rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
+        let (mut this, mut rest) = postcard::take_from_bytes::<Self>(bytes).ok()?;
         if !rest.is_empty() {
-            this.tally.failed = postcard::from_bytes(rest).ok()?;
+            (this.tally.failed, rest) = postcard::take_from_bytes(rest).ok()?;
+        }
+        if !rest.is_empty() {
+            this.local = Some(postcard::from_bytes(rest).ok()?);
         }
         for index in std::mem::take(&mut this.tally.failed_ranges).iter().flatten() {
             this.tally.failed.0.set(index, true);
@@ -194,6 +209,9 @@ pub(super) struct Journal {
     pub(super) granted: u64,
     /// Whether the enlisted workers have changed.
     pub(super) needs_checkpoint: bool,
+    /// The local grants for the next checkpoint, and those of the last confirmed one.
+    pub(super) local: LocalGrants,
+    confirmed_local: LocalGrants,
     /// The size of the queue.
     pub(super) bytes: usize,
     /// The number of cancellations in the queue, and in the commit in flight.
@@ -221,6 +239,8 @@ impl Journal {
             granted: stored.limit().min(header.items),
             // A series of short-lived schedulers must not leave ever more pages to replay.
             needs_checkpoint: is_reopened || progress.pages > 0,
+            local: stored.local.clone().filter(|_| !is_reopened),
+            confirmed_local: None,
             bytes: 0,
             cancellations: (0, 0),
             samples: [(now, stored.tally.done.len())].into(),
@@ -262,6 +282,15 @@ impl Journal {
     /// Returns the workers that are enlisted once the commit in flight is confirmed.
     pub(super) fn workers(&self) -> &Roll {
         &self.stored.workers
+    }
+
+    /// Returns the end of the prefix of `items` that is recorded for `boot`, whether or not the commit in flight succeeds.
+    pub(super) fn recorded_end(&self, boot: &Boot, items: &Range<u64>) -> u64 {
+        let end = |local: &LocalGrants| {
+            let (_, recorded) = local.as_ref().filter(|(own, _)| own == boot)?;
+            Some(recorded.within(items.clone()).next().filter(|it| it.start == items.start)?.end)
+        };
+        end(&self.confirmed_local).min(end(&self.stored.local)).unwrap_or(items.start)
     }
 
     fn outstanding(&self) -> u64 {
@@ -314,6 +343,7 @@ impl Journal {
             || self.is_checkpoint_urgent(items);
         let checkpoint = is_due.then(|| {
             self.stored.workers = roll();
+            self.stored.local.clone_from(&self.local);
             self.stored.window =
                 self.outstanding().saturating_mul(2) + 4 * self.stored.workers.len() as u64 + 8;
             self.limit = self.limit.min(self.stored.limit());
@@ -335,6 +365,7 @@ impl Journal {
     /// Ends the commit in flight. `pages` is the new number of pages, if the commit was written.
     pub(super) fn confirm(&mut self, now: Instant, pages: Option<u64>) -> Vec<Receipt> {
         self.progress.pages = pages.unwrap_or(self.progress.pages);
+        self.confirmed_local.clone_from(&self.stored.local);
         (self.limit, self.cancellations.1) = (self.stored.limit(), 0);
         if self.samples.back().is_none_or(|(at, _)| now - *at >= RATE_PERIOD / 16) {
             self.samples.push_back((now, self.live.done.len()));
