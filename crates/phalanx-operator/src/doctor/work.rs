@@ -76,8 +76,8 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
     let finding = |(job, tasks): (&String, Vec<String>)| {
         let description =
             format!("Job {job} no longer exists, but these of its tasks still run: {}.", name_list(&tasks));
-        let remedy = "Stop each with `phalanx task stop TASK`. `phalanx task ls` lists all tasks with their jobs. \
-             If you still need the job, apply its job file again.";
+        let remedy = "If you still need the job, apply its job file again, which replaces the tasks one by one. \
+             Otherwise, stop them all with `phalanx job rm JOB`, which needs the role admin.";
         Finding::new("job-tasks-orphaned", vec![job.clone()], description, remedy)
     };
     jobs.into_iter().map(finding).collect()

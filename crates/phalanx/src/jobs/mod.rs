@@ -7,6 +7,8 @@ mod artifacts;
 mod claims;
 mod edit;
 mod missing_tasks;
+mod removals;
+mod quotas;
 mod service;
 mod supervisor;
 mod task_calls;

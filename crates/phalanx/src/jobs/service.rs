@@ -29,6 +29,8 @@ impl Jobs {
             Self(Arc::new(Inner { records, wall_clock, view, owned: owned.clone(), log: log.clone() }));
         let supervisor = SupervisorDriver::new(cx, owned, log, data, vault);
         cx.spawn(supervisor.run(jobs.clone()));
+        cx.record_table(super::removals::REMOVALS);
+        cx.spawn(jobs.clone().sweep_removed(cx.control.service.clone()));
         leases::start(cx);
         cx.add(jobs);
     }

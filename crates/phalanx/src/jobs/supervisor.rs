@@ -332,6 +332,7 @@ impl SupervisorDriver {
                 self.work.extend(rebased.map(|spec| self.write_job(spec, revision)))
             }
             Err(JobError::BeingRemoved(_)) => {}
+            Err(error @ JobError::TooManyJobs) => tracing::warn!(job = %name, %error, "cannot start a job"),
             Err(error) => tracing::debug!(job = %name, %error, "ignoring a job that the supervisor rejected"),
         }
         if has_new_grace {

@@ -1,11 +1,12 @@
-//! Finds the running tasks of jobs that no longer exist. Nothing supervises or stops such tasks.
+//! Finds the running tasks of jobs that no longer exist. Unless its job was removed, such a task runs until an
+//! operator decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::{StreamExt, stream};
-use phalanx::{Instance, NodeId};
+use phalanx::{Jobs, NodeId};
 
 use crate::api::jobs::ListJobs;
 use crate::api::{Context, Notice};
@@ -64,7 +65,7 @@ async fn tasks_outside(
     let (mut responses, mut found) = (queries.buffer_unordered(ASKED_AT_ONCE_MAX), BTreeMap::new());
     while let Some((node, tasks)) = responses.next().await {
         for task in tasks {
-            let instance = task.instance.filter(|instance| is_supervised(instance, &node));
+            let instance = task.instance.filter(|instance| Jobs::is_supervised(instance, &node));
             if let Some(instance) = instance.filter(|instance| !jobs.contains(instance.job())) {
                 found.insert((node.clone(), shown(&node, &task.task)), instance.job().to_owned());
             }
@@ -73,17 +74,11 @@ async fn tasks_outside(
     found
 }
 
-/// Returns whether an instance is named as a job's supervisor names it. An application that numbers its own
-/// attempts needs no job.
-fn is_supervised(instance: &Instance, worker: &NodeId) -> bool {
-    instance.name().starts_with('#') || instance.name() == worker.as_str()
-}
-
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
     use phalanx::{
-        Config, Control, Count, JobHandler, Jobs, Nothing, OperatorRole, Permissions, Secret, Signal,
+        Config, Control, Count, Instance, JobHandler, Nothing, OperatorRole, Permissions, Secret, Signal,
         TaskContext, job_class,
     };
     use test_kit::until;
@@ -102,7 +97,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn only_tasks_of_a_missing_job_are_reported() {
+    async fn tasks_of_a_missing_job_are_reported_and_stop_only_after_its_removal() {
         let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
         let control = builder.config(Config::local()).job::<Idle>(Idle).start().await.unwrap();
         control.wait_ready().await.unwrap();
@@ -133,5 +128,25 @@ mod tests {
         let nodes = cx.nodes().await.unwrap().nodes;
         let found = orphaned_tasks(&cx, &facts, &nodes).await.unwrap();
         assert_eq!(found, [(name, "gone".to_owned())].into());
+
+        // No supervisor knows this task, as if its worker had been forgotten.
+        let spec = Jobs::spec::<Idle>("old".parse().unwrap(), &(), Count::Exactly(0)).unwrap();
+        let old = control.jobs().apply(spec).await.unwrap().name;
+        let _leftover = start("old", "#0").await;
+        control.jobs().remove(&old).await.unwrap();
+        until("the leftover ends", async || control.tasks().await.tasks.len() == 3).await;
+
+        let remove = async |role, job: &str| {
+            let cx = Door::new(&control).context(&Visitor::new("anna", Permissions::new(role)));
+            cx.remove_job(job.parse().unwrap()).await.is_ok()
+        };
+        assert!(!remove(OperatorRole::Run, "gone").await && !remove(OperatorRole::Admin, "own").await);
+        assert!(remove(OperatorRole::Admin, "gone").await);
+        orphan.output().await.unwrap();
+        // A task that is younger than the removal belongs to a later job, whose records were lost.
+        let (_younger, marker) = (start("gone", "#1").await, start("marker", "#0").await);
+        assert!(remove(OperatorRole::Admin, "marker").await);
+        marker.output().await.unwrap();
+        assert_eq!(control.tasks().await.tasks.len(), 3);
     }
 }
