@@ -6,7 +6,7 @@ use phalanx::{
     BlockReason, Control, DrainOptions, EventContext, EventHandler, JobClass, JobHandler, NodeId, Nothing,
     TaskContext, TaskId,
 };
-use tests::{Cluster, EntryKind, Probe, ProbeEvent, ProbeRequest, Work, soon};
+use tests::{Cluster, EntryKind, Probe, ProbeEvent, ProbeRequest, Work, soon, until};
 use tokio::sync::watch;
 
 /// A job class whose event handler blocks until a gate opens.
@@ -133,6 +133,7 @@ async fn workers_left_at_drain_deadline_are_released_and_reported() {
         .await
         .unwrap();
     assert_eq!(again.borrow()[1], stayer);
+    until("the stuck handler is dropped", async || shut.receiver_count() == 2).await;
     shut.send_replace(None);
     soon("the drained node shuts down", leaver.shutdown()).await;
     cluster.shutdown().await;
@@ -163,6 +164,25 @@ async fn drained_node_hosts_no_workers_but_forwards_calls() {
     for (entry, number) in cluster.record.wait_events(task.id(), seen + 10).await.iter().zip(1..) {
         assert_eq!((entry.sequence, &entry.what), (number, &EntryKind::Event(ProbeEvent::Number(number))));
     }
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_drain_ends_and_the_workers_return() {
+    let Gated { cluster, leaver, shut, .. } = gated(["undo-c1", "undo-c2"], "undo-w").await;
+    let is_owner = async || cluster.worker("undo-w").owner().as_ref() == Some(leaver.id());
+    let blocked = leaver.drain(DrainOptions::default()).await;
+    assert!(leaver.cancel_drain().await);
+    assert_eq!(soon("the blocked drain ends", blocked.finished()).await.released, 0);
+    assert!(is_owner().await);
+
+    shut.send_replace(None);
+    soon("the second drain finishes", leaver.drain(DrainOptions::default()).await.finished()).await;
+    until("the worker has moved", async || !is_owner().await).await;
+    assert!(leaver.cancel_drain().await);
+    until("the worker returns", is_owner).await;
+    soon("the node shuts down", leaver.shutdown()).await;
+    assert!(!leaver.cancel_drain().await);
     cluster.shutdown().await;
 }
 

@@ -27,6 +27,7 @@ impl ControlSide {
     /// Starts handing all of this node's workers over to other control nodes. Returns once those have been
     /// notified.
     pub async fn drain(&self, options: DrainOptions) -> Drain {
+        let _changing = self.signals.changing_drain.lock().await;
         // If membership has stopped, there is no node to notify and no worker left to hand over.
         if self.membership.drain().await.is_ok() {
             // Wait until the ownership shows this node as leaving. The proxy shards get the new ownership
@@ -34,6 +35,14 @@ impl ControlSide {
             let _ = self.ownership.clone().wait_for(Ownership::is_leaving).await;
         }
         self.service.drain(options)
+    }
+
+    /// Makes this node host workers again. Returns `false` if it is shutting down or has stopped.
+    pub async fn cancel_drain(&self) -> bool {
+        let _changing = self.signals.changing_drain.lock().await;
+        !self.signals.withdraw.is_cancelled()
+            && self.membership.cancel_drain().await.is_ok()
+            && self.ownership.clone().wait_for(|ownership| !ownership.is_leaving()).await.is_ok()
     }
 }
 

@@ -161,6 +161,27 @@ fn a_persistent_drain_outlasts_a_graceful_restart_of_the_worker() {
 }
 
 #[test]
+fn a_kept_task_keeps_its_reservation_when_the_worker_restarts() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    let script = format!("touch {}; exec sleep 1000", env.path("up").display());
+    let process = format!("[process]\nprogram = \"sh\"\narguments = [\"-c\", {script:?}]\nkeep = true");
+    let job = format!("name = \"kept\"\ncount = 1\n[needs]\ncores = 0.5\n{process}");
+    fs::write(env.path("job.toml"), job).unwrap();
+    cluster.cli(&["job", "apply", "job.toml"]).exits_with(0);
+    eventually("the program runs", || fs::remove_file(env.path("up")).ok());
+    cluster.worker.signal(Signal::KILL);
+    cluster.worker.wait();
+    cluster.worker = env
+        .agent("worker-1", &["--role", "worker", "--config", "worker.toml", "--discover", &cluster.listen]);
+    eventually("the cores are reserved again", || {
+        cluster.cli(&["node", "describe", "worker-1"]).out.contains("cores 0.5/").then_some(())
+    });
+    assert!(!env.path("up").exists(), "the program must not have started again");
+    cluster.cli(&["job", "rm", "kept", "--wait"]).exits_with(0);
+}
+
+#[test]
 fn a_forced_drain_bounds_the_grace_period_of_per_node_jobs() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);

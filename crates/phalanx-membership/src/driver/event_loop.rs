@@ -101,6 +101,7 @@ impl<S: DatagramSocket> EventLoop<S> {
         match command {
             Some(Command::Activate) => self.core.activate(now),
             Some(Command::Drain) => self.core.drain(now),
+            Some(Command::CancelDrain) => self.core.cancel_drain(now),
             Some(Command::MoveTo(addresses)) => self.core.move_to(now, addresses),
             Some(Command::Leave(waiter)) => {
                 self.leave_waiters.push(waiter);

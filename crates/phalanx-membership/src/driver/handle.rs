@@ -14,6 +14,7 @@ use crate::{ClusterView, MemberEvent, RemoveError};
 pub(super) enum Command {
     Activate,
     Drain,
+    CancelDrain,
     MoveTo(AddressList),
     /// Leave the cluster. The reply is sent once the node has left.
     Leave(oneshot::Sender<()>),
@@ -93,6 +94,14 @@ impl MembershipHandle {
     /// Returns [`Stopped`] if the driver has stopped.
     pub async fn drain(&self) -> Result<(), Stopped> {
         self.commands.send(Command::Drain).await.map_err(|_| Stopped)
+    }
+
+    /// Undoes [`drain`](Self::drain). Cancellation safe, like [`activate`](Self::activate).
+    ///
+    /// # Errors
+    /// Returns [`Stopped`] if the driver has stopped.
+    pub async fn cancel_drain(&self) -> Result<(), Stopped> {
+        self.commands.send(Command::CancelDrain).await.map_err(|_| Stopped)
     }
 
     /// Changes the node's advertised addresses, for example after its network has changed.

@@ -86,6 +86,8 @@ pub struct Membership {
     evict_at: Option<Instant>,
     /// Whether the roster has changed since the last `MemberEvent::Updated`.
     roster_changed: bool,
+    /// The standing to which a cancelled drain returns.
+    undrained: Standing,
     revision: u64,
     counters: Counters,
 }
@@ -119,6 +121,7 @@ impl Membership {
             remind_at: None,
             evict_at: None,
             roster_changed: true,
+            undrained: Standing::Joining,
             revision: 0,
             counters: Counters::default(),
             config,
@@ -260,15 +263,24 @@ impl Membership {
     /// Marks the node as ready to own ring partitions, changing `Joining` to `Active`. It has no effect in
     /// other states.
     pub fn activate(&mut self, now: Instant) {
+        self.undrained = Standing::Active;
         if self.roster.own().standing == Standing::Joining {
             self.write_own(now, Standing::Active);
         }
     }
 
-    /// Starts to drain the node, changing `Joining` or `Active` to `Draining`. This cannot be undone.
+    /// Starts to drain the node, changing `Joining` or `Active` to `Draining`.
     pub fn drain(&mut self, now: Instant) {
         if self.roster.own().standing < Standing::Draining {
+            self.undrained = self.roster.own().standing;
             self.write_own(now, Standing::Draining);
+        }
+    }
+
+    /// Undoes [`drain`](Self::drain). It has no effect unless the node is `Draining`.
+    pub fn cancel_drain(&mut self, now: Instant) {
+        if self.roster.own().standing == Standing::Draining {
+            self.write_own(now, self.undrained);
         }
     }
 

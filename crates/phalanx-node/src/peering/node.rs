@@ -115,7 +115,7 @@ impl ControlSide {
     }
 }
 
-/// The signals between a control node's shutdown and its discovery tasks.
+/// The signals between a control node's shutdown, its drain and its discovery tasks.
 #[derive(Clone, Default)]
 pub(crate) struct ShutdownSignals {
     /// Cancelled to request that the node's announcements be withdrawn.
@@ -124,6 +124,8 @@ pub(crate) struct ShutdownSignals {
     pub(crate) is_withdrawn: CancellationToken,
     /// Cancelled to stop discovery and dialling.
     pub(crate) stop_dialling: CancellationToken,
+    /// Serializes the start and the cancellation of the node's drain, because each waits for its effect.
+    pub(crate) changing_drain: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// A worker whose link was cut, with its last address.

@@ -39,6 +39,7 @@ use crate::event::events::ClusterEvents;
 use crate::jobs::Jobs;
 use crate::labels::{LabelTable, LabelsChangeError};
 use crate::missing::{Missing, MissingWorker};
+use crate::services::drain_cancellation::DrainCancellations;
 use crate::services::drains::DrainTable;
 use crate::services::machines::MachineTable;
 pub use builder::ControlBuilder;
@@ -300,9 +301,9 @@ impl Control {
         self.node.wait_ready().await
     }
 
-    /// Hands all of this node's workers over to other control nodes, and accepts no new ones. This cannot be
-    /// undone. The node stays in the cluster and keeps serving calls until [`shutdown`](Self::shutdown) or a
-    /// restart. The handover is transparent to callers and event handlers.
+    /// Hands all of this node's workers over to other control nodes, and accepts no new ones until
+    /// [`cancel_drain`](Self::cancel_drain) or a restart. The node stays in the cluster and keeps serving calls
+    /// until [`shutdown`](Self::shutdown). The handover is transparent to callers and event handlers.
     ///
     /// The returned [`Drain`] reports progress and what blocks the remaining workers. Workers that remain at
     /// the deadline are released and find a new owner themselves. Workers stay if no other control node can
@@ -312,6 +313,12 @@ impl Control {
     /// [`Drain`] is dropped.
     pub async fn drain(&self, options: DrainOptions) -> Drain {
         self.node.control().drain(options).await
+    }
+
+    /// Undoes [`drain`](Self::drain), whether or not it has finished. The node's share of the workers returns by
+    /// handovers. Returns `false`, and changes nothing, if the node is shutting down or has stopped.
+    pub async fn cancel_drain(&self) -> bool {
+        self.node.control().cancel_drain().await
     }
 
     /// Leaves the cluster gracefully. Hands every worker over to another control node within a minute, as
@@ -555,6 +562,13 @@ impl Control {
     #[must_use]
     pub fn machines(&self) -> MachineTable {
         MachineTable::new(self.records().clone())
+    }
+
+    /// Returns the channel on which control nodes cancel each other's drains of workers.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn drain_cancellations(&self) -> &DrainCancellations {
+        self.node.service()
     }
 
     /// Returns the workers that operators have drained.

@@ -2,6 +2,7 @@
 //!
 //! Services start in the listed order, and each phase of a shutdown runs in the reverse order.
 
+pub(crate) mod drain_cancellation;
 pub(crate) mod drains;
 pub(crate) mod machines;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use crate::missing::Missing;
 pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limits: ClientSettings) {
     cx.add(log.clone());
     LabelTable::start(cx);
+    drain_cancellation::DrainCancellations::start(cx);
     cx.record_table(machines::TABLE);
     Missing::start(cx);
     phalanx_broker::internal::start(cx, mqtt_limits);

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, JobSpec, NodeId, Permissions, SystemWallClock, WallClock, WorkerHandle};
 use schemars::JsonSchema;
@@ -115,6 +116,24 @@ pub(super) async fn remove_record(cx: &Context, worker: &WorkerHandle) -> Result
     Ok(())
 }
 
+/// Ends the drains and stops of a worker on all control nodes, if the worker responds.
+pub(super) async fn cancel_everywhere(cx: &Context, worker: &WorkerHandle) -> Result<(), ApiError> {
+    let Ok(control) = cx.control() else { return Ok(()) };
+    let (name, is_drained) = (worker.id(), DrainKind::of(&worker.labels().await?).is_some());
+    for node in control.drain_cancellations().cancel(name).await.iter().filter(|_| is_drained) {
+        cx.warn(format!(
+            "the control node {node} has not confirmed the cancellation; if it runs the drain of {name}, repeat \
+             this command there"
+        ));
+    }
+    Ok(())
+}
+
+fn cancelled(worker: &NodeId, is_stop: bool) -> ApiError {
+    let work = if is_stop { "stop" } else { "drain" };
+    ApiError::failed(format!("the {work} was cancelled: {worker} was made ready"))
+}
+
 /// Runs `drain`, which is recorded with this node as its runner, and then records that it has ended.
 async fn run_recorded(
     control: &Control,
@@ -188,7 +207,7 @@ async fn resume(cx: &Context, control: &Control, key: &Key, former: &NodeId) -> 
         return Ok(());
     }
     tracing::info!(%worker, %former, "resuming a drain");
-    let (sender, progress) = watch::channel(Progress::default());
+    let sender = watch::Sender::new(Progress::default());
     let (reporting, control) = (cx.detached().with_notices(drains::record(sender.clone())), control.clone());
     let work = async move {
         let drain = async {
@@ -198,19 +217,26 @@ async fn resume(cx: &Context, control: &Control, key: &Key, former: &NodeId) -> 
         };
         run_recorded(&control, &worker, record.deadline_ms, Box::pin(drain)).await
     };
-    cx.state.drains.spawn(key.clone(), progress, report_outcome(key.0.clone(), sender, work))
+    spawn(cx, key.clone(), sender, work)
 }
 
-async fn report_outcome(
-    worker: NodeId,
+/// Runs `work` in the background until it ends or is cancelled, and reports its outcome.
+fn spawn(
+    cx: &Context,
+    key: Key,
     progress: watch::Sender<Progress>,
-    work: impl Future<Output = Result<(), ApiError>>,
-) {
-    let outcome = work.await;
-    if let Err(error) = &outcome {
-        tracing::warn!(%worker, %error, "a drain or stop has failed");
-    }
-    progress.send_modify(|progress| progress.outcome = Some((Instant::now(), outcome)));
+    work: impl Future<Output = Result<(), ApiError>> + Send + 'static,
+) -> Result<(), ApiError> {
+    let ((worker, is_stop), work) = (key.clone(), Box::pin(work));
+    let cancellation = cx.control().ok().map(|control| control.drain_cancellations().cancelled(&worker));
+    cx.state.drains.spawn(key, progress.subscribe(), async move {
+        let outcome = tokio::select! {
+            biased;
+            Some(()) = OptionFuture::from(cancellation) => Err(cancelled(&worker, is_stop)),
+            outcome = work => outcome.inspect_err(|error| tracing::warn!(%worker, %error, "a drain or stop has failed")),
+        };
+        progress.send_modify(|progress| progress.outcome = Some((Instant::now(), outcome)));
+    })
 }
 
 /// Start stopping a worker and its tasks. The operation continues after the response.
@@ -311,7 +337,7 @@ impl ApiOperation for WaitForNode {
                         continue;
                     }
                     Some(_) => format!("the {work} of {node} ended unexpectedly: see the control node's log"),
-                    None => format!("the {work} was cancelled: {node} was made ready"),
+                    None => return Err(cancelled(&key.0, key.1)),
                 };
                 return Err(ApiError::failed(error));
             }
@@ -327,7 +353,7 @@ async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
 ) -> Result<DrainProgress, ApiError> {
     let (node, (sender, mut progress)) = (key.0.clone(), watch::channel(Progress::default()));
     let work = work(Leaving::new(cx.detached().with_notices(drains::record(sender.clone())), &node).await?);
-    cx.state.drains.spawn(key, progress.clone(), report_outcome(node.clone(), sender, Box::pin(work)))?;
+    spawn(cx, key, sender, work)?;
     // An error means that the work was cancelled or replaced before its first report.
     drop(progress.wait_for(|progress| progress.count > 0 || progress.outcome.is_some()).await);
     let Progress { mut reports, outcome, .. } = progress.borrow().clone();
@@ -335,5 +361,69 @@ async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
         (Some(Notice::Progress { json, .. }), _) => serde_json::from_value(json).map_err(ApiError::failed),
         (_, Some((_, Err(error)))) => Err(error),
         _ => Ok(DrainProgress::new(&node, &cx.calls().await?.worker(&node).stop_progress().await?)),
+    }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+mod tests {
+    use phalanx::{Config, Instance, JobHandler, Nothing, Secret, TaskContext, TaskState, job_class};
+    use test_kit::until;
+
+    use super::*;
+    use crate::api::nodes::ReadyNode;
+
+    job_class! { struct Endless = "endless", version 1 { task: () => () } }
+
+    impl JobHandler<Endless> for Endless {
+        async fn task(&self, _cx: TaskContext<Endless>, (): ()) -> Result<(), Nothing> {
+            std::future::pending().await
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_drain_ends_wherever_and_whenever_its_worker_is_made_ready() {
+        let secret = Secret::random();
+        let builder = |name| {
+            Control::builder("media", &secret)
+                .id(name)
+                .listen("127.0.0.1:0")
+                .config(Config::local())
+                .expected_controls(2)
+        };
+        let first = builder("c1").job::<Endless>(Endless).start().await.unwrap();
+        let second = builder("c2").peers(first.local_addr()).start().await.unwrap();
+        tokio::try_join!(first.wait_ready(), second.wait_ready()).unwrap();
+        let [runner, other] = [&first, &second]
+            .map(|node| Door::new(node).context(&Visitor::new("anna", Permissions::new(Admin))));
+        let (worker, name) = (first.worker(first.id()), || Text(first.id().clone()));
+        let drain = || DrainNode { name: name(), deadline: None, force: true, grace: None, persist: false };
+        let outcome = async || {
+            tokio::time::timeout(
+                JobSpec::STOP_GRACE / 2,
+                runner.invoke(WaitForNode { name: name(), stop: false }),
+            )
+            .await
+            .unwrap()
+        };
+
+        // The worker is drained again before the first node's next check.
+        let task = worker.start::<Endless>(()).await.unwrap();
+        runner.invoke(drain()).await.unwrap();
+        other.invoke(ReadyNode { name: name() }).await.unwrap();
+        worker.drain().await.unwrap();
+        assert_eq!(outcome().await.unwrap_err().message, cancelled(first.id(), false).message);
+        worker.kill_task(task.id()).await.unwrap();
+        worker.take_tasks().await.unwrap();
+
+        // The drain waits for a per-node task, and would then stop every other task.
+        let per_node = worker.clone().for_instance(Instance::new("logs", "c1", 1).unwrap());
+        let task = per_node.start::<Endless>(()).await.unwrap();
+        runner.invoke(drain()).await.unwrap();
+        let is_stopping =
+            async || worker.task_details(task.id()).await.unwrap().unwrap().state == TaskState::Stopping;
+        until("the per-node task is asked to stop", is_stopping).await;
+        worker.take_tasks().await.unwrap();
+        assert!(outcome().await.unwrap_err().message.contains("accepts tasks again"));
     }
 }

@@ -138,6 +138,7 @@ impl ApiOperation for ReadyNode {
     async fn run(self, cx: &Context) -> Result<NodeStatusChange, ApiError> {
         let worker = cx.calls().await?.worker(&self.name.0);
         drain::remove_record(cx, &worker).await?;
+        drain::cancel_everywhere(cx, &worker).await?;
         let status = worker.take_tasks().await?;
         cx.state.drains.cancel(&self.name);
         Ok(NodeStatusChange { node: self.name.to_string(), status: word(status) })

@@ -311,6 +311,9 @@ impl Leaving {
         loop {
             let progress = self.worker.stop_progress().await?;
             self.report_progress(&progress);
+            if progress.status == NodeStatus::Ready {
+                return Err(self.ready_again());
+            }
             if !self.worker.tasks().await?.iter().any(|task| tasks.contains_key(&task.task)) {
                 return Ok(());
             }
@@ -337,12 +340,7 @@ impl Leaving {
                 NodeStatus::Stopped => return Ok(()),
                 // A drain has begun in the meantime.
                 NodeStatus::Standby if progress.tasks == 0 => return Ok(()),
-                NodeStatus::Ready => {
-                    let node = self.worker.id();
-                    return Err(ApiError::failed(format!(
-                        "{node} accepts tasks again: it was made ready, or has restarted"
-                    )));
-                }
+                NodeStatus::Ready => return Err(self.ready_again()),
                 _ => {}
             }
             if Instant::now() >= deadline {
@@ -350,6 +348,13 @@ impl Leaving {
             }
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    fn ready_again(&self) -> ApiError {
+        ApiError::failed(format!(
+            "{} accepts tasks again: it was made ready, or has restarted",
+            self.worker.id()
+        ))
     }
 
     fn report_progress(&mut self, progress: &StopProgress) {
