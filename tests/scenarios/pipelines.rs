@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use phalanx::prelude::*;
-use phalanx::{BatchErrorKind, BatchState, Pipeline, Resources, StateMode};
+use phalanx::{BatchErrorKind, BatchSettings, BatchState, Pipeline, Resources, StateMode};
 use phalanx_batch::internal::{Change, Principal, Request, Response, Status};
 use tests::{Cluster, soon, until};
 use tokio::sync::watch;
@@ -96,6 +96,30 @@ async fn assert_succeeds(pipeline: &Pipeline) {
     let mut sizes = pipeline.step::<Measure>("measure").await.unwrap().outputs().await.unwrap();
     sizes.sort_unstable();
     assert_eq!(sizes, Vec::from_iter(0..usize::from(ITEMS)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hanging_item_is_found_cancelled_and_retried() {
+    let mut cluster = Cluster::start(&["control"], &[]).await;
+    let (handlers, control) = (Handlers::add_worker(&mut cluster).await, cluster.control("control").clone());
+    let (pipeline, gated) = (submit(&control).await, u64::from(GATED));
+    let make = pipeline.step::<Make>("make").await.unwrap();
+    let expected = Some(BTreeMap::from([(gated, "worker".parse::<NodeId>().unwrap())]));
+    until("only the gated item runs", async || make.running_items().await.unwrap() == expected).await;
+    pipeline.set(BatchSettings::new().priority(1)).await.unwrap();
+    assert_eq!(make.cancel_items(&[0, gated]).await.unwrap(), [gated]);
+    assert_eq!(soon("the pipeline ends", pipeline.wait()).await, Ok(BatchState::Failed));
+
+    handlers.verdict.send_replace(Some(false));
+    pipeline.retry_with(BatchSettings::new().priority(2)).await.unwrap();
+    assert_eq!(soon("the retry ends", pipeline.wait()).await, Ok(BatchState::Failed));
+    let steps = status(&control, "p").await.steps;
+    assert_eq!(Vec::from_iter(steps.iter().map(|step| step.spec.priority)), [2, 1, 1]);
+
+    handlers.verdict.send_replace(Some(true));
+    make.retry_items(&[gated]).await.unwrap();
+    assert_succeeds(&pipeline).await;
+    cluster.shutdown().await;
 }
 
 /// An admin who may run only the first step.

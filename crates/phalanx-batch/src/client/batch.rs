@@ -5,6 +5,7 @@ use std::fmt::{self, Debug};
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use phalanx_base::NodeId;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
@@ -83,6 +84,24 @@ impl<C: JobClass> Batch<C> {
     /// Returns the current state and counts.
     pub async fn progress(&self) -> Result<BatchProgress, BatchError> {
         self.batches.progress(self.id).await
+    }
+
+    /// Returns the worker of each running item by the item's index, or `None` while the batch's scheduler cannot tell.
+    /// An item on an unreachable worker is listed until it counts as [lost](crate::BatchBuilder::lost_after).
+    pub async fn running_items(&self) -> Result<Option<BTreeMap<u64, NodeId>>, BatchError> {
+        let (mut workers, mut next) = (BTreeMap::new(), Some(0));
+        while let Some(first) = next {
+            let request = Request::RunningItems(self.id, first..u64::MAX);
+            let Response::RunningItems(page) = self.batches.call(request).await? else {
+                return Err(unexpected());
+            };
+            if !page.is_known {
+                return Ok(None);
+            }
+            workers.extend(page.items.into_iter().map(|item| (item.index, item.worker)));
+            next = page.next;
+        }
+        Ok(Some(workers))
     }
 
     /// Waits until the batch has succeeded, failed or been cancelled, and returns that state.
@@ -187,6 +206,26 @@ impl<C: JobClass> Batch<C> {
         self.change(Change::Cancel).await
     }
 
+    /// Cancels up to 4,096 items, which then count as failed. Does not wait for their handlers to return.
+    ///
+    /// Returns the indexes of the cancelled items. The other items, or the batch, had already ended.
+    pub async fn cancel_items(&self, indexes: &[u64]) -> Result<Vec<u64>, BatchError> {
+        let request = Request::CancelItems { id: self.id, indexes: indexes.to_vec(), kills: true, cursor: 0 };
+        match self.batches.call(request).await? {
+            Response::Indexes(cancelled) => Ok(cancelled.into_iter().flatten().collect()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Runs these failed or cancelled items again, and leaves the other failures.
+    pub async fn retry_items(&self, indexes: &[u64]) -> Result<(), BatchError> {
+        if indexes.is_empty() {
+            return Ok(());
+        }
+        let (id, round) = (self.id, self.batches.round(self.id).await?);
+        self.batches.call(Request::RetryItems { id, round, indexes: indexes.to_vec() }).await.map(drop)
+    }
+
     /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
     pub async fn retry(&self) -> Result<(), BatchError> {
         self.batches.retry(self.id).await
@@ -194,18 +233,12 @@ impl<C: JobClass> Batch<C> {
 
     /// Like [`retry`](Self::retry), with new settings. Fails without any effect if no worker could run the items.
     pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.amend(settings, Some(Vec::new())).await
+        self.batches.amend(self.id, settings, Some(Vec::new())).await
     }
 
     /// Changes settings such as the priority or the limit on running items. Running items are not affected.
     pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.amend(settings, None).await
-    }
-
-    async fn amend(&self, settings: BatchSettings, retry: Option<Vec<u64>>) -> Result<(), BatchError> {
-        let status = self.batches.status(self.id, Duration::ZERO, RETRY_TIMEOUT).await?;
-        let amendment = Amendment::new(&status, settings.0, retry)?;
-        self.batches.call(Request::Amend(self.id, Box::new(amendment))).await.map(drop)
+        self.batches.amend(self.id, settings, None).await
     }
 
     /// Deletes a finished batch with its results, and frees its name.
@@ -259,13 +292,28 @@ impl Batches {
         }
     }
 
+    pub(super) async fn amend(
+        &self,
+        id: BatchId,
+        settings: BatchSettings,
+        retry: Option<Vec<u64>>,
+    ) -> Result<(), BatchError> {
+        let status = self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?;
+        let amendment = Amendment::new(&status, settings.0, retry)?;
+        self.call(Request::Amend(id, Box::new(amendment))).await.map(drop)
+    }
+
     pub(super) async fn retry(&self, id: BatchId) -> Result<(), BatchError> {
-        // An outdated round would make the request look like a repetition, which has no effect.
+        self.change(id, Change::Retry(self.round(id).await?)).await
+    }
+
+    async fn round(&self, id: BatchId) -> Result<u32, BatchError> {
+        // An outdated round would make a retry look like a repetition, which has no effect.
         let status = self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?;
         if status.is_stale {
             return Err(BatchError::no_quorum());
         }
-        self.change(id, Change::Retry(status.round)).await
+        Ok(status.round)
     }
 
     pub(super) async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {

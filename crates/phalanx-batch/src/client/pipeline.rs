@@ -8,7 +8,7 @@ use phalanx_jobs::items::BatchId;
 
 use super::builder::Source;
 use super::schedules::template_name;
-use super::{Batch, BatchBuilder, BatchProgress, Batches, unexpected};
+use super::{Batch, BatchBuilder, BatchProgress, BatchSettings, Batches, unexpected};
 use crate::backend::{Change, Request, Response, Start};
 use crate::error::BatchError;
 use crate::model::BatchState;
@@ -220,6 +220,16 @@ impl Pipeline {
     /// Runs the failed items again, and then whatever depends on them. No success runs again.
     pub async fn retry(&self) -> Result<(), BatchError> {
         self.batches.retry(self.id).await
+    }
+
+    /// Like [`retry`](Self::retry), with new settings for the steps that have failed items.
+    pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.batches.amend(self.id, settings, Some(Vec::new())).await
+    }
+
+    /// Changes the settings of all steps that have not succeeded. A retention applies to every step.
+    pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.batches.amend(self.id, settings, None).await
     }
 
     /// Deletes a finished pipeline with the results of all steps, and frees its name.
