@@ -40,7 +40,7 @@ pub use records::{Answer, Engine, RecordServer, RecordSet, Records, RecordsQuery
 #[doc(hidden)]
 pub use scrub::Scrubbed;
 pub use server::DataServer;
-pub use wire::Copies;
+pub use wire::{Copies, Copies as DataClass};
 
 pub use digest::ObjectDigest;
 pub use entry::{Entry, SMALL_BYTES_MAX, What};

@@ -84,3 +84,9 @@ pub use status::{
 };
 pub use topics::{NodeTopics, Publication, ToldMessage};
 pub use wire::{VERSION, WireError};
+
+// The standard names of types that were released under other names.
+pub use self::{
+    AskError as RequestError, Door as InProcessConnector, ToldEvent as ReportedEvent,
+    Visitor as AuthenticatedUser,
+};

@@ -49,9 +49,9 @@ pub use phalanx_base::{
 #[doc(inline)]
 pub use phalanx_batch::{
     Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchSettings, BatchState,
-    Batches, ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder, PipelineStep, RunOutcome,
-    Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun, ScheduleState, ScheduleStatus,
-    ScheduleTotals, Schedules,
+    Batches, ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder, PipelineStep, Quota,
+    RunOutcome, Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun, ScheduleState, ScheduleStatus,
+    ScheduleTotals, Schedules, UsageReport, UserUsage,
 };
 #[doc(inline)]
 pub use phalanx_broker::{
@@ -65,10 +65,10 @@ pub use phalanx_consensus::{
 };
 #[doc(inline)]
 pub use phalanx_data::{
-    Answer as RecordsAnswer, Copies, DataError, DataNameError, DataProgress, DataServer, DataSet, Engine,
-    Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo, Policy as DataPolicy, PolicyError,
-    Reading as DataReading, RecordServer, RecordSet, Records, ReplicaStoreConfig, ReplicaStoreError, SetName,
-    Stamped,
+    Answer as RecordsAnswer, Copies, DataClass, DataError, DataNameError, DataProgress, DataServer, DataSet,
+    Engine, Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo, Policy as DataPolicy,
+    PolicyError, Reading as DataReading, RecordServer, RecordSet, Records, ReplicaStoreConfig,
+    ReplicaStoreError, SetName, Stamped,
 };
 #[doc(inline)]
 pub use phalanx_discovery::{

@@ -164,7 +164,7 @@ async fn dead_worker_does_not_block_others() {
     write(&fleet.local("from"), &bytes, 0o640);
     let (workers, from) = (fleet.workers(), fleet.local("from"));
     drop(fleet.cluster.take_worker("dead-w1"));
-    let fan_out = FanOut::new(workers).patience(Duration::from_secs(2));
+    let fan_out = FanOut::new(workers).retry_timeout(Duration::from_secs(2));
     let sending = tokio::spawn(async move { fan_out.put(from, "data", "to").await });
     until("the live workers receive the file", async || {
         let arrived = |name: &str| fs::read(fleet.local(name).join("to")).is_ok_and(|found| found == bytes);

@@ -180,7 +180,7 @@ async fn map_survives_worker_loss_and_yields_each_result_once() {
     const COUNT: u64 = 600;
     let mut fixture = Fixture::start(&["ant", "bee", "cat"]).await;
     let tasks = (0..COUNT).map(Number::new);
-    let map = fixture.control().map::<Square>(tasks).restarts(3).patience(Duration::ZERO).per_worker(4);
+    let map = fixture.control().map::<Square>(tasks).restarts(3).retry_timeout(Duration::ZERO).per_worker(4);
     let progress = map.progress();
     let mut results = map.as_they_come();
     let mut outputs = BTreeSet::new();
@@ -218,7 +218,7 @@ async fn run_is_restarted_only_if_restarts_are_allowed() {
 
     // If the worker crashes and the caller has not allowed restarts, the run fails with `Lost`.
     let lost =
-        tokio::spawn(control.run::<Square>(Number::new(ENDLESS)).patience(Duration::ZERO).into_future());
+        tokio::spawn(control.run::<Square>(Number::new(ENDLESS)).retry_timeout(Duration::ZERO).into_future());
     until("the task runs", async || fixture.start_count(ENDLESS) == 1).await;
     drop(fixture.cluster.take_worker("ant"));
     let error = soon("the loss is reported", lost).await.unwrap().unwrap_err();

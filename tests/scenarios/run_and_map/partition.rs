@@ -97,7 +97,7 @@ async fn earlier_attempt_is_stopped_when_its_worker_returns() {
     fixture.add_behind(&network, "ant").await;
     let control = fixture.control().clone();
     control.wait_for_workers(&fit(), 1).await.unwrap();
-    let run = control.run::<Square>(Number::new(ENDLESS)).restarts(1).patience(Duration::ZERO);
+    let run = control.run::<Square>(Number::new(ENDLESS)).restarts(1).retry_timeout(Duration::ZERO);
     let run = tokio::spawn(run.into_future());
     until("the task runs", async || fixture.start_count(ENDLESS) == 1).await;
     fixture.add("bee").await;

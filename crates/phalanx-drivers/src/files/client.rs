@@ -147,9 +147,16 @@ impl FilesClient {
     /// seconds. If the worker handle is [cut off](WorkerHandle::is_cut_off), the copy fails immediately;
     /// retry it with a new handle.
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.retry_timeout = patience;
+    pub fn retry_timeout(mut self, time: Duration) -> Self {
+        self.retry_timeout = time;
         self
+    }
+
+    /// The former name of [`retry_timeout`](Self::retry_timeout).
+    #[deprecated(since = "0.1.14", note = "renamed to `retry_timeout`")]
+    #[must_use]
+    pub fn patience(self, time: Duration) -> Self {
+        self.retry_timeout(time)
     }
 
     /// Makes downloads fail if the path is a directory.

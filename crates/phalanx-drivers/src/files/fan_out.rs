@@ -47,7 +47,7 @@ type WorkerProgressCallback = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 /// the others have finished, for which that part of the source is read again.
 ///
 /// A disconnected worker therefore blocks no other worker. Only the overall result waits for it, up to the
-/// [retry timeout](Self::patience). The result does not wait for a worker that is unreachable both at the
+/// [retry timeout](Self::retry_timeout). The result does not wait for a worker that is unreachable both at the
 /// start and after the others have finished.
 #[derive(Clone)]
 pub struct FanOut {
@@ -89,11 +89,18 @@ impl FanOut {
         Self { workers, retry_timeout: None, lag_max: LAG_MAX, on_progress: None, on_skip: None }
     }
 
-    /// Sets the retry timeout for each worker. See [`FilesClient::patience`].
+    /// Sets the retry timeout for each worker. See [`FilesClient::retry_timeout`].
     #[must_use]
-    pub fn patience(mut self, patience: Duration) -> Self {
-        self.retry_timeout = Some(patience);
+    pub fn retry_timeout(mut self, time: Duration) -> Self {
+        self.retry_timeout = Some(time);
         self
+    }
+
+    /// The former name of [`retry_timeout`](Self::retry_timeout).
+    #[deprecated(since = "0.1.14", note = "renamed to `retry_timeout`")]
+    #[must_use]
+    pub fn patience(self, time: Duration) -> Self {
+        self.retry_timeout(time)
     }
 
     /// Sets how long one slow worker is allowed to delay the upload to the other workers, in total. Default:
@@ -164,7 +171,7 @@ impl FanOut {
     fn client(&self, worker: &WorkerHandle) -> FilesClient {
         let mut client = FilesClient::new(worker.clone());
         if let Some(retry_timeout) = self.retry_timeout {
-            client = client.patience(retry_timeout);
+            client = client.retry_timeout(retry_timeout);
         }
         if let Some(on_progress) = self.on_progress.clone() {
             let id = worker.id().clone();

@@ -62,9 +62,15 @@ macro_rules! work_options {
 
             /// Sets how long a disconnected worker has to reconnect before its task counts as lost. The
             /// default is 8 seconds. See [`CallOptions::patience`](crate::CallOptions::patience).
-            pub fn patience(mut self, time: std::time::Duration) -> Self {
+            pub fn retry_timeout(mut self, time: std::time::Duration) -> Self {
                 self.options.patience = Some(time);
                 self
+            }
+
+            /// The former name of [`retry_timeout`](Self::retry_timeout).
+            #[deprecated(since = "0.1.14", note = "renamed to `retry_timeout`")]
+            pub fn patience(self, time: std::time::Duration) -> Self {
+                self.retry_timeout(time)
             }
         }
     };
