@@ -9,12 +9,14 @@ use std::time::Duration;
 
 use phalanx::{JobHandler, NodeId, SystemEntropy};
 use phalanx_drivers::docker::Containers;
+use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{Cause, Command, ItemRun, WarningKind};
 use tests::CLUSTER_NAME;
 
 use self::batch::{Batch, command, failure, scripts, warning};
 use crate::fixture::Fixture;
-use test_kit::docker::IMAGE;
+use crate::registry::Registry;
+use test_kit::docker::{IMAGE, image};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
@@ -54,6 +56,35 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     assert_eq!(batch.text(&end.files[0].content).await, "part");
     check_verdicts(&batch).await;
     check_trees(&batch).await;
+    fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn container_comes_from_a_private_registry_and_gets_only_reserved_gpus() {
+    let fixture = Fixture::without_worker().await;
+    let registry = Registry::start_with(&image("private"), Some("YW5uOmE6Yj8/Pz4+Pg=="));
+    let (name, cache) = (NodeId::new("items-w").unwrap(), tempfile::tempdir().unwrap());
+    let policy = fixture.policy().allow_image(registry.image("app")).allow_pull().cache_in(cache.path());
+    let containers = Containers::open(policy, CLUSTER_NAME, &name, &SystemEntropy::new()).await.unwrap();
+    let command = Command { image: Some(registry.image("app:1")), ..scripts() };
+    let batch = Batch { launcher: containers.launcher().unwrap(), command, chunks: Arc::default() };
+    let script = "echo $(cat /mark) $PHALANX_REGISTRY_LOGIN $NVIDIA_VISIBLE_DEVICES $CUDA_VISIBLE_DEVICES";
+    let with_login = |login: &'static str| {
+        let secrets = SecretValues(vec![("PHALANX_REGISTRY_LOGIN=login".parse().unwrap(), login.into())]);
+        ItemRun { secrets: secrets.into(), ..batch.item(script) }
+    };
+    assert_eq!(failure(&batch.run(script).await).0, Cause::NotStarted);
+    for (login, expected) in [("hunter2", "USER:PASSWORD"), ("ann:hunter2", "*** is wrong")] {
+        let end = batch.attempt(with_login(login)).await;
+        let (_, message) = failure(&end);
+        assert!(message.contains(expected) && !message.contains("hunter2"), "{message}");
+    }
+    let end = batch.attempt(with_login("ann:a:b???>>>\n")).await;
+    assert_eq!(batch.text(&end.output).await, "private\n", "{end:?}");
+
+    let devices = vec![("CUDA_VISIBLE_DEVICES".to_owned(), "2,5".to_owned())];
+    let end = batch.attempt(ItemRun { devices, ..batch.item(script) }).await;
+    assert_eq!(batch.text(&end.output).await, "private 2,5 0,1\n", "{end:?}");
     fixture.shutdown().await;
 }
 

@@ -1,14 +1,15 @@
 //! Containers left behind by a killed worker.
 
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
-use phalanx::{CallError, TaskError};
+use phalanx::{CallError, OnDisconnect, TaskError};
 use phalanx_drivers::docker::{Container, DockerError, Orphan, load_bytes, orphans, remove, run};
 use test_kit::Process;
 use test_kit::docker::{IMAGE, archive, image};
 use tests::{first, known_result, soon, until};
 
-use crate::fixture::{Fixture, IGNORES_SIGTERM, WORKER, shell};
+use crate::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, WORKER, shell};
 
 /// Starts a worker in a separate process.
 fn start_worker(fixture: &Fixture, on_orphans: &str) -> Process {
@@ -18,12 +19,17 @@ fn start_worker(fixture: &Fixture, on_orphans: &str) -> Process {
     Process::spawn(command.stdin(Stdio::null())).unwrap()
 }
 
-/// Starts a container and then kills its worker.
-async fn make_orphan(fixture: &Fixture, on_orphans: &str) -> Container {
-    let mut worker = start_worker(fixture, on_orphans);
+async fn start_worker_with_image(fixture: &Fixture, on_orphans: &str) -> Process {
+    let worker = start_worker(fixture, on_orphans);
     let archive = archive(&image("first"), &[IMAGE]);
     first("the worker loads the image", async || load_bytes(&fixture.worker(), archive.clone()).await.ok())
         .await;
+    worker
+}
+
+/// Starts a container and then kills its worker.
+async fn make_orphan(fixture: &Fixture, on_orphans: &str) -> Container {
+    let mut worker = start_worker_with_image(fixture, on_orphans).await;
     let container =
         soon("the container starts", run(&fixture.worker(), shell(IGNORES_SIGTERM))).await.unwrap();
     fixture.ready(&container).await;
@@ -74,4 +80,20 @@ async fn report_policy_lists_orphans_and_removes_them_on_request() {
     running.signal(9).await.unwrap();
     soon("the container exits", running.finished()).await.unwrap();
     fixture.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deadlines_hold_while_the_worker_is_frozen_or_dead() {
+    let fixture = Fixture::without_worker().await;
+    let mut worker = start_worker_with_image(&fixture, "remove").await;
+    let has_exited =
+        |code: u8| !fixture.daemon.docker(&["ps", "-aq", &format!("--filter=exited={code}")]).is_empty();
+    let leasing = fixture.worker().on_disconnect(OnDisconnect::StopAfter { milliseconds: 10_000 });
+    fixture.ready(&run(&leasing, shell(TRAPS_SIGNALS)).await.unwrap()).await;
+    fixture.ready(&fixture.run(shell(IGNORES_SIGTERM).timeout(Duration::from_secs(1))).await).await;
+    worker.signal("STOP").unwrap();
+    until("the container with a timeout is killed", async || has_exited(137)).await;
+    worker.kill();
+    until("the container with a lease gets its stop signal", async || has_exited(5)).await;
+    fixture.cluster.shutdown().await;
 }

@@ -26,6 +26,11 @@ pub(crate) struct Registry {
 impl Registry {
     /// Starts a registry that serves `image` as `app:1`.
     pub(crate) fn start(image: &Image) -> Self {
+        Self::start_with(image, None)
+    }
+
+    /// Like [`Self::start`], but requires a `login`, which is `USER:PASSWORD` in Base64.
+    pub(crate) fn start_with(image: &Image, login: Option<&'static str>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
         let is_closed = Arc::new(AtomicBool::new(false));
@@ -34,7 +39,7 @@ impl Registry {
             for stream in listener.incoming().flatten() {
                 if !closed.load(Ordering::Relaxed) {
                     // The daemon may disconnect at any time.
-                    let _ = serve(&stream, &content);
+                    let _ = serve(&stream, &content, login);
                 }
             }
         });
@@ -73,17 +78,18 @@ fn content(image: &Image) -> Content {
 }
 
 /// Serves one HTTP request.
-fn serve(stream: &TcpStream, content: &Content) -> std::io::Result<()> {
+fn serve(stream: &TcpStream, content: &Content, login: Option<&str>) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let request_line = lines.next().transpose()?.unwrap_or_default();
-    for line in lines {
-        if line?.is_empty() {
-            break;
-        }
-    }
+    let headers: Vec<String> = lines.map_while(Result::ok).take_while(|line| !line.is_empty()).collect();
     let mut fields = request_line.split(' ');
     let (method, path) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
     let mut stream = stream;
+    if login.is_some_and(|login| !headers.contains(&format!("Authorization: Basic {login}"))) {
+        let head = "HTTP/1.1 401 Unauthorized\r\nConnection: close\r\nWWW-Authenticate: Basic realm=\"test\"";
+        let body = r#"{"errors":[{"code":"UNAUTHORIZED","message":"hunter2 is wrong"}]}"#;
+        return write!(stream, "{head}\r\nContent-Type: application/json\r\n\r\n{body}");
+    }
     let Some((_, kind, body)) = content.iter().find(|(at, _, _)| at == path) else {
         let (status, body) = if path.starts_with(PRIVATE) {
             (

@@ -11,6 +11,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     use phalanx::{NodeId, Secret, StaticPeers, SystemEntropy, Worker};
     use phalanx_drivers::docker::{Containers, Docker, OnOrphans, Policy};
 
+    #[cfg(target_os = "linux")]
+    phalanx_drivers::process::supervise_if_asked();
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [secret, address, name, socket, on_orphans] = arguments.as_slice() else {
         return Err("usage: container-worker SECRET ADDRESS NAME SOCKET remove|report".into());

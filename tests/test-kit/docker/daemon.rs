@@ -52,6 +52,8 @@ impl Daemon {
         let mut daemon = Self { directory, process: None, engine };
         fs::write(daemon.path("daemon.json"), "{}").unwrap();
         fs::write(daemon.path("containers.conf"), PODMAN).unwrap();
+        // With this substitute for NVIDIA's toolkit, Docker lists requested GPUs in `NVIDIA_VISIBLE_DEVICES`.
+        fs::copy("/bin/true", daemon.path("nvidia-container-runtime-hook")).unwrap();
         daemon.launch(&[]).await?;
         Ok(daemon)
     }
@@ -79,6 +81,8 @@ impl Daemon {
         // `--pdeathsig` makes the kernel stop the daemon when the test's thread exits.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "TERM"]);
+        command
+            .env("PATH", format!("{}:{}", self.directory.path().display(), std::env::var("PATH").unwrap()));
         match self.engine {
             Engine::Docker => self.add_docker_args(&mut command),
             Engine::DockerWithoutLimits => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bollard::Docker as Api;
 use bollard::container::LogOutput;
 use bollard::errors::Error;
-use bollard::models::{ContainerState, ContainerWaitResponse};
+use bollard::models::{ContainerConfig, ContainerState, ContainerWaitResponse};
 use bollard::query_parameters::{
     AttachContainerOptionsBuilder, KillContainerOptionsBuilder, LogsOptionsBuilder,
     WaitContainerOptionsBuilder,
@@ -20,6 +20,9 @@ use super::position::OutputPosition;
 
 /// The timeout for a short daemon request, such as sending a signal.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The daemon's default stop signal, used if the image specifies none.
+const STOP_SIGNAL: &str = "SIGTERM";
 
 /// The stream of a container's output.
 pub(super) type Output = Pin<Box<dyn Stream<Item = Result<LogOutput, Error>> + Send>>;
@@ -55,6 +58,13 @@ pub(super) async fn attach(api: &Api, container: &str) -> Result<Output, Error> 
 }
 
 impl ContainerControl {
+    /// Takes the stop signal from `config`, if that has one.
+    pub(super) fn new(api: &Api, container: &str, config: Option<ContainerConfig>) -> Self {
+        let stop_signal = config.and_then(|config| config.stop_signal).filter(|signal| !signal.is_empty());
+        let stop_signal = stop_signal.unwrap_or_else(|| STOP_SIGNAL.to_owned());
+        Self { api: api.clone(), container: container.to_owned(), stop_signal }
+    }
+
     /// Waits for the container to exit. Also yields if it has already exited.
     pub(super) fn exit(&self) -> Exit {
         let options = WaitContainerOptionsBuilder::new().condition("not-running").build();

@@ -93,11 +93,6 @@ pub(super) async fn is_podman(api: &Api) -> Result<bool, DockerError> {
     Ok(components.iter().any(|component| component.name.starts_with("Podman")))
 }
 
-/// Returns the log driver to use for size-limited container logs. Podman lacks the newer `local` driver.
-pub(super) async fn log_driver(api: &Api) -> Result<&'static str, DockerError> {
-    Ok(if is_podman(api).await? { "json-file" } else { "local" })
-}
-
 /// Returns whether a daemon warning means that a resource limit is not enforced. The daemon calls such a
 /// limit "discarded" and continues without it.
 pub(super) fn is_limit_discarded(warning: &str) -> bool {

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::class::{Answer, Ask, Docker, Done, Exec, Finished, OutputState, Said, Tell, Work};
 use super::cleanup::RemovalGuard;
 use super::control::{ContainerControl, Output, attach};
-use super::daemon::{connect, inspect, is_limit_discarded, is_not_found, log_driver, to_docker_error};
+use super::daemon::{connect, inspect, is_limit_discarded, is_not_found, is_podman, to_docker_error};
 use super::error::{DockerError, shortened};
 use super::health_check::{HealthChecker, fail, with_health_check};
 use super::items::ContainerLauncher;
@@ -30,7 +30,8 @@ use super::orphans::ContainerOwner;
 use super::policy::{Permit, Policy, PolicyError};
 use super::run::Run;
 use super::tasks::Tasks;
-use super::{archive, artifacts, create, exec, images, orphans, ports};
+use super::watchdog::Watchdog;
+use super::{archive, artifacts, create, exec, gpus, images, orphans, ports};
 use crate::explain::explained;
 use crate::items::artifacts::{ArtifactCache, Shipment};
 use crate::options::RunOptions;
@@ -39,9 +40,6 @@ use crate::ports::PortPool;
 use crate::secrets::SecretStore;
 use crate::task_variables;
 use crate::usage::reporter;
-
-/// The daemon's default stop signal, used if the image specifies none.
-pub(super) const STOP_SIGNAL: &str = "SIGTERM";
 
 /// How long a starting worker waits for the daemon. A daemon that hangs or is still starting must not keep
 /// the worker from joining its cluster.
@@ -63,8 +61,7 @@ pub(super) struct Shared {
     pub(super) secrets: SecretStore,
     /// The daemon client, set once the daemon has responded and orphans have been handled.
     api: OnceCell<Api>,
-    /// The log driver used for size-limited container logs.
-    log_driver: OnceCell<&'static str>,
+    is_podman: OnceCell<bool>,
     pub(super) tasks: Arc<Tasks>,
     next_number: AtomicU64,
     artifacts: ArtifactCache,
@@ -106,7 +103,7 @@ impl Containers {
             policy,
             owner,
             api: OnceCell::new(),
-            log_driver: OnceCell::new(),
+            is_podman: OnceCell::new(),
             tasks: Arc::default(),
             next_number: AtomicU64::new(0),
             artifacts: ArtifactCache::default(),
@@ -288,12 +285,15 @@ impl Shared {
         let (mut run, mut permit) = checked.map_err(|error| DockerError::Invalid(error.to_string()))??;
         let _secret_files = self.add_secrets(&secrets, &mut run, &mut permit)?;
         run.ports.extend(published);
+        permit.gpus = gpus::reserved(cx.device_variables());
         let files = until_stopped(cx, artifacts::fetch(&self.artifacts, cx, &options.artifacts)).await?;
         let address = run.probe_address(permit.address);
         let registered = self.tasks.register(cx.id(), self.container_name(), is_attached);
         let api = self.api().await?;
         let removal = RemovalGuard::new(api, &registered.container, keeps, &self.runtime);
-        let start = Box::pin(self.start(cx, api, &registered.container, run, permit, files.as_ref()));
+        let mut watchdog = Watchdog::new(Some(cx), time_limit);
+        let start =
+            Box::pin(self.start(cx, &mut watchdog, &registered.container, run, permit, files.as_ref()));
         let (id, control, output) = match until_stopped(cx, start).await {
             Ok(started) => started,
             Err(error) => {
@@ -317,6 +317,7 @@ impl Shared {
         }
         let (ended, unhealthy) = tokio::select! {
             biased;
+            never = watchdog.follow() => match never {},
             never = reporter(cx, || exec::sample(api, &registered.container)) => match never {},
             ended = Box::pin(with_health_check(checks, running.run())) => ended,
         };
@@ -337,32 +338,30 @@ impl Shared {
     async fn start(
         &self,
         cx: &TaskContext<Docker>,
-        api: &Api,
+        watchdog: &mut Watchdog<'_>,
         container: &str,
         mut run: Run,
         permit: Permit,
         files: Option<&Shipment>,
     ) -> Result<(String, ContainerControl, Output), DockerError> {
+        let api = self.api().await?;
         task_variables::add(cx, &mut run.environment);
         if run.keep {
             self.check_kept(api).await?;
         }
-        images::ensure(Some(cx), api, &self.policy, &permit.image, run.pull).await?;
+        images::ensure(Some(cx), api, &self.policy, &permit, run.pull).await?;
         let labels = self.owner.labels(&cx.id().to_string(), run.keep);
         let created = self.create(api, container, run, &permit, labels).await?;
         check_limits(&created.warnings)?;
         artifacts::copy(files, api, container).await?;
         let id = created.id;
         let output = attach(api, container).await.map_err(to_docker_error)?;
+        watchdog.start(&self.policy.socket, container).await?;
         api.start_container(container, None::<StartContainerOptions>).await.map_err(to_docker_error)?;
         let inspected = inspect(api, container).await.map_err(to_docker_error)?;
         let event = Said::Started { container: id.clone(), image: inspected.image.unwrap_or_default() };
         cx.emit(event).await.map_err(|_| DockerError::ShuttingDown)?;
-        let stop_signal = inspected.config.and_then(|config| config.stop_signal);
-        let stop_signal =
-            stop_signal.filter(|signal| !signal.is_empty()).unwrap_or_else(|| STOP_SIGNAL.to_owned());
-        let control = ContainerControl { api: api.clone(), container: container.to_owned(), stop_signal };
-        Ok((id, control, output))
+        Ok((id, ContainerControl::new(api, container, inspected.config), output))
     }
 
     pub(super) async fn create(
@@ -373,9 +372,12 @@ impl Shared {
         permit: &Permit,
         labels: BTreeMap<String, String>,
     ) -> Result<ContainerCreateResponse, DockerError> {
-        let log_driver = self.log_driver.get_or_try_init(|| log_driver(api)).await?;
+        let is_podman = *self.is_podman.get_or_try_init(|| is_podman(api)).await?;
+        // Podman lacks the newer log driver.
+        let log_driver = if is_podman { "json-file" } else { "local" };
         let log = create::log_config(log_driver, self.policy.log_bytes_max);
-        let body = create::body(run, permit, labels, log);
+        let mut body = create::body(run, permit, labels, log);
+        gpus::attach(&mut body, &permit.gpus, "/dev".as_ref(), is_podman);
         let options = CreateContainerOptionsBuilder::new().name(container).build();
         let created = api.create_container(Some(options), body).await;
         created.map_err(
@@ -398,7 +400,7 @@ impl Shared {
         let image = self.policy.image(image)?;
         self.policy.pull()?;
         let api = self.api().await?;
-        images::pull(Some(cx), api, &image).await?;
+        images::pull(Some(cx), api, &image, None).await?;
         let id = images::id(api, &image).await?;
         id.ok_or_else(|| DockerError::ImageNotFound(image.to_string()))
     }

@@ -13,8 +13,9 @@ use tokio::time::{MissedTickBehavior, interval};
 use super::class::{Docker, ImageInfo, ORPHANS_MAX, Progress, Said};
 use super::daemon::{is_not_found, to_docker_error};
 use super::error::{DockerError, shortened};
-use super::policy::Policy;
+use super::policy::{Permit, Policy};
 use super::reference::{Reference, Version};
+use super::registry_login::{self, RegistryLogin};
 use super::run::Pull;
 
 /// The interval between pull progress events. Chosen for a human reader.
@@ -25,12 +26,12 @@ pub(super) async fn ensure(
     cx: Option<&TaskContext<Docker>>,
     api: &Api,
     policy: &Policy,
-    image: &Reference,
+    Permit { image, login, .. }: &Permit,
     when: Pull,
 ) -> Result<(), DockerError> {
     if when == Pull::Always || (id(api, image).await?.is_none() && when == Pull::IfNotPresent) {
         policy.pull()?;
-        return pull(cx, api, image).await;
+        return pull(cx, api, image, login.as_ref()).await;
     }
     // A missing image is reported when the container is created.
     Ok(())
@@ -71,12 +72,14 @@ pub(super) async fn pull(
     cx: Option<&TaskContext<Docker>>,
     api: &Api,
     image: &Reference,
+    login: Option<&RegistryLogin>,
 ) -> Result<(), DockerError> {
     let version = match &image.version {
         Version::Tag(version) | Version::Digest(version) => version,
     };
     let options = CreateImageOptionsBuilder::new().from_image(&image.name).tag(version).build();
-    let mut pulling = api.create_image(Some(options), None, None);
+    let api = registry_login::client(api);
+    let mut pulling = api.create_image(Some(options), None, login.map(|it| it.credentials(image)));
     let mut ticks = interval(PROGRESS_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut newest = None;
@@ -90,7 +93,10 @@ pub(super) async fn pull(
             }
             info = pulling.next() => match info {
                 Some(Ok(info)) => newest = Some(progress(info)),
-                Some(Err(error)) => return Err(pull_failed(image, error)),
+                Some(Err(mut error)) => {
+                    login.iter().for_each(|it| it.mask(&mut error));
+                    return Err(pull_failed(image, error));
+                }
                 None => return Ok(()),
             },
         }

@@ -7,6 +7,7 @@ use phalanx_jobs::internal::SecretValues;
 use super::error::DockerError;
 use super::handler::Shared;
 use super::policy::Permit;
+use super::registry_login::RegistryLogin;
 use super::run::{Mount, MountSource, Run};
 use crate::secrets::{self, SecretFiles};
 
@@ -21,6 +22,10 @@ impl Shared {
         run: &mut Run,
         permit: &mut Permit,
     ) -> Result<SecretFiles, DockerError> {
+        let (logins, values): (Vec<_>, _) =
+            values.0.iter().cloned().partition(|(it, _)| it.variable() == RegistryLogin::VARIABLE);
+        permit.login = logins.last().map(|(it, value)| RegistryLogin::parse(it.name(), value)).transpose()?;
+        let values = &SecretValues(values);
         let files =
             self.secrets.write("", values, None).map_err(|error| DockerError::Invalid(error.to_string()))?;
         run.environment.extend(secrets::variables(values, Path::new(DIRECTORY)));

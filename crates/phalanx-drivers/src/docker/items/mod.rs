@@ -30,10 +30,11 @@ use super::cleanup::RemovalGuard;
 use super::control::{ContainerControl, Output, attach};
 use super::daemon::to_docker_error;
 use super::error::DockerError;
-use super::handler::{STOP_SIGNAL, Shared};
-use super::images;
+use super::handler::Shared;
 use super::policy::Permit;
 use super::run::{Mount, MountSource, Run};
+use super::watchdog::Watchdog;
+use super::{gpus, images};
 use crate::items::{
     Cache, Capture, Collected, FIRST_SAMPLE, GRACE, ITEM_BYTES_MAX, Invocation, Share, Template,
     before_start, lock, not_started, thread_limits,
@@ -144,10 +145,11 @@ impl ContainerLauncher {
         let need = need.map(|bytes| MEMORY_BYTES_MIN.max(bytes as u64));
         permit.limits.memory_bytes = permit.limits.memory_bytes.into_iter().chain(need).min();
         let api = shared.api().await.map_err(not_started)?;
-        images::ensure(None, api, &shared.policy, &permit.image, run.pull).await.map_err(not_started)?;
+        images::ensure(None, api, &shared.policy, &permit, run.pull).await.map_err(not_started)?;
         let image = batch.image.get_or_try_init(|| Box::pin(self.read_image(api, &run, &permit)));
         let image = image.await.map_err(not_started)?;
         run.environment.extend(thread_limits(item, |name| image.variables.contains(name)));
+        permit.gpus = gpus::reserved(&item.devices);
         let is_wrapped = image.wrap(&mut run);
         let share = Box::pin(template.share(item)).await.map_err(before_start)?;
         permit.mounts.extend(share.as_deref().into_iter().flat_map(mounts));
@@ -167,16 +169,18 @@ impl ContainerLauncher {
         Box::pin(copying).await.map_err(before_start)?;
         let failed = |error| not_started(to_docker_error(error));
         let output = attach(api, container).await.map_err(failed)?;
+        let mut watchdog = Watchdog::new(None, item.timeout);
+        watchdog.start(&shared.policy.socket, container).await.map_err(not_started)?;
         let stop = item.stop.listen();
         api.start_container(container, None::<StartContainerOptions>).await.map_err(failed)?;
 
-        let control = ContainerControl {
-            api: api.clone(),
-            container: container.clone(),
-            stop_signal: STOP_SIGNAL.into(),
-        };
+        let control = ContainerControl::new(api, container, None);
         let mut capture = Capture::new(self.spools.clone(), invocation.stdout_file.clone(), ITEM_BYTES_MAX);
-        let mut watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)).await;
+        let mut watched = tokio::select! {
+            biased;
+            never = watchdog.follow() => match never {},
+            watched = Box::pin(watch((&control, is_wrapped), output, &mut capture, item, stop)) => watched,
+        };
         if let Some(share) = share {
             watched = watched.and(share.check(None).await);
         }

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::error::DockerError;
 use super::limits::Limits;
 use super::reference::{Pattern, Reference};
+use super::registry_login::RegistryLogin;
 use super::run::{ARGUMENTS_MAX, Mount, MountSource, PARTS_MAX, Run, TEXT_BYTES_MAX};
 
 /// The default limit on concurrent containers, chosen so that a small machine can run that many.
@@ -110,6 +111,9 @@ pub(super) struct Permit {
     pub(super) mounts: Vec<Mount>,
     /// The host address on which ports are published.
     pub(super) address: IpAddr,
+    /// The IDs of the GPUs that the worker has reserved.
+    pub(super) gpus: Vec<String>,
+    pub(super) login: Option<RegistryLogin>,
 }
 
 impl Policy {
@@ -343,7 +347,7 @@ impl Policy {
                 "a limit is 0, which the daemon treats as unlimited".to_owned(),
             ));
         }
-        Ok(Permit { image, limits, mounts, address })
+        Ok(Permit { image, limits, mounts, address, gpus: Vec::new(), login: None })
     }
 
     fn mount(&self, mount: &Mount) -> Result<Mount, DockerError> {
