@@ -30,10 +30,6 @@ mod job_classes {}
 mod jobs {}
 
 #[cfg(doctest)]
-#[doc = include_str!("../../docs/guides/services.md")]
-mod services {}
-
-#[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/resources.md")]
 mod resources {}
 
