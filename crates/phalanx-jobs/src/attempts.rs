@@ -38,19 +38,32 @@ pub struct CallOptions {
     /// to another control node. The timeout starts when the disruption is first seen. A call does not wait if
     /// the worker was already disconnected, or if the only process that could respond has exited.
     ///
-    /// The default is 8 s. In a cluster of thousands, a worker notices its control node's death at its next
-    /// report, up to 5 s later, and then needs time to reconnect. A shorter timeout fails calls that would
-    /// have survived the failover.
+    /// The default is 8 s. The failover of thousands of workers takes longer, so a timeout of exactly 8 s restarts
+    /// whenever another worker of the failed control node gets a new owner. The call then waits at most until its
+    /// deadline. Any other value is a fixed limit.
+    #[doc(alias = "retry_timeout")]
     pub patience: Duration,
     /// Whether the call is safe to run twice. An idempotent call is also retried after the worker restarts.
     pub idempotent: bool,
 }
 
-impl Default for CallOptions {
-    fn default() -> Self {
-        Self { deadline: Duration::from_secs(30), patience: Duration::from_secs(8), idempotent: false }
+impl CallOptions {
+    /// Sets the [retry timeout](Self::patience).
+    #[must_use]
+    pub fn with_retry_timeout(self, time: Duration) -> Self {
+        Self { patience: time, ..self }
     }
 }
+
+impl Default for CallOptions {
+    fn default() -> Self {
+        Self { deadline: Duration::from_secs(30), patience: DEFAULT_RETRY_TIMEOUT, idempotent: false }
+    }
+}
+
+/// Neither [`CallOptions`] nor a gateway's message can gain a field, so this value also means that the caller has set
+/// no retry timeout.
+const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The initial backoff between attempts. Each retry multiplies it by [`BACKOFF_GROWTH`], up to
 /// [`BACKOFF_MAX`].
@@ -108,6 +121,8 @@ pub(crate) struct Attempts {
     /// Whether the control node that hosted the worker is alive. If so, no failover is pending and only the
     /// worker is missing.
     host_is_alive: bool,
+    /// When another worker of the failed control node last got a new owner.
+    progress_at: Option<Instant>,
     /// When the last attempt ended.
     ended_at: Instant,
     backoff: Duration,
@@ -131,6 +146,7 @@ impl Attempts {
             in_doubt: false,
             disrupted_since: None,
             host_is_alive: false,
+            progress_at: None,
             ended_at: now,
             backoff: BACKOFF_MIN,
             used_new_id: false,
@@ -191,6 +207,13 @@ impl Attempts {
         self.host_is_alive = is_alive;
     }
 
+    /// Records that the failover of the worker's control node made progress at the time `at`.
+    pub(crate) fn note_progress(&mut self, at: Instant) {
+        if self.retry_timeout == DEFAULT_RETRY_TIMEOUT {
+            self.progress_at = self.progress_at.max(Some(at));
+        }
+    }
+
     /// Sets a new deadline for further attempts, keeping what is known about an ongoing failover or handover.
     pub(crate) fn begin_round(&mut self, deadline: Instant) {
         self.deadline = deadline;
@@ -209,7 +232,8 @@ impl Attempts {
         }
         let is_away = self.host_is_alive && *reason == Reason::NotConnected;
         let factor = if self.for_end && !is_away { HOST_DOWN_TIMEOUT_FACTOR } else { 1 };
-        Some(self.disrupted_since? + self.retry_timeout * factor)
+        let after_progress = self.progress_at.map(|at| at + self.retry_timeout);
+        self.disrupted_since.map(|since| since + self.retry_timeout * factor).max(after_progress)
     }
 
     /// Records an attempt's outcome and decides whether to retry.
@@ -245,7 +269,11 @@ impl Attempts {
         }
         if let Some(until) = self.retry_until(&reason).filter(|until| now < *until) {
             // Make the last attempt exactly when the retry timeout expires.
-            let backoff = self.backoff.min(until - now);
+            let mut backoff = self.backoff.min(until - now);
+            if self.progress_at.is_some() {
+                // The worker is expected, so a long backoff must not end the call before its deadline.
+                backoff = backoff.min((self.deadline.saturating_duration_since(now) / 2).max(BACKOFF_MIN));
+            }
             if now + backoff < self.deadline {
                 self.backoff = (self.backoff * BACKOFF_GROWTH).min(BACKOFF_MAX);
                 return Next::Retry { backoff };
@@ -367,6 +395,32 @@ mod tests {
             now += backoff;
         }
         assert_eq!(now, start + options.patience);
+    }
+
+    #[test]
+    fn only_default_retry_timeout_restarts_while_failover_progresses() {
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let wait = |patience, first: Outcome, stalls_after| {
+            let options = CallOptions { patience: seconds(patience), ..CallOptions::default() };
+            let (mut attempts, mut now, mut outcome) = (Attempts::new(start, &options, false), start, first);
+            loop {
+                attempts.note_progress(now.min(start + seconds(stalls_after)));
+                match attempts.handle(now, std::mem::replace(&mut outcome, refused(Reason::NotFound))) {
+                    Next::Retry { backoff } => now += backoff,
+                    end => return ((now - start + BACKOFF_MIN).as_secs(), end),
+                }
+            }
+        };
+        let after = |time| (time, Next::Finish(refused(Reason::NotFound)));
+        assert_eq!(wait(8, refused(Reason::NotHosted), 12), after(20));
+        assert_eq!(wait(8, refused(Reason::NotHosted), 60), after(30));
+        // The failed node has already restarted or left the ring.
+        assert_eq!(wait(8, refused(Reason::NotFound), 12), after(20));
+        let in_doubt = Next::Finish(Outcome::Unknown(Reason::NotFound));
+        assert_eq!(wait(8, Outcome::Unknown(Reason::LinkLost), 12), (20, in_doubt));
+        for patience in [0, 3, 9] {
+            assert_eq!(wait(patience, refused(Reason::NotHosted), 60).0, patience);
+        }
     }
 
     #[test]

@@ -60,6 +60,7 @@ impl Guarded {
                     return CallResult { id: self.service.new_id(), generation: None, outcome };
                 }
             };
+            self.authorizer.add_user(verb, attempts);
             let mut result = self.service.call_in(worker, verb, bound, attempts).await;
             report_outcome(ended, &result.outcome);
             self.authorizer.redact(verb, &mut result.outcome);
@@ -290,6 +291,7 @@ impl ControlService {
             if is_absent(&outcome) && self.record_absence(worker, last_seen, tried.as_ref(), attempts) {
                 return self.fail_forgotten(id, verb, attempts);
             }
+            self.record_progress(worker, &outcome, attempts);
             let next = attempts.handle(ended_at, outcome);
             self.0.callers.record(&next);
             self.invalidate_location_on_failure(worker, &next);
@@ -341,6 +343,19 @@ impl ControlService {
             attempts.note_host(!self.owners().is_down(host));
         }
         self.0.forgotten.has(worker, last_seen)
+    }
+
+    /// After a failed attempt, records in `attempts` whether the worker is part of a failover that makes progress.
+    pub(super) fn record_progress(&self, worker: &NodeId, outcome: &Outcome, attempts: &mut Attempts) {
+        let Outcome::NotExecuted(reason) = outcome else { return };
+        // A control node's built-in worker dies with the node.
+        let Some(host) = self.0.directory.location(worker).filter(|host| host != worker) else { return };
+        // A live host that has lost the worker may hand over others, which does not bring this one back.
+        if (*reason != Reason::NotConnected || self.owners().is_down(&host))
+            && let Some(at) = self.0.directory.last_departure(worker)
+        {
+            attempts.note_progress(at);
+        }
     }
 
     /// Waits up to `backoff` until the worker directory lists the worker at a control node other than

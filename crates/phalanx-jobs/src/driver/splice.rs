@@ -175,7 +175,9 @@ impl ControlService {
                 reason = Reason::NotConnected;
             }
         }
-        match search.attempts.handle(now(), Outcome::NotExecuted(reason.clone())) {
+        let outcome = Outcome::NotExecuted(reason.clone());
+        self.record_progress(&route.worker, &outcome, &mut search.attempts);
+        match search.attempts.handle(now(), outcome) {
             Next::Retry { backoff } => {
                 sleep(backoff).await;
                 Ok(())

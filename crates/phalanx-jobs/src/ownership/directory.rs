@@ -2,6 +2,7 @@
 //! which one should.
 
 use std::future::pending;
+use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::NodeId;
@@ -18,6 +19,12 @@ pub trait Directory: Send + Sync + 'static {
     /// implementation never resolves.
     fn moved(&self, _worker: &NodeId, _known: Option<&NodeId>) -> BoxFuture<'static, ()> {
         Box::pin(pending())
+    }
+
+    /// Returns when the process that is listed as the host of `_worker` last lost another worker to a new host.
+    #[doc(hidden)]
+    fn last_departure(&self, _worker: &NodeId) -> Option<Instant> {
+        None
     }
 }
 

@@ -7,7 +7,8 @@
 //!
 //! A control node queues workers when thousands connect at once. So once a control node has responded, the
 //! worker waits for it and dials no other. A worker that is turned away retries after a backoff that grows in
-//! the same way.
+//! the same way. During the first minute it returns to a busy owner or standby, because any other node would spend
+//! a handshake only to redirect the worker there.
 
 mod reachability;
 mod target;
@@ -232,7 +233,9 @@ impl Finder {
             let delay = if outcome == Dialled::Busy { self.backoff(now) } else { self.config.attach_timeout };
             self.next_round_at = self.unowned_since.map(|_| now + delay);
         }
-        if outcome != Dialled::Reached {
+        if outcome == Dialled::Busy && target.node.is_some() && self.is_initial_phase(now) {
+            self.failed.retain(|address| !target.addresses.contains(address));
+        } else if outcome != Dialled::Reached {
             self.record_failed(target);
         }
         if outcome == Dialled::Failed {
@@ -274,11 +277,14 @@ impl Finder {
         self.was_empty = self.queue.is_empty();
     }
 
+    fn is_initial_phase(&self, now: Instant) -> bool {
+        self.unowned_since.is_none_or(|since| now.saturating_duration_since(since) < INITIAL_PHASE)
+    }
+
     /// Returns a random fraction of the backoff window for the current round.
     fn backoff(&mut self, now: Instant) -> Duration {
-        let age = self.unowned_since.map_or(Duration::ZERO, |since| now.saturating_duration_since(since));
         let window_max =
-            if age < INITIAL_PHASE { self.config.backoff_max } else { self.config.backoff_max_later };
+            if self.is_initial_phase(now) { self.config.backoff_max } else { self.config.backoff_max_later };
         let window = self.config.backoff_min.saturating_mul(1 << self.rounds.min(16)).min(window_max);
         window.mul_f64(self.fraction())
     }

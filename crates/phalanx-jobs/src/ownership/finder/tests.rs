@@ -314,14 +314,14 @@ fn finder_does_not_wait_for_silent_address_after_another_responded() {
 }
 
 #[test]
-fn busy_node_causes_backoff_and_another_node_is_dialled_next() {
+fn busy_standby_is_dialled_again_for_a_minute_before_another_node() {
     let now = Instant::now();
     let config = FinderConfig::default();
     let mut finder = Finder::new(config.clone(), 1, now, None);
     finder.handle_owned(vec![standby("a", 1), standby("b", 2)]);
     finder.handle_orphaned(now);
-    for expected in ["a", "b", "a", "b"] {
-        let now = finder.poll_timeout().unwrap();
+    for (seconds, expected) in [(0, "a"), (10, "a"), (60, "a"), (70, "b")] {
+        let now = now + Duration::from_secs(seconds);
         finder.handle_timeout(now);
         assert_eq!(dialled(&mut finder, now), [Some(expected.to_owned())]);
         finish_dial(&mut finder, now, Some(expected), Dialled::Busy);

@@ -80,6 +80,8 @@ impl From<Entry<'_>> for Location {
 struct Hosts {
     by_worker: BTreeMap<NodeId, Location>,
     counts: BTreeMap<Boot, usize>,
+    /// When each host that still has workers last lost one to another host.
+    departures: BTreeMap<Boot, Instant>,
 }
 
 impl Hosts {
@@ -97,8 +99,23 @@ impl Hosts {
             *count -= 1;
             if *count == 0 {
                 self.counts.remove(&before);
+                self.departures.remove(&before);
+            } else if self.has_left(worker, &before) {
+                self.departures.insert(before, Instant::now());
             }
         }
+    }
+
+    fn has_left(&self, worker: &NodeId, host: &Boot) -> bool {
+        self.by_worker.get(worker).is_some_and(|location| location.host != *host)
+    }
+
+    fn replace(&mut self, all: Self) {
+        let Self { by_worker, mut departures, .. } = std::mem::replace(self, all);
+        let moved = by_worker.into_iter().filter(|(worker, before)| self.has_left(worker, &before.host));
+        departures.extend(moved.map(|(_, before)| (before.host, Instant::now())));
+        departures.retain(|host, _| self.counts.contains_key(host));
+        self.departures = departures;
     }
 }
 
@@ -206,6 +223,11 @@ impl Directory for Locations {
             None => Box::pin(pending()),
         }
     }
+
+    fn last_departure(&self, worker: &NodeId) -> Option<std::time::Instant> {
+        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
+        hosts.departures.get(&hosts.by_worker.get(worker)?.host).map(|at| at.into_std())
+    }
 }
 
 impl Mirror for Locations {
@@ -223,7 +245,7 @@ impl Mirror for Locations {
                 all.set(&worker, Some(entry.into()));
             }
         }
-        *self.hosts() = all;
+        self.hosts().replace(all);
         let notify = std::mem::take(&mut *self.waited_for());
         notify.values().for_each(|notify| notify.notify_waiters());
     }

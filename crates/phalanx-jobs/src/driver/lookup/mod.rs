@@ -24,15 +24,22 @@ impl ControlService {
         self.cached_location(worker).filter(|_| !self.0.peers.is_closed())
     }
 
-    /// Runs [`locate`](Self::locate) with the deadline `until`.
+    /// Runs [`locate`](Self::locate) with the deadline `until`. Repeats a failed lookup if the worker has moved
+    /// meanwhile, because its new host may have responded before the worker arrived.
     pub(super) async fn locate_by(
         &self,
         until: Instant,
         worker: &NodeId,
         tried: Option<&NodeId>,
     ) -> Result<(NodeId, Generation), Reason> {
-        let located = timeout_at(until.into(), self.locate(worker, tried)).await;
-        located.unwrap_or(Err(Reason::DeadlineExceeded))
+        loop {
+            let listed = self.0.directory.location(worker);
+            let located = timeout_at(until.into(), self.locate(worker, tried)).await;
+            let located = located.map_err(|_| Reason::DeadlineExceeded)?;
+            if located.is_ok() || self.0.directory.location(worker) == listed {
+                return located;
+            }
+        }
     }
 
     /// Returns the control node that hosts a worker, and the worker's generation.
@@ -160,3 +167,6 @@ impl Locations {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;
