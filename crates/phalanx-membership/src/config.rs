@@ -104,7 +104,7 @@ impl Config {
             announce_down_fanout: 3,
             announce_retry: Duration::from_millis(500),
             exchange_period: Duration::from_secs(10),
-            gone_after: Duration::from_secs(30),
+            gone_after: Duration::from_secs(20),
             autoclean_after: Duration::from_secs(24 * 3_600),
             forget_down_after: Duration::from_secs(72 * 3_600),
         }
@@ -124,6 +124,7 @@ impl Config {
             gossip_period: Duration::from_millis(500),
             gossip_fanout: 4,
             announce_retry: Duration::from_secs(2),
+            gone_after: Duration::from_secs(30),
             ..Self::lan()
         }
     }
