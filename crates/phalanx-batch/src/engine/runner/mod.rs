@@ -93,6 +93,7 @@ struct Caller<R> {
     seen: u64,
     accepts_results: bool,
     heard_at: Instant,
+    extra_hold: Duration,
     replied_at: Option<Instant>,
     open: Option<R>,
     /// The responses to the rejected orders of the open exchange.
@@ -222,7 +223,9 @@ impl<R> Runner<R> {
         handle: R,
         mut admit: impl FnMut(&Spec) -> Result<Option<usize>, String>,
     ) {
-        let Exchange { sequence, generation, seen, accepts_results, orders } = exchange;
+        // A worker that stops waits for its open requests.
+        let extra_hold = if self.mode == Mode::Ready { exchange.extra_hold() } else { Duration::ZERO };
+        let Exchange { sequence, generation, seen, accepts_results, orders, .. } = exchange;
         if generation.is_some_and(|generation| generation != self.generation) {
             let reply =
                 Reply { generation: self.generation, version: 0, reports: Vec::new(), transfers: Vec::new() };
@@ -244,8 +247,8 @@ impl<R> Runner<R> {
         let earlier = self.callers.remove(from);
         let replied_at = earlier.as_ref().and_then(|caller| caller.replied_at);
         self.actions.extend(earlier.and_then(|caller| caller.open).map(|open| Action::Reply(open, None)));
-        let caller =
-            Caller { sequence, seen, accepts_results, heard_at: now, replied_at, open: Some(handle), fenced };
+        let (heard_at, open) = (now, Some(handle));
+        let caller = Caller { sequence, seen, accepts_results, heard_at, extra_hold, replied_at, open, fenced };
         self.callers.insert(from.clone(), caller);
     }
 
@@ -440,7 +443,7 @@ impl<R> Runner<R> {
             let is_gone = self
                 .callers
                 .get(&lane.scheduler)
-                .is_none_or(|caller| now - caller.heard_at > EXCHANGE_TIMEOUT);
+                .is_none_or(|caller| now - caller.heard_at > EXCHANGE_TIMEOUT + caller.extra_hold);
             if lane.has_demand && (is_gone || (!lane.slots.is_empty() && now - lane.asked_at >= WAIT_MAX)) {
                 lane.has_demand = false;
                 lane.version = next(&mut self.version);
@@ -558,7 +561,8 @@ impl<R> Runner<R> {
         let changes = self
             .changed(boot, caller.seen)
             .map(|(_, lane)| if lane.queue.is_empty() { now } else { lingered });
-        changes.chain(caller.fenced.first().map(|_| now)).min().unwrap_or(caller.heard_at + HOLD)
+        let held_until = caller.heard_at + HOLD + caller.extra_hold;
+        changes.chain(caller.fenced.first().map(|_| now)).min().unwrap_or(held_until)
     }
 
     fn reply(&mut self, now: Instant, boot: &Boot, is_waiting: impl Fn(BatchId) -> bool) {

@@ -59,7 +59,11 @@ impl Batch {
     pub(super) fn cancel_returned(&mut self, now: Now, node: &NodeId) {
         let done = &self.journal.live.done;
         self.withdrawn = self.withdrawn.difference(&self.maybe_started).difference(done);
-        self.maybe_started = self.maybe_started.difference(done);
+        // The set can have a range for each running item, so a pass for each report would be quadratic.
+        if self.maybe_started.len() > self.pruned_len.saturating_mul(2) {
+            self.maybe_started = self.maybe_started.difference(done);
+            self.pruned_len = self.maybe_started.len();
+        }
         for index in self.withdrawn.intersection(&self.pool.fresh).iter().flatten() {
             self.record_cancellation(now, node, index, 0);
         }
