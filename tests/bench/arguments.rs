@@ -12,6 +12,7 @@ pub(crate) const USAGE: &str = "cargo xtask bench [--all | --row NAME…] [OPTIO
     --all           run every row, instead of those in tests/bench/selection.rs
     --row NAME      run the rows whose name starts with NAME; repeatable
     --rounds N      number of rounds per row (default: 3)
+    --workers N     size of the cluster in items_10k, kill_control and join_control (default: 10000)
     --json FILE     also write the rows to FILE as JSON
     --docs DIR      also write the table and a plot to DIR
     --check         exit with 1 if a row misses its target
@@ -41,6 +42,8 @@ pub(crate) struct Arguments {
     pub(crate) rows: Vec<String>,
     /// The number of rounds per row.
     pub(crate) rounds: usize,
+    /// The number of workers of a large cluster, which is a multiple of 100.
+    pub(crate) workers: usize,
     /// Whether to exit with an error if a row misses its target.
     pub(crate) check: bool,
     /// The `phalanx` executable, unless it is built beside the benchmark.
@@ -65,7 +68,7 @@ impl Arguments {
         {
             return Ok(Task::Role(rest.to_vec()));
         }
-        let mut arguments = Self { rounds: ROUNDS, ..Self::default() };
+        let mut arguments = Self { rounds: ROUNDS, workers: 10_000, ..Self::default() };
         let (mut args, mut all) = (args.into_iter(), false);
         while let Some(arg) = args.next() {
             let mut value = || args.next().ok_or_else(|| format!("{arg} needs a value"));
@@ -73,6 +76,7 @@ impl Arguments {
                 "--all" => all = true,
                 "--row" => arguments.rows.push(value()?),
                 "--rounds" => arguments.rounds = value()?.parse::<usize>()?.max(1),
+                "--workers" => arguments.workers = value()?.parse::<usize>()?.max(1).next_multiple_of(100),
                 "--json" => arguments.json = Some(value()?.into()),
                 "--docs" => arguments.docs = Some(value()?.into()),
                 "--program" => arguments.program = Some(executable(&value()?)?),

@@ -1,5 +1,6 @@
 //! The client side of a benchmark: a process that reads orders from stdin and writes each result to stdout.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io::Write;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use crate::Failure;
 use crate::order::{Measurement, Order};
 
 /// The maximum number of calls in flight in [`each_millisecond`]. Further calls count as failed.
-const CALLS_IN_FLIGHT_MAX: usize = 4_096;
+const CALLS_IN_FLIGHT_MAX: usize = 32_768;
 
 /// A load generator that makes one call at a time.
 pub(crate) trait Caller: Send + 'static {
@@ -170,7 +171,7 @@ async fn call_until<C: Caller>(mut caller: C, payload: Bytes, end: Instant) -> (
 }
 
 /// Starts one call per millisecond, whether or not earlier calls have returned (an open loop). Latency counts
-/// from the scheduled time, so a stall is charged to every call that it delays.
+/// from the scheduled time, so a stall is charged to every call that it delays. Prints the number of failures of each kind.
 pub(crate) async fn each_millisecond<C: Caller + Clone>(
     client: &impl Client,
     caller: C,
@@ -181,29 +182,33 @@ pub(crate) async fn each_millisecond<C: Caller + Clone>(
     let begin = Instant::now();
     let mut ticks = metronome(begin, duration);
     let mut calls = FuturesUnordered::new();
-    let (mut latencies_us, mut failed) = (Vec::new(), 0);
-    let mut record = |outcome: Option<Option<f64>>| match outcome.flatten() {
-        Some(latency_us) => latencies_us.push(latency_us),
-        None => failed += 1,
+    let (mut latencies_us, mut failures) = (Vec::new(), BTreeMap::<String, u64>::new());
+    let mut record = |outcome: Option<Result<f64, String>>| match outcome
+        .unwrap_or_else(|| Err("with a panic".to_owned()))
+    {
+        Ok(latency_us) => latencies_us.push(latency_us),
+        Err(kind) => *failures.entry(kind).or_default() += 1,
     };
     while let Some(due) = ticks.recv().await {
         while let Some(Some(outcome)) = calls.next().now_or_never() {
             record(outcome);
         }
         if calls.len() >= CALLS_IN_FLIGHT_MAX {
-            record(None);
+            record(Some(Err("at the benchmark's limit on calls in flight".to_owned())));
             continue;
         }
         let (mut caller, payload) = (caller.clone(), payload.clone());
         calls.push(client.start(async move {
             let outcome = caller.call(payload).await;
-            outcome.is_ok().then(|| due.elapsed().as_secs_f64() * 1e6)
+            let seconds = due.elapsed().as_secs_f64();
+            outcome.map(|()| seconds * 1e6).map_err(|error| format!("after {seconds:.0} s with {error:?}"))
         }));
     }
     while let Some(outcome) = calls.next().await {
         record(outcome);
     }
-    Measurement::from_latencies(latencies_us, failed, begin.elapsed().as_secs_f64())
+    failures.iter().for_each(|(kind, count)| eprintln!("bench: {count} calls failed {kind}"));
+    Measurement::from_latencies(latencies_us, failures.values().sum(), begin.elapsed().as_secs_f64())
 }
 
 /// Sends a tick every millisecond from a separate thread. Tokio's timers can be a millisecond late, which

@@ -27,6 +27,9 @@ use stolen::CpuTimes;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The rows of large clusters, which need no third-party program.
+const FLEET_GROUPS: [&str; 4] = ["workers_", "items_", "kill_control", "join_control"];
+
 /// Any benchmark error. Its message is shown as a note on the affected row.
 pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
 
@@ -57,7 +60,10 @@ fn run_role(arguments: &[String]) -> Result<ExitCode, Failure> {
 }
 
 fn measure(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    install::install();
+    let has_no_baseline = |row: &String| FLEET_GROUPS.iter().any(|group| row.starts_with(group));
+    if arguments.rows.is_empty() || !arguments.rows.iter().all(has_no_baseline) {
+        install::install();
+    }
     let mut report = Report::default();
     for group in rows::GROUPS {
         if !arguments.rows.is_empty() && !group.is_wanted(&arguments.rows) {

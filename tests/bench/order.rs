@@ -85,6 +85,15 @@ pub(crate) enum Order {
         /// The number of instances.
         count: u32,
     },
+    /// Runs a batch of items that sleep. The maximum latency is the time until `slots` items have started.
+    Items {
+        /// The number of items.
+        count: usize,
+        /// The number of items that the workers can run at once.
+        slots: usize,
+        /// How long an item sleeps.
+        duration_ms: u64,
+    },
     /// Removes the last job and waits until it is gone.
     RemoveJob,
     /// MQTT publishers send messages to subscribers, at full speed or at a fixed rate.
@@ -159,6 +168,7 @@ impl fmt::Display for Order {
             Self::Rehome { lost } => write!(f, "rehome {lost}"),
             Self::Taken { count, by } => write!(f, "taken {count} {by}"),
             Self::Job { count } => write!(f, "job {count}"),
+            Self::Items { count, slots, duration_ms } => write!(f, "items {count} {slots} {duration_ms}"),
             Self::RemoveJob => f.write_str("remove-job"),
             Self::Messages { batch, batches, per_second, duration_ms } => {
                 write!(f, "messages {batch} {batches} {per_second} {duration_ms}")
@@ -204,6 +214,11 @@ impl FromStr for Order {
             ["rehome", lost] => Self::Rehome { lost: (*lost).to_owned() },
             ["taken", count, by] => Self::Taken { count: count.parse()?, by: (*by).to_owned() },
             ["job", count] => Self::Job { count: count.parse()? },
+            ["items", count, slots, duration_ms] => Self::Items {
+                count: count.parse()?,
+                slots: slots.parse()?,
+                duration_ms: duration_ms.parse()?,
+            },
             ["remove-job"] => Self::RemoveJob,
             ["messages", batch, batches, per_second, duration_ms] => Self::Messages {
                 batch: batch.parse()?,
@@ -243,6 +258,8 @@ pub(crate) struct Measurement {
     pub(crate) p99_us: f64,
     /// The maximum latency.
     pub(crate) max_us: f64,
+    /// The mean number of running items.
+    pub(crate) busy_slots: f64,
     /// The CPU time that the system's processes used during the workload, in microseconds. The parent
     /// process fills this in.
     pub(crate) cpu_us: f64,
@@ -290,6 +307,7 @@ impl Measurement {
             "p50_us" => &mut self.p50_us,
             "p99_us" => &mut self.p99_us,
             "max_us" => &mut self.max_us,
+            "busy_slots" => &mut self.busy_slots,
             _ => return None,
         })
     }
@@ -297,9 +315,9 @@ impl Measurement {
 
 impl fmt::Display for Measurement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { calls, failed, bytes, seconds, p50_us, p99_us, max_us, cpu_us: _ } = self;
+        let Self { calls, failed, bytes, seconds, p50_us, p99_us, max_us, busy_slots, cpu_us: _ } = self;
         write!(f, "calls={calls} failed={failed} bytes={bytes} seconds={seconds} ")?;
-        write!(f, "p50_us={p50_us} p99_us={p99_us} max_us={max_us}")
+        write!(f, "p50_us={p50_us} p99_us={p99_us} max_us={max_us} busy_slots={busy_slots}")
     }
 }
 

@@ -42,6 +42,7 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["workers-calm", rest @ ..] => ours::workers(rest, ours::slow_heartbeats()).await,
         ["workers-quiet", rest @ ..] => ours::workers(rest, ours::rare_heartbeats()).await,
         ["supervisor", rest @ ..] => ours::supervisor(rest).await,
+        ["scheduler", directory, rest @ ..] => ours::scheduler(directory, rest).await,
         ["broker", rest @ ..] => ours::broker(rest).await,
         ["mqtt-clients", rest @ ..] => mqtt::clients(rest).await,
         ["tcp-server"] => tcp::serve().await,

@@ -64,16 +64,17 @@ fn measure() -> Result<[f64; 4], Failure> {
 }
 
 /// Measures failover after one of four control nodes is killed.
-pub(super) fn kill_control(_: &Arguments) -> Vec<Row> {
+pub(super) fn kill_control(arguments: &Arguments) -> Vec<Row> {
     // All control nodes are present from the start, so there is no rebalancing to wait for.
-    let disturbed = disturb(CONTROLS, Duration::ZERO, |fleet| fleet.kill(CONTROLS - 1));
+    let disturbed = disturb(CONTROLS, arguments.workers, Duration::ZERO, |fleet| fleet.kill(CONTROLS - 1));
     let slowest = |name, found: fn(&Disturbed) -> Measurement, ms_max| {
         let (unit, bar) = (Unit::Milliseconds, Bar::ValueMax(ms_max));
         match disturbed.as_ref().map(found) {
             Ok(Measurement { failed, calls, .. }) if failed > 0.0 => {
                 Row::missing(name, "", unit, bar, &format!("{failed} of {} calls failed", calls + failed))
             }
-            Ok(found) => Row::absolute(name, unit, bar, &[found.max_us / 1e3]),
+            Ok(found) => Row::absolute(name, unit, bar, &[found.max_us / 1e3])
+                .with_note(format!("0 of {} calls failed", found.calls)),
             Err(error) => Row::missing(name, "", unit, bar, &error.to_string()),
         }
     };
@@ -86,9 +87,13 @@ pub(super) fn kill_control(_: &Arguments) -> Vec<Row> {
 }
 
 /// Measures rebalancing after a fourth control node joins.
-pub(super) fn join_control(_: &Arguments) -> Vec<Row> {
+pub(super) fn join_control(arguments: &Arguments) -> Vec<Row> {
     let (share, p99) = ("join_control/share", "join_control/quiet_p99");
-    rows((share, Bar::Reported), (p99, Bar::Reported), disturb(CONTROLS - 1, SETTLE, Fleet::join))
+    rows(
+        (share, Bar::Reported),
+        (p99, Bar::Reported),
+        disturb(CONTROLS - 1, arguments.workers, SETTLE, Fleet::join),
+    )
 }
 
 /// Builds the rows for the duration of a membership change and for the callers' p99 latency during it.
@@ -129,13 +134,14 @@ struct Disturbed {
 
 fn disturb(
     controls: usize,
+    workers: usize,
     settle: Duration,
     change: impl FnOnce(&mut Fleet) -> Result<f64, Failure>,
 ) -> Result<Disturbed, Failure> {
     let mut fleet = Fleet::start(controls)?;
-    fleet.attach(WORKERS)?;
+    fleet.attach(workers)?;
     sleep(settle);
-    let sweep = |duration_ms| Order::Sweep { workers: WORKERS, duration_ms };
+    let sweep = |duration_ms| Order::Sweep { workers, duration_ms };
     fleet.controls[1].send(&Order::Sweep { workers: BUSY, duration_ms: 2 * QUIET_MS + CHANGED_MS })?;
     fleet.controls[0].execute(&sweep(QUIET_MS))?;
     let quiet = fleet.controls[0].execute(&sweep(QUIET_MS))?;

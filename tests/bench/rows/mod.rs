@@ -9,6 +9,7 @@ mod data;
 mod directory;
 mod files;
 mod fleet;
+mod items;
 mod jobs;
 mod large_fleet;
 mod mqtt;
@@ -81,6 +82,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "plan_100k", measure: plan::plan_100k },
     Group { name: "workers_10k", measure: fleet::workers_10k },
     Group { name: "workers_50k", measure: large_fleet::workers_50k },
+    Group { name: "items_10k", measure: items::items_10k },
     Group { name: "page_10k", measure: pages::page_10k },
     Group { name: "kill_control", measure: fleet::kill_control },
     Group { name: "join_control", measure: fleet::join_control },

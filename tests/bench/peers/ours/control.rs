@@ -264,9 +264,7 @@ impl Caller for Sweep {
     async fn call(&mut self, payload: Bytes) -> Result<(), Failure> {
         let turn = usize::try_from(self.next.fetch_add(1, Ordering::Relaxed))?;
         let worker = self.workers[turn % self.workers.len()].clone();
-        let begin = Instant::now();
-        let outcome = Requests { worker, is_delegated: false }.call(payload).await;
-        outcome.inspect_err(|error| eprintln!("call {turn} failed after {:.1?}: {error}", begin.elapsed()))
+        Requests { worker, is_delegated: false }.call(payload).await
     }
 }
 

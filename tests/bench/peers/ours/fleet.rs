@@ -1,8 +1,10 @@
 //! A large cluster: control nodes in one process each, and many workers in a few host processes.
 
+use std::path::Path;
+
 use phalanx::{Secret, SystemEntropy};
 
-use super::cluster::addresses;
+use super::cluster::{addresses, start_controls};
 use crate::Failure;
 use crate::helper::Helper;
 use crate::order::{Measurement, Order};
@@ -27,26 +29,28 @@ pub(crate) struct Fleet {
 impl Fleet {
     /// Starts `controls` control nodes and the host processes, without any workers yet.
     pub(crate) fn start(controls: usize) -> Result<Self, Failure> {
-        Self::start_at(controls, HOSTS, "")
+        Self::start_at(&["control"], controls, HOSTS, "")
+    }
+
+    /// Like [`Self::start`], with control nodes that submit batches and have their stores in `directory`.
+    pub(crate) fn start_with_stores(controls: usize, directory: &Path) -> Result<Self, Failure> {
+        Self::start_at(&["scheduler", &directory.to_string_lossy()], controls, HOSTS, "")
     }
 
     /// Like [`Self::start`], but spreads the workers over more processes, and makes heartbeats five times
     /// less frequent.
     pub(crate) fn start_large(controls: usize) -> Result<Self, Failure> {
-        Self::start_at(controls, LARGE_FLEET_HOSTS, "-calm")
+        Self::start_at(&["control-calm"], controls, LARGE_FLEET_HOSTS, "-calm")
     }
 
-    fn start_at(controls: usize, hosts: usize, role_suffix: &'static str) -> Result<Self, Failure> {
+    fn start_at(
+        role: &[&str],
+        controls: usize,
+        hosts: usize,
+        role_suffix: &'static str,
+    ) -> Result<Self, Failure> {
         let secret = Secret::generate(&SystemEntropy::new()).expose();
-        let expected = controls.to_string();
-        let mut started: Vec<Helper> = Vec::with_capacity(controls);
-        for number in 0..controls {
-            let name = format!("control-{number}");
-            started.push(Helper::role(
-                &format!("control{role_suffix}"),
-                &[&secret, &name, &addresses(&started), &expected],
-            )?);
-        }
+        let started = start_controls(role, &secret, controls)?;
         let mut fleet = Self { role_suffix, secret, controls: started, hosts: Vec::new(), workers: 0 };
         for number in 0..hosts {
             let host = fleet.host("-", number)?;

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::CLUSTER;
 use super::class::{Load, LoadHandler};
 use super::disk::Disk;
+use super::items::{Sleep, sleeper, slot};
 use crate::Failure;
 use crate::client::{Client, NoCaller, reply, serve_orders};
 use crate::order::{Measurement, Order};
@@ -80,6 +81,8 @@ impl Workers {
             .config(self.config.clone())
             .discover(StaticPeers::new(self.addresses.clone()))
             .environment(environment)
+            .resources(slot())
+            .job::<Sleep>(sleeper())
             .job::<Load>(LoadHandler);
         let worker = Box::pin(worker.start()).await?;
         let ready = timeout(ATTACH_MAX, worker.wait_for(NodeStatus::Ready)).await;
