@@ -238,7 +238,11 @@ impl Reconciler {
                 if !self.dead_hosts.is_new(&worker, &host) {
                     continue;
                 }
-                let is_known = view.member(&worker).is_some() || self.table.find(&worker).is_some();
+                // A removed control node is no longer a member. A later generation is a worker that reuses its name.
+                let was_control =
+                    view.roster.entry(&worker).is_some_and(|entry| entry.generation >= generation);
+                let is_known =
+                    was_control || view.member(&worker).is_some() || self.table.find(&worker).is_some();
                 if self.owned.is_assigned(&worker) && !is_known && !self.hosted.contains_key(&worker) {
                     let named = MissingWorker::named(worker.clone(), since_unix_ms, host.node.clone());
                     lost.insert(worker, MissingWorker { generation, fence, ..named });
