@@ -2,6 +2,7 @@
 
 use std::ffi::OsString;
 
+use clap::error::ErrorKind;
 use clap::{Error, Parser, Subcommand};
 use phalanx::Login;
 
@@ -21,10 +22,11 @@ use crate::command::{
     token, top, topic, ui, vault, version, worker,
 };
 use crate::config::ConfigArguments;
+use crate::help::HelpLayout;
 
 /// Run and operate Phalanx clusters
 #[derive(Debug, Parser)]
-#[command(name = "phalanx", version, max_term_width = 100, mut_subcommands = with_aliases)]
+#[command(name = "phalanx", version, max_term_width = 100, mut_subcommands = with_aliases, with_help_layout())]
 #[command(
     after_help = "Exit codes: 0 success, 1 failure, 2 invalid usage or configuration, 3 not found, 4 no node \
          reachable, 5 permission denied."
@@ -74,6 +76,11 @@ pub(crate) enum Command {
     /// Store passwords and keys for jobs and batches
     #[command(subcommand)]
     Vault(vault::Command),
+    /// Show each user's cores, GPUs and storage, and their hours this month
+    Usage(crate::command::quota::Usage),
+    /// Limit each user's cores, GPUs, storage and priority
+    #[command(subcommand)]
+    Quota(crate::command::quota::Command),
     /// Run, list, inspect and stop tasks
     #[command(subcommand)]
     Task(task::Command),
@@ -135,7 +142,7 @@ pub(crate) enum Command {
     Token(token::Command),
     /// Show the audit log of operator actions
     Audit(audit::Arguments),
-    /// Generate and rotate cluster secrets
+    /// Generate and rotate the cluster's own secret; for the passwords of jobs, see vault
     #[command(subcommand)]
     Secret(secret::Command),
     /// Check or show the configuration of an agent
@@ -197,9 +204,25 @@ pub(crate) fn parse(given: &[OsString]) -> Result<Arguments, Error> {
     }
     let parsed = Arguments::try_parse_from(given).or_else(|error| match with_value_joined(given) {
         Some(joined) => Arguments::try_parse_from(joined),
-        None => Err(crate::features::explain(error, given)),
+        None => Err(crate::features::explain(point_to_vault(error, given), given)),
     });
     parsed.map_err(hide_credential)
+}
+
+/// Replaces the error for `secret put` and the like, which users of other tools try for the vault.
+fn point_to_vault(error: Error, given: &[OsString]) -> Error {
+    let verb = match given.get(2).and_then(|verb| verb.to_str()) {
+        _ if error.kind() != ErrorKind::InvalidSubcommand || given[1] != "secret" => return error,
+        Some("put" | "set" | "create" | "add") => "put",
+        Some("ls" | "list" | "get") => "ls",
+        Some("rm" | "delete") => "rm",
+        _ => return error,
+    };
+    let message = format!(
+        "`phalanx secret` manages the cluster's own secret; for the passwords and keys of jobs and batches, use \
+         `phalanx vault {verb}`\n"
+    );
+    Error::raw(error.kind(), message)
 }
 
 /// Replaces an error that would quote a join token, an invitation or a login.
@@ -250,13 +273,10 @@ mod tests {
     #[test]
     fn help_matches_snapshot() {
         let mut command = Arguments::command().term_width(100);
-        // Hide the commands of non-default features, so that the snapshot does not depend on them.
-        for name in ["docker", "class"] {
-            if command.find_subcommand(name).is_some() {
-                command = command.mut_subcommand(name, |optional| optional.hide(true));
-            }
-        }
-        let mut all = command.render_long_help().to_string();
+        // Omit the commands of non-default features, so that the snapshot does not depend on them.
+        let help = command.render_long_help().to_string();
+        let is_default = |line: &&str| !line.starts_with("  docker ") && !line.starts_with("  class ");
+        let mut all: String = help.split_inclusive('\n').filter(is_default).collect();
         command.build();
         for path in [
             "agent",
@@ -294,6 +314,34 @@ mod tests {
             all.push_str(&format!("\n---- {path} ----\n{help}"));
         }
         insta::assert_snapshot!(all);
+    }
+
+    fn message(line: &str) -> String {
+        parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>()).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn every_command_is_in_one_group_of_the_help() {
+        let help = message("phalanx --help");
+        for command in Arguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
+            let name = command.get_name();
+            assert_eq!(help.matches(&format!("\n  {name} ")).count(), 1, "add {name} to `help::GROUPS`");
+        }
+    }
+
+    #[test]
+    fn short_help_of_batch_run_fits_on_a_screen() {
+        let error =
+            Arguments::command().term_width(100).try_get_matches_from(["phalanx", "batch", "run", "-h"]);
+        let (short, long) = (error.unwrap_err().to_string(), message("phalanx batch run --help"));
+        assert!(short.lines().count() <= 40, "{short}");
+        assert!(long.contains("--lost-after") && long.contains("{outdir}"), "{long}");
+    }
+
+    #[test]
+    fn secret_put_points_to_the_vault_without_quoting_the_value() {
+        let error = message("phalanx secret put db hunter2");
+        assert!(error.contains("`phalanx vault put`") && !error.contains("hunter2"), "{error}");
     }
 
     #[test]

@@ -15,6 +15,7 @@ mod credential;
 mod dev_sockets;
 mod exit;
 mod features;
+mod help;
 mod ignored_signals;
 mod installation;
 mod local_files;
@@ -129,6 +130,8 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Audit(arguments) => arguments.run().await,
         Command::Discover(arguments) => arguments.run().await,
         Command::Token(command) => command.run().await,
+        Command::Usage(arguments) => arguments.run().await,
+        Command::Quota(command) => command.run().await,
         Command::Vault(command) => command.run().await,
         Command::Call(arguments) => arguments.run().await,
         Command::Top(arguments) => arguments.run().await,
@@ -142,7 +145,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Schedule(arguments) => arguments.run().await,
         Command::Job(arguments) => arguments.run().await,
         #[cfg(feature = "process")]
-        Command::Exec(arguments) => arguments.run().await,
+        Command::Exec(arguments) => Box::pin(arguments.run()).await,
         #[cfg(feature = "files")]
         Command::Cp(arguments) => arguments.run().await,
         #[cfg(feature = "docker")]

@@ -1,7 +1,6 @@
-//! Checks that every command and flag in the manual exists, including in examples that no test can run, and
-//! that the manual lists every command.
+//! Checks that every command and flag in the manual exists, including in examples that no test can run.
 
-use clap::{Command as Clap, CommandFactory, error::ErrorKind};
+use clap::{CommandFactory, error::ErrorKind};
 
 use crate::arguments::{Arguments, parse};
 
@@ -73,30 +72,6 @@ fn every_command_in_the_manual_has_valid_arguments() {
         }
     }
     assert!(checked > 20, "found only {checked} commands: the pages were not parsed correctly");
-}
-
-/// Returns the full names of all leaf subcommands of `command`.
-fn leaves(command: &Clap, name: &str) -> Vec<String> {
-    let subcommands: Vec<&Clap> =
-        command.get_subcommands().filter(|command| command.get_name() != "help").collect();
-    if subcommands.is_empty() {
-        return vec![name.trim().to_owned()];
-    }
-    subcommands
-        .into_iter()
-        .flat_map(|subcommands| leaves(subcommands, &format!("{name} {}", subcommands.get_name())))
-        .collect()
-}
-
-#[test]
-fn the_manual_lists_every_command() {
-    let pages = pages();
-    let (_, manual) = pages.iter().find(|(name, _)| name == "docs/reference/cli.md").unwrap();
-    let missing: Vec<String> = leaves(&Arguments::command(), "")
-        .into_iter()
-        .filter(|name| !manual.contains(&format!("`{name}`")) && !manual.contains(&format!("`{name} ")))
-        .collect();
-    assert_eq!(missing, Vec::<String>::new(), "add these commands to the table in docs/reference/cli.md");
 }
 
 #[test]

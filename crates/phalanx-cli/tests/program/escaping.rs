@@ -73,6 +73,8 @@ pub(crate) fn commands(env: &TestEnv, path: &[String], found: &mut Vec<Command>)
     let args: Vec<&str> = path.iter().map(String::as_str).chain(["--help"]).collect();
     let help = env.run(&args).exits_with(0).out;
     let below = help.split("\nCommands:\n").nth(1).map(|list| list.split("\n\n").next().unwrap());
+    // The top level has several groups of commands.
+    let below = if path.is_empty() { help.split("\nOptions:\n").next() } else { below };
     let Some(below) = below else {
         found.push(Command { path: path.to_vec(), help });
         return;
