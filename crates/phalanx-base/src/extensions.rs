@@ -105,6 +105,11 @@ impl Extensions {
         self.with_entries(other.entries())
     }
 
+    pub(crate) fn without(&self, tag: u16) -> Self {
+        let rest = self.entries().filter(|entry| entry.tag != tag);
+        Self::default().with_entries(rest).expect("a part of a valid list is valid")
+    }
+
     /// Returns the value of extension `E`, or `None` if the list has none.
     ///
     /// # Errors

@@ -91,6 +91,13 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         async { Vec::new() }
     }
 
+    /// Returns the value that [`TaskContext::reservation`] had for a task that [`kept`](Self::kept) has just reported.
+    /// The worker reserves the same amounts and devices again, before it accepts other work.
+    fn kept_reservation(&self, task: &TaskId) -> Vec<u8> {
+        let _ = task;
+        Vec::new()
+    }
+
     /// Returns the store that provides pinned inputs to tasks of every class on this worker. At most one
     /// handler per worker may have one.
     fn shelf(&self) -> Option<Arc<dyn Shelf>> {
@@ -102,6 +109,12 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
     #[doc(hidden)]
     fn extension_tags(&self) -> &'static [u16] {
         &[]
+    }
+
+    /// Returns the value that [`TaskContext::user`] had for a [kept](Self::kept) task before the restart.
+    #[doc(hidden)]
+    fn kept_user(&self, _task: &TaskId) -> Option<String> {
+        None
     }
 
     /// Returns the hook that reserves what the class's tasks need. The worker calls this once, at startup.
@@ -161,6 +174,9 @@ impl EventContext {
 ///
 /// The events of one task are delivered one at a time, in order. An event is acknowledged to the worker only
 /// after the handler returns, so if the control node crashes, the event is redelivered rather than lost.
+///
+/// A handover of the worker waits 30 seconds for a running handler. The handler's future is then dropped, and the
+/// worker's next owner gets the unacknowledged events again.
 pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     /// The state that the handler keeps for each task. It moves with the worker's proxy. The worker also
     /// stores it as a checkpoint as long as it does not exceed

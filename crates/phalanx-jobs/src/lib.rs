@@ -147,10 +147,11 @@ pub mod internal {
     pub use crate::compat::refusals::NO_FREE_PORT;
     pub use crate::context::Lease;
     #[cfg(feature = "tokio")]
-    pub use crate::driver::{Refreshed, WorkerFeed};
+    pub use crate::driver::{Refreshed, TaskOrigin, WorkerFeed};
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
     pub use crate::secrets::{SECRET_BYTES_MAX, SecretRef, SecretValues, check_secret_name};
+    pub use crate::task_queries::TaskUser;
     pub use crate::task_usage::TaskUsage;
     pub use crate::tasks::{SHUTDOWN_DELAY, TaskEndpoint};
 }

@@ -5,7 +5,7 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::marker::PhantomData;
-use std::panic::AssertUnwindSafe;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -166,11 +166,13 @@ pub(crate) struct TaskParts {
 /// A task that kept running across a restart of its worker. Its input is stored encoded, so that this type
 /// works for any job class.
 pub(crate) struct AnyKept {
+    pub(crate) user: Option<String>,
     pub(crate) id: TaskId,
     pub(crate) class: ClassId,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) instance: Option<Instance>,
     pub(crate) body: Bytes,
+    pub(crate) reservation: Vec<u8>,
 }
 
 /// A type-erased [`JobHandler`].
@@ -330,7 +332,9 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                     |reason| tracing::error!(class = C::NAME, task = %id, %reason, "cannot encode the input of a kept task; the task is lost"),
                 );
                 let class = codec::class_id::<C>();
-                Some(AnyKept { id, class, on_disconnect, instance, body: body.ok()? })
+                let user = handler.kept_user(&id);
+                let reservation = catch_unwind(AssertUnwindSafe(|| handler.kept_reservation(&id))).unwrap_or_default();
+                Some(AnyKept { user, id, class, on_disconnect, instance, body: body.ok()?, reservation })
             };
             kept_tasks.into_iter().filter_map(erase).collect()
         }

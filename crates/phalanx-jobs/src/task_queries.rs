@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::attempt_lease::WorkerTime;
 use crate::class::{JobClass, Nothing};
 use crate::exit_status::TaskEnding;
+use crate::extensions::{Extension, Extensions};
 use crate::ledger::ResourceUsage;
 use crate::outcome::truncate_to;
 use crate::program_exit::ProgramExit;
@@ -94,6 +95,9 @@ pub enum TaskQuestion {
     /// Sets the backoff of the attempt that follows `ended`. `None` frees the resources that are retained for it.
     #[doc(hidden)]
     SetSuccessor { ended: Instance, backoff_ms: Option<u64> },
+    /// Gets the users who own these tasks.
+    #[doc(hidden)]
+    Users(Vec<TaskId>),
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -132,6 +136,25 @@ pub enum TaskAnswer {
     /// The reply to [`TaskQuestion::Usage`], for those of the tasks that are running and have been measured.
     #[doc(hidden)]
     Usage(Vec<(TaskId, TaskUsage)>),
+    /// The reply to [`TaskQuestion::Users`], for those of the tasks that have one.
+    #[doc(hidden)]
+    Users(Vec<(TaskId, String)>),
+}
+
+/// The user who owns a task. A job's supervisor adds this extension to each start. So does a gateway, which
+/// replaces any that its client has sent.
+#[derive(Serialize, Deserialize)]
+pub struct TaskUser(pub String);
+
+impl Extension for TaskUser {
+    const TAG: u16 = 7;
+    const IS_CRITICAL: bool = false;
+}
+
+impl TaskUser {
+    pub(crate) fn in_list(extensions: &Extensions) -> Option<String> {
+        extensions.get().ok()?.map(|Self(user)| user)
+    }
 }
 
 /// The maximum size in bytes of the command line that a worker records for a task. This fits a typical

@@ -12,7 +12,7 @@ use crate::channel::Channel;
 use crate::compat::Denied;
 use crate::error::{ApiError, Code};
 use crate::permissions::{Requirement, may_use};
-use crate::{JobDetails, Operated, Visitor};
+use crate::{JobDetails, Visitor};
 
 /// The audit name of every operator who authenticated with the cluster's secret.
 const SECRET: &str = "secret";
@@ -25,6 +25,8 @@ const HISTORY_ACTIONS: [&str; 6] =
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
     who: String,
+    /// The user that the login was assigned to when it connected.
+    pub(crate) user: Option<String>,
     from: String,
     certificate: Option<Arc<Certificate>>,
     token: Option<Box<phalanx::OperatorToken>>,
@@ -41,6 +43,7 @@ impl Caller {
     fn new(who: String, from: String, permissions: Option<Permissions>) -> Self {
         Self {
             who,
+            user: None,
             from,
             certificate: None,
             token: None,
@@ -95,8 +98,18 @@ impl Caller {
         &self.who
     }
 
-    /// Returns the name that owns the caller's batches. No certificate can have the name of the secret's holders.
+    /// Returns the user who owns the caller's work.
     pub(crate) fn owner(&self) -> &str {
+        self.user.as_deref().unwrap_or(self.login_name())
+    }
+
+    /// Returns whether work of `owner` is the caller's. A login keeps what it owned before it was assigned to a user.
+    pub(crate) fn is_owner(&self, owner: &str) -> bool {
+        owner == self.owner() || owner == self.login_name()
+    }
+
+    /// Returns the name of the caller's login. No certificate can have the name of the secret's holders.
+    pub(crate) fn login_name(&self) -> &str {
         if self.who == SECRET && self.permissions.is_none() { "(secret)" } else { &self.who }
     }
 
@@ -175,21 +188,6 @@ impl Caller {
             Requirement::Class(class) | Requirement::JobAndClass(_, class) => self.check_class(class),
             Requirement::Output(class) => self.check_output(class),
             Requirement::Job(_) => self.check(&Requirement::Role(OperatorRole::Run)),
-        }
-    }
-
-    /// Checks that the caller has the permission `required`.
-    pub(crate) async fn authorize(&self, node: &Operated, required: &Requirement) -> Result<(), ApiError> {
-        self.check(required)?;
-        let (Requirement::Job(name) | Requirement::JobAndClass(name, _), Operated::Control(control)) =
-            (required, node)
-        else {
-            return Ok(());
-        };
-        match self.permissions().filter(|permissions| permissions.right() < OperatorRole::Admin) {
-            // Changing a job stops its current tasks, so the caller also needs the permissions for its current spec.
-            Some(_) => control.jobs().job(name).await.map_or(Ok(()), |job| self.check_job(&job.spec)),
-            None => Ok(()),
         }
     }
 

@@ -71,7 +71,10 @@ impl Door {
         Target::InProcess(Arc::new(self.service(Caller::from_user(user))))
     }
 
-    pub(crate) fn service(&self, caller: Caller) -> Service {
+    pub(crate) fn service(&self, mut caller: Caller) -> Service {
+        if let Operated::Control(control) = &self.node {
+            caller.user = Some(control.certificates().user_of(caller.login_name()));
+        }
         let Self { node, audit, leave, .. } = self.clone();
         Service { node, audit, leave, caller: Arc::new(caller) }
     }

@@ -3,17 +3,21 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use phalanx::{Control, NodeId, Permissions};
+use phalanx::{Control, JobSpec, NodeId, Permissions, TaskId};
+use phalanx_jobs::internal::TaskOrigin;
 use phalanx_jobs::{Ended, GatewayGuard, GatewayUse, TaskUse};
 use tokio_util::sync::CancellationToken;
 
 use crate::Operated;
 use crate::audit::{AuditLog, AuditResult, PendingEntry};
 use crate::caller::Caller;
+use crate::compat::not_owner;
 use crate::error::{ApiError, Code};
 use crate::message::RequestV2;
 use crate::mqtt::MqttRequest;
-use crate::permissions::{READ, Requirement, forwarded_request, gateway_requirement, is_optional};
+use crate::permissions::{
+    ADMIN, READ, Requirement, changed_task, forwarded_request, gateway_requirement, is_optional,
+};
 use crate::quorum::RecordAccess;
 
 /// A node, and the operator on whose behalf it acts. The module `handler` adds a method for each request, which
@@ -72,7 +76,7 @@ impl Service {
             _ => Ok(false),
         };
         let event = object.map(|object| caller.audit_event(action, object, false));
-        if let Err(error) = caller.authorize(&self.node, required).await.and(followed) {
+        if let Err(error) = self.authorize(required).and(followed) {
             self.audit
                 .record_denied(&event.unwrap_or_else(|| caller.audit_event("ask", action.to_owned(), false)));
             return Err(error);
@@ -83,6 +87,37 @@ impl Service {
             Ok(is_stale) => Ok(Admission { entry, is_stale }),
             Err(error) => self.finish(entry, Err(error)),
         }
+    }
+
+    fn authorize(&self, required: &Requirement) -> Result<(), ApiError> {
+        self.caller.check(required)?;
+        let (Requirement::Job(name) | Requirement::JobAndClass(name, _), Operated::Control(control)) =
+            (required, &self.node)
+        else {
+            return Ok(());
+        };
+        control.jobs().current_spec(name).map_or(Ok(()), |current| self.check_job_change(&current))
+    }
+
+    /// Checks the permission to change an existing job. That stops its tasks, so it needs their class and secrets.
+    pub(crate) fn check_job_change(&self, current: &JobSpec) -> Result<(), ApiError> {
+        self.caller.check_job(current)?;
+        let change =
+            format!("change job {}: use another name, or have its owner set shared = true", current.name);
+        self.check_owner(exclusive_owner(current), &change)
+    }
+
+    /// Refuses a change to another user's work, if the cluster enforces ownership. Work without an owner is shared.
+    pub(crate) fn check_owner(&self, owner: Option<String>, change: &str) -> Result<(), ApiError> {
+        match owner.filter(|owner| !self.caller.is_owner(owner) && self.is_limited_to_own_work()) {
+            Some(owner) => Err(not_owner(self.caller.who(), &owner, change)),
+            None => Ok(()),
+        }
+    }
+
+    fn is_limited_to_own_work(&self) -> bool {
+        self.caller.check(&ADMIN).is_err()
+            && self.control().is_ok_and(|control| control.certificates().enforces_ownership())
     }
 
     /// Records the result of a change in its audit log entry and in the metrics, if it has an entry.
@@ -114,7 +149,43 @@ impl Service {
     }
 }
 
+/// Returns a job's owner, unless the job is shared.
+pub(crate) fn exclusive_owner(job: &JobSpec) -> Option<String> {
+    job.owner().filter(|_| !job.is_shared())
+}
+
 impl GatewayGuard for Service {
+    fn user(&self) -> Option<&str> {
+        Some(self.caller.owner())
+    }
+
+    fn guarded_task(&self, call: &GatewayUse<'_>) -> Option<TaskId> {
+        // A caller who lacks the role is told that, and causes no lookup.
+        changed_task(call).filter(|_| {
+            self.is_limited_to_own_work() && self.caller.check(&gateway_requirement(call)).is_ok()
+        })
+    }
+
+    fn check_origin(
+        &self,
+        worker: &NodeId,
+        call: &GatewayUse<'_>,
+        origin: &TaskOrigin,
+    ) -> Result<(), String> {
+        let name = origin.instance.as_ref().and_then(|instance| instance.job().parse().ok());
+        let checked = match name.and_then(|name| self.control().ok()?.jobs().current_spec(&name)) {
+            Some(job) => {
+                self.check_owner(exclusive_owner(&job), &format!("change a task of job {}", job.name))
+            }
+            None => self.check_owner(origin.user.clone(), "change this task"),
+        };
+        checked.map_err(|error| {
+            let (action, object) = describe_call(worker, call);
+            self.audit.record_denied(&self.caller.audit_event(action, object, true));
+            error.message
+        })
+    }
+
     fn wants_classes(&self) -> bool {
         self.caller.permissions().and_then(Permissions::classes).is_some()
     }

@@ -74,7 +74,7 @@ pub(crate) fn reverted(spec: &JobSpec, stable: &JobSpec) -> Option<JobSpec> {
         (Count::Exactly(_), count @ Count::Exactly(_)) | (count, _) => count,
     };
     (spec.requirements.auto_reverts() && !stable.has_task_of(spec))
-        .then(|| JobSpec { count, stopped: false, ..stable.clone() }.after(spec))
+        .then(|| JobSpec { count, stopped: false, ..stable.clone() }.with_ownership_of(spec).after(spec))
 }
 
 /// A task version number, together with a hash of the task's definition. The hash is needed because the two

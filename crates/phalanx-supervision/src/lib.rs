@@ -18,6 +18,7 @@ mod moves;
 mod name;
 mod node;
 mod nodes;
+mod ownership;
 mod placement;
 mod policy;
 mod reconcile;

@@ -104,6 +104,11 @@ impl<T: Extensible> Fields<T> {
         Ok(())
     }
 
+    /// Removes the field `E`.
+    pub fn remove<E: Extension>(&mut self) {
+        self.0 = self.0.without(E::TAG);
+    }
+
     /// Returns whether a field is critical, so that a reader of 0.1.13 cannot decode the enclosing value.
     #[must_use]
     pub fn has_critical(&self) -> bool {

@@ -94,6 +94,10 @@ impl ScheduleService {
         Ok(entry)
     }
 
+    fn user(&self, record: &Record) -> String {
+        self.0.certificates.user_of(&record.owner.name)
+    }
+
     /// Checks that the owner is not revoked, and may still run the template.
     fn check_owner(&self, Owner { name, identity, classes }: &Owner) -> Result<(), String> {
         let (issued_ms, token) = match identity {
@@ -193,7 +197,7 @@ impl ScheduleService {
         condition: Transaction,
     ) -> Result<(), BatchError> {
         self.make_way(&record).await?;
-        let (id, owner) = (BatchId(self.0.entropy.bits64()), &record.owner.name);
+        let (id, owner) = (BatchId(self.0.entropy.bits64()), &self.user(&record));
         let mut name = format!("{}-{}Z", record.schedule.name, format_local(tick.at).replace(['-', ':'], ""));
         // Another batch with this name must not stop the schedule.
         if self.0.catalog.check_name(None, &name, owner).is_err() {

@@ -33,6 +33,7 @@ const REASON_BYTES_MAX: usize = 256;
 /// The operator with whose permissions a schedule runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Owner {
+    /// The login, whose revocation pauses the schedule. The runs belong to its user.
     pub(super) name: String,
     pub(super) identity: Identity,
     /// The classes for which the template needs permission.

@@ -35,15 +35,15 @@ fn may_run(principal: &dyn Principal, classes: &[String]) -> Result<(), BatchErr
     classes.iter().try_for_each(|class| principal.may_run(class)).map_err(denied)
 }
 
-fn may_change(principal: &dyn Principal, record: &Record) -> Result<(), BatchError> {
-    let (name, owner) = (&record.schedule.name, &record.owner.name);
-    if owner != principal.name() && !principal.is_admin() {
-        return Err(denied(format!("only its owner {owner} or an admin may change schedule {name}")));
-    }
-    may_run(principal, &record.owner.classes)
-}
-
 impl ScheduleService {
+    fn may_change(&self, principal: &dyn Principal, record: &Record) -> Result<(), BatchError> {
+        let (name, owner) = (&record.schedule.name, self.user(record));
+        if owner != principal.name() && !principal.is_admin() {
+            return Err(denied(format!("only its owner {owner} or an admin may change schedule {name}")));
+        }
+        may_run(principal, &record.owner.classes)
+    }
+
     pub(crate) async fn serve(
         &self,
         principal: &dyn Principal,
@@ -68,6 +68,7 @@ impl ScheduleService {
 
     fn status(&self, mut record: Record, runs: usize, is_fresh: bool) -> ScheduleStatus {
         self.refresh(&mut record);
+        record.owner.name = self.user(&record);
         record.status(seconds(self.now_ms()), runs, !is_fresh)
     }
 
@@ -110,7 +111,7 @@ impl ScheduleService {
     ) -> Result<(StateEntry, Record), BatchError> {
         let entry = self.read(name).await?.ok_or_else(|| not_found(name))?;
         let mut record = Record::decode(name, &entry.value)?;
-        may_change(principal, &record)?;
+        self.may_change(principal, &record)?;
         self.refresh(&mut record);
         Ok((entry, record))
     }
@@ -127,7 +128,7 @@ impl ScheduleService {
             Identity::Operator { issued_ms: None } => Identity::Operator { issued_ms: Some(self.now_ms()) },
             identity => identity,
         };
-        let owner = Owner { name: principal.name().to_owned(), identity, classes };
+        let owner = Owner { name: principal.login().to_owned(), identity, classes };
         self.check_owner(&owner).map_err(|reason| denied(format!("the schedule cannot run: {reason}")))?;
         Ok(owner)
     }
@@ -166,14 +167,14 @@ impl ScheduleService {
         let owner = self.owner(principal, classes.into_iter().collect())?;
         self.check_capacity(&schedule.name, template)?;
         let transaction = unchanged(&schedule.name, entry.as_ref());
-        let mut transaction = catalog.hold_template(transaction, template, &owner.name)?;
+        let mut transaction = catalog.hold_template(transaction, template, principal.name())?;
         let Some(entry) = entry else {
             return self
                 .save(transaction, Record::new(schedule, template, owner, timetable.position(now)))
                 .await;
         };
         let mut record = Record::decode(&schedule.name, &entry.value)?;
-        may_change(principal, &record)?;
+        self.may_change(principal, &record)?;
         if record.template != template {
             transaction = catalog.release_template(transaction, record.template);
         }
@@ -191,7 +192,7 @@ impl ScheduleService {
 
     async fn resume(&self, principal: &dyn Principal, name: &str) -> Result<ScheduleStatus, BatchError> {
         let (entry, mut record) = self.read_own(principal, name).await?;
-        if record.revoked.is_some() && record.owner.name == principal.name() {
+        if record.revoked.is_some() && self.user(&record) == principal.name() {
             record.owner = self.owner(principal, record.owner.classes.clone())?;
         } else {
             check_not_revoked(&record)?;
@@ -221,7 +222,7 @@ impl ScheduleService {
             )));
         }
         self.make_way(&record).await?;
-        let (batch, owner) = (format!("{name}-manual-{id}"), &record.owner.name);
+        let (batch, owner) = (format!("{name}-manual-{id}"), &self.user(&record));
         let transaction = unchanged(name, Some(&entry));
         let time = record.timetable()?.format(self.now_ms());
         let transaction =
@@ -236,7 +237,7 @@ impl ScheduleService {
         let mut transaction = unchanged(name, Some(&entry)).delete(key(name));
         match Record::decode(name, &entry.value) {
             Ok(record) => {
-                may_change(principal, &record)?;
+                self.may_change(principal, &record)?;
                 transaction = self.0.catalog.release_template(transaction, record.template);
             }
             Err(error) if !principal.is_admin() => return Err(error),

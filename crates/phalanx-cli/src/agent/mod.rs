@@ -17,6 +17,7 @@ mod memory;
 mod metrics;
 mod mqtt;
 mod node;
+mod ownership;
 mod pem;
 mod personal;
 mod probe;
@@ -125,6 +126,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
         () = signals.next() => ShutdownReason::Requested,
         () = reload.follow(&operated) => ShutdownReason::Requested,
         never = secrets.follow(&node) => match never {},
+        never = Box::pin(ownership::maintain(&operated, settings.enforce_ownership)) => match never {},
         () = server.leave_asked() => ShutdownReason::Requested,
         () = node.stopped() => ShutdownReason::NodeStopped,
         message = gave_up(&operated) => ShutdownReason::GaveUp(message),

@@ -7,7 +7,7 @@ use clap::Args;
 use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, OperatorRole, Role};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::{
-    self, CertificateView, CredentialName, GetIdentity, RevokeAccess, role_and_classes,
+    self, ActiveWork, CertificateView, CredentialName, GetIdentity, RevokeAccess, role_and_classes,
 };
 use phalanx_operator::forms::time;
 use serde_json::json;
@@ -170,7 +170,12 @@ impl Whoami {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.format.print(&self.target.invoke(GetIdentity {}).await?, |me| {
             let until = me.until.as_ref().map(|until| format!(", valid until {until}")).unwrap_or_default();
-            print(&format!("{} with role {}{until}\n", me.name, role_text(&me.may, me.classes.as_deref())))
+            let user = me.user.as_ref().map(|user| format!(" (user {user})")).unwrap_or_default();
+            print(&format!(
+                "{}{user} with role {}{until}\n",
+                me.name,
+                role_text(&me.may, me.classes.as_deref())
+            ))
         })
     }
 }
@@ -196,7 +201,7 @@ impl ListCertificates {
          `phalanx invite` to admit the same name again."
 )]
 pub(crate) struct Revoke {
-    /// Name of the operator or worker
+    /// Name of the operator or worker, or of a user to revoke all of its logins
     name: NodeId,
     /// Also revoke what this operator has issued to others, and what those have issued in turn
     #[arg(long)]
@@ -221,6 +226,17 @@ impl Revoke {
             errln!("these remain valid; to revoke them too, run `phalanx revoke {name} --issued`");
             revoked.remaining.iter().for_each(|credential| errln!("  {}", describe(credential)));
         }
+        if !revoked.work.is_empty() {
+            errln!("this work is still active; to end it, run:");
+        }
+        for ActiveWork { kind, name, owner } in &revoked.work {
+            let verb = match kind.as_str() {
+                "batch" => "cancel",
+                "schedule" => "pause",
+                _ => "stop",
+            };
+            errln!("  phalanx {kind} {verb} {name}  # owned by {owner}");
+        }
         format.done(&revoked)
     }
 }
@@ -232,8 +248,8 @@ fn describe(CredentialName { kind, name, id, issuer }: &CredentialName) -> Strin
 }
 
 fn table(certificates: &[CertificateView]) -> Table {
-    let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE"]);
-    for CertificateView { name, role, may, classes, until, state, .. } in certificates.iter().cloned() {
+    let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE", "USER"]);
+    for CertificateView { name, user, role, may, classes, until, state, .. } in certificates.iter().cloned() {
         let classes = classes.unwrap_or_default().join(",");
         table.row([
             name,
@@ -242,7 +258,8 @@ fn table(certificates: &[CertificateView]) -> Table {
             classes,
             until.unwrap_or_default(),
             state,
+            user.unwrap_or_default(),
         ]);
     }
-    table.key_columns(&["NAME", "STATE", "TYPE", "ROLE"])
+    table.without_empty("USER").key_columns(&["NAME", "STATE", "TYPE", "ROLE"])
 }

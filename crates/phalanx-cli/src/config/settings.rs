@@ -69,6 +69,8 @@ pub(crate) struct Settings {
     pub(crate) probe: Option<SocketAddr>,
     /// Whether operator actions are refused if they cannot be written to the audit log.
     pub(crate) is_audit_required: bool,
+    /// The value to store in the cluster state. `None` leaves it as it is.
+    pub(crate) enforce_ownership: Option<bool>,
     pub(crate) http: Option<Http>,
     pub(crate) services: ServiceSettings,
     pub(crate) mqtt: Mqtt,
@@ -182,6 +184,7 @@ impl Settings {
             relative_paths,
             socket,
             is_audit_required,
+            enforce_ownership: reader.one("enforce-ownership"),
             drivers,
             data_dir,
             cluster,

@@ -8,6 +8,7 @@
 pub(crate) mod errors;
 pub(crate) mod escape;
 pub(crate) mod events;
+pub(crate) mod owner;
 mod raw;
 #[cfg(test)]
 pub(crate) mod samples;

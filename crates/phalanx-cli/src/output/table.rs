@@ -43,6 +43,17 @@ impl Table {
         Self { is_untruncated: true, ..self }
     }
 
+    /// Removes a column if it is empty in every row so far.
+    pub(crate) fn without_empty(mut self, column: &str) -> Self {
+        let at = self.header.iter().position(|header| *header == column);
+        if let Some(at) = at.filter(|at| self.rows.iter().all(|row| row[*at] == "-")) {
+            self.header.remove(at);
+            self.priorities.remove(at);
+            self.rows.iter_mut().for_each(|row| drop(row.remove(at)));
+        }
+        self
+    }
+
     fn prioritize(mut self, columns: &[&str], priority: fn(usize) -> Priority) -> Self {
         for (rank, name) in columns.iter().enumerate() {
             // An optional column may be absent from this table.

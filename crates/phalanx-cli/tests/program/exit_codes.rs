@@ -113,6 +113,7 @@ fn every_command_returns_the_documented_exit_codes() {
         "<TASK>",
         "<JOB>",
         "<BATCH>",
+        "[BATCH]",
         "<SCHEDULE>",
         "<SRC>",
         "<SET>",

@@ -64,6 +64,8 @@ mod nodes;
 mod operators;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod outputs;
+#[cfg(feature = "process")]
+mod ownership;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod page;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
@@ -77,6 +79,8 @@ mod programs;
 mod prometheus;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod provision;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod quotas;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod reload;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -106,6 +106,7 @@ pub(crate) struct TaskShared {
     pub(crate) item: Option<(u64, u32)>,
     pub(crate) extensions: Extensions,
     pub(crate) devices: Vec<(String, String)>,
+    pub(crate) reservation: Vec<u8>,
     pub(crate) artifacts: Option<Arc<dyn ArtifactSource>>,
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) stop_requested: Arc<AtomicBool>,
@@ -190,6 +191,13 @@ impl<C: JobClass> TaskContext<C> {
         self.shared.extensions.get().ok()?.map(|FencingToken(token)| token)
     }
 
+    /// Returns the user who started the task or owns its job, unless the task [is kept](Self::is_kept).
+    #[doc(hidden)]
+    #[must_use]
+    pub fn user(&self) -> Option<String> {
+        crate::task_queries::TaskUser::in_list(&self.shared.extensions)
+    }
+
     /// Returns the index (from 0) and the attempt number (from 1) of the batch item that this task runs, if any.
     #[doc(hidden)]
     #[must_use]
@@ -226,10 +234,18 @@ impl<C: JobClass> TaskContext<C> {
 
     /// Returns the environment variables that name the devices reserved for the task's needs:
     /// `PHALANX_RESOURCE_<NAME>`, and also `CUDA_VISIBLE_DEVICES` for `gpu`. Each value is a list of device IDs,
-    /// separated by commas. Empty if the task [is kept](Self::is_kept).
+    /// separated by commas. A [kept](Self::is_kept) task has them only if its reservation was restored.
     #[must_use]
     pub fn device_variables(&self) -> &[(String, String)] {
         &self.shared.devices
+    }
+
+    /// Returns an opaque record of the resources that the task has reserved, which is empty if it has no needs. If the task
+    /// outlives the worker, persist the record, and return it from
+    /// [`JobHandler::kept_reservation`](crate::JobHandler::kept_reservation).
+    #[must_use]
+    pub fn reservation(&self) -> &[u8] {
+        &self.shared.reservation
     }
 
     /// Returns the extension list of the task's start. The list is empty if the task [is kept](Self::is_kept), so

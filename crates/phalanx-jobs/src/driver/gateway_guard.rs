@@ -5,17 +5,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use futures_util::future::try_join;
 use phalanx_base::NodeId;
 use tokio::sync::OnceCell;
 
 use super::control::ControlService;
+use super::operation_error::OperationError;
+use crate::attempts::Attempts;
 use crate::class::JobClass;
+use crate::extensions::Extensions;
 use crate::operations::{OperationReply, Operations};
 use crate::outcome::{Outcome, Reason};
-use crate::wire::{TaskId, Verb};
+use crate::task_queries::TaskUser;
+use crate::wire::{Instance, PAYLOAD_BYTES_MAX, TaskId, Verb};
 
-/// The number of tasks per gateway client whose job class is cached. After an eviction, the task's job class
-/// is looked up again.
+/// The number of tasks per gateway client whose origin is cached. After an eviction, it is looked up again.
 const TASKS_MAX: usize = 1_024;
 
 /// An operation that a gateway client performs on an existing task.
@@ -66,6 +70,16 @@ pub enum GatewayUse<'a> {
     },
 }
 
+/// What a guard needs to know about a task to decide who may change it. None of it changes while the task exists.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct TaskOrigin {
+    pub class: String,
+    pub instance: Option<Instance>,
+    /// The user who started the task or owns its job.
+    pub user: Option<String>,
+}
+
 /// A callback that receives whether a call succeeded. It is dropped without being called if the caller goes
 /// away or the outcome is unknown.
 pub type Ended = Box<dyn FnOnce(bool) + Send>;
@@ -87,6 +101,32 @@ pub trait GatewayGuard: Send + Sync + 'static {
     fn may_read_logs(&self, _class: &str) -> bool {
         true
     }
+
+    /// Returns the user who owns the tasks that the client starts.
+    #[doc(hidden)]
+    fn user(&self) -> Option<&str> {
+        None
+    }
+
+    /// Returns the task that a call changes, if the client may change only some tasks.
+    #[doc(hidden)]
+    fn guarded_task(&self, _call: &GatewayUse<'_>) -> Option<TaskId> {
+        None
+    }
+
+    /// Authorizes a change to a [guarded task](Self::guarded_task), or a start that would replace a job's task.
+    ///
+    /// # Errors
+    /// Same as [`begin`](Self::begin), which is called next.
+    #[doc(hidden)]
+    fn check_origin(
+        &self,
+        _worker: &NodeId,
+        _call: &GatewayUse<'_>,
+        _origin: &TaskOrigin,
+    ) -> Result<(), String> {
+        Ok(())
+    }
 }
 
 /// A guard that allows every call.
@@ -102,16 +142,16 @@ impl GatewayGuard for AllowAll {
     }
 }
 
-/// Authorizes one gateway client's calls through the application's `GatewayGuard`. Caches the job class of
+/// Authorizes one gateway client's calls through the application's `GatewayGuard`. Caches the origin of
 /// each of the client's tasks.
 pub(super) struct Authorizer {
     guard: Arc<dyn GatewayGuard>,
-    classes: Mutex<BTreeMap<TaskId, Arc<OnceCell<String>>>>,
+    origins: Mutex<BTreeMap<TaskId, Arc<OnceCell<Arc<TaskOrigin>>>>>,
 }
 
 impl Authorizer {
     pub(super) fn new(guard: Arc<dyn GatewayGuard>) -> Self {
-        Self { guard, classes: Mutex::default() }
+        Self { guard, origins: Mutex::default() }
     }
 
     /// Authorizes a call. Commands to one task are authorized in arrival order.
@@ -123,10 +163,20 @@ impl Authorizer {
     ) -> Result<Ended, Reason> {
         let (task, how) = match verb {
             Verb::Request { class, body } => {
-                return self.authorize(worker, &GatewayUse::Request { class: &class.name, body });
+                let call = GatewayUse::Request { class: &class.name, body };
+                let Some(task) = self.guard.guarded_task(&call) else {
+                    return self.authorize(worker, &call, None);
+                };
+                let origin = Box::pin(self.origin(service, worker, &task)).await?;
+                return self.authorize(worker, &call, Some(&origin));
             }
-            Verb::Start { class, .. } => {
-                return self.authorize(worker, &GatewayUse::Start { class: &class.name });
+            Verb::Start { class, instance, .. } => {
+                let replaced = instance.is_some().then(|| TaskOrigin {
+                    class: class.name.to_string(),
+                    instance: instance.clone(),
+                    user: None,
+                });
+                return self.authorize(worker, &GatewayUse::Start { class: &class.name }, replaced.as_ref());
             }
             Verb::Command { task, .. } => (task, TaskUse::Command),
             Verb::Output { task } => (task, TaskUse::Output),
@@ -145,13 +195,30 @@ impl Authorizer {
         task: &TaskId,
         how: TaskUse,
     ) -> Result<Ended, Reason> {
-        if !self.guard.wants_classes() {
-            return self.authorize(worker, &GatewayUse::Task { task, class: None, how });
+        let call = GatewayUse::Task { task, class: None, how };
+        let (wants_class, is_guarded) =
+            (self.guard.wants_classes(), self.guard.guarded_task(&call).is_some());
+        if !wants_class && !is_guarded {
+            return self.authorize(worker, &call, None);
         }
-        let class = self.class_cell(task);
-        // Callers that wait for the class lookup resume in arrival order.
-        let class = class.get_or_try_init(|| class_of(service, worker, task)).await?;
-        self.authorize(worker, &GatewayUse::Task { task, class: Some(class), how })
+        let origin = self.origin(service, worker, task).await?;
+        let call = GatewayUse::Task { task, class: Some(&origin.class), how };
+        self.authorize(worker, &call, is_guarded.then_some(&*origin))
+    }
+
+    /// Makes the client's user the owner of a task that `verb` starts, unless its input leaves no space for the name.
+    pub(super) fn add_user(&self, verb: &Verb, attempts: &mut Attempts) {
+        let (Verb::Start { body, .. }, Some(user)) = (verb, self.guard.user()) else { return };
+        if attempts.forms.is_empty() {
+            attempts.forms.push((verb.clone(), Extensions::default()));
+        }
+        for (_, list) in &mut attempts.forms {
+            if let Ok(longer) = list.with(&TaskUser(user.to_owned()))
+                && body.len() + longer.as_bytes().len() <= PAYLOAD_BYTES_MAX
+            {
+                *list = longer;
+            }
+        }
     }
 
     /// Removes the log lines that the client may not read from the outcome of a call.
@@ -167,26 +234,50 @@ impl Authorizer {
         }
     }
 
-    fn class_cell(&self, task: &TaskId) -> Arc<OnceCell<String>> {
-        let mut classes = self.classes.lock().unwrap_or_else(PoisonError::into_inner);
-        if classes.len() >= TASKS_MAX && !classes.contains_key(task) {
-            classes.clear();
-        }
-        classes.entry(task.clone()).or_default().clone()
+    async fn origin(
+        &self,
+        service: &ControlService,
+        worker: &NodeId,
+        task: &TaskId,
+    ) -> Result<Arc<TaskOrigin>, Reason> {
+        let cell = {
+            let mut origins = self.origins.lock().unwrap_or_else(PoisonError::into_inner);
+            if origins.len() >= TASKS_MAX && !origins.contains_key(task) {
+                origins.clear();
+            }
+            origins.entry(task.clone()).or_default().clone()
+        };
+        // Callers that wait for the lookup resume in arrival order.
+        cell.get_or_try_init(|| query_origin(service, worker, task)).await.cloned()
     }
 
-    fn authorize(&self, worker: &NodeId, operation: &GatewayUse<'_>) -> Result<Ended, Reason> {
-        self.guard.begin(worker, operation).map_err(|why| Reason::refused_by_gateway(&why))
+    fn authorize(
+        &self,
+        worker: &NodeId,
+        call: &GatewayUse<'_>,
+        changed: Option<&TaskOrigin>,
+    ) -> Result<Ended, Reason> {
+        let allowed = changed.map_or(Ok(()), |origin| self.guard.check_origin(worker, call, origin));
+        allowed.and_then(|()| self.guard.begin(worker, call)).map_err(|why| Reason::refused_by_gateway(&why))
     }
 }
 
-/// Queries a worker for the class of a task.
-async fn class_of(service: &ControlService, worker: &NodeId, task: &TaskId) -> Result<String, Reason> {
-    match service.worker(worker.clone()).task_details(task).await {
-        Ok(Some(details)) => Ok(details.class.name.into_owned()),
-        Ok(None) => Err(Reason::NoSuchTask),
-        Err(error) => Err(error.reason().cloned().unwrap_or(Reason::NotFound)),
-    }
+async fn query_origin(
+    service: &ControlService,
+    worker: &NodeId,
+    task: &TaskId,
+) -> Result<Arc<TaskOrigin>, Reason> {
+    let worker = service.worker(worker.clone());
+    let queries =
+        Box::pin(try_join(worker.task_details(task), worker.task_users(std::slice::from_ref(task))));
+    let reason = |error: OperationError| error.reason().cloned().unwrap_or(Reason::NotFound);
+    let (details, mut users) = queries.await.map_err(reason)?;
+    let details = details.ok_or(Reason::NoSuchTask)?;
+    Ok(Arc::new(TaskOrigin {
+        class: details.class.name.into_owned(),
+        instance: details.instance,
+        user: users.remove(task),
+    }))
 }
 
 /// Tells the authorization guard's callback `ended` whether a call succeeded. Does nothing if the call's

@@ -206,6 +206,7 @@ async fn run(
     if !extensions.is_empty() {
         attempts.forms.push((verb.clone(), extensions));
     }
+    authorizer.add_user(&verb, &mut attempts);
     let mut result = if is_for_end {
         // Boxed to keep the future of a request small.
         Box::pin(query_task_end(&service, &worker, &verb, bound, &options, attempts)).await

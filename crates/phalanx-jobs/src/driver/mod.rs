@@ -53,7 +53,7 @@ pub use drain::{Drain, DrainOptions};
 pub use encoded_task::EncodedTask;
 pub use fetch::Fetch;
 pub use gateway::Gateway;
-pub use gateway_guard::{Ended, GatewayGuard, GatewayUse, TaskUse};
+pub use gateway_guard::{Ended, GatewayGuard, GatewayUse, TaskOrigin, TaskUse};
 pub use kept_tasks::KEPT_TIMEOUT;
 pub use listing::{NodeSummary, Nodes, Tasks};
 pub use operation_error::OperationError;

@@ -114,6 +114,10 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             let usage = |task: &TaskId| Some((task.clone(), core.task_usage(task)?));
             TaskAnswer::Usage(tasks.iter().take(USAGE_TASKS_MAX).filter_map(usage).collect())
         }
+        TaskQuestion::Users(tasks) => {
+            let user = |task: &TaskId| Some((task.clone(), core.task_user(task)?));
+            TaskAnswer::Users(tasks.iter().take(USAGE_TASKS_MAX).filter_map(user).collect())
+        }
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -189,6 +193,26 @@ impl WorkerHandle {
                 Ok(TaskAnswer::Usage(usage)) => all.extend(usage),
                 Ok(_) => return Err(UNEXPECTED),
                 Err(error) if is_unsupported(&error) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(all)
+    }
+
+    /// Returns the users who own `tasks`. Omits the tasks of the application, and all tasks if the
+    /// worker or the gateway is older than 0.1.14.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn task_users(&self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, String>, OperationError> {
+        let mut all = BTreeMap::new();
+        for page in tasks.chunks(USAGE_TASKS_MAX) {
+            match self.request::<TaskQuestions>(TaskQuestion::Users(page.to_vec())).await {
+                Ok(TaskAnswer::Users(users)) => all.extend(users),
+                Ok(_) => return Err(UNEXPECTED),
+                Err(error) if are_notes_unavailable(&error) => break,
                 Err(error) => return Err(error),
             }
         }

@@ -112,6 +112,7 @@ impl TaskTable {
                 since: now,
                 program: Vec::new(),
                 exit: None,
+                user: None,
                 end_reason: None,
                 end_extensions: Extensions::default(),
             },
@@ -570,6 +571,16 @@ impl TaskTable {
         }
     }
 
+    pub(crate) fn set_user(&mut self, task: &TaskId, user: Option<String>) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.user = user;
+        }
+    }
+
+    pub(crate) fn user(&self, task: &TaskId) -> Option<String> {
+        self.metadata(task)?.user.clone()
+    }
+
     pub(crate) fn set_end_extensions(&mut self, task: &TaskId, extensions: Extensions) {
         if let Some(running) = self.running.get_mut(task) {
             running.metadata.end_extensions = extensions;
@@ -638,6 +649,8 @@ struct TaskMetadata {
     instance: Option<Instance>,
     /// When the task started running, or was accepted if it is still waiting.
     since: Instant,
+    /// The user who started the task or owns its job.
+    user: Option<String>,
     /// The task's program and arguments.
     program: Vec<String>,
     /// The exit code or signal of the task's program.

@@ -12,7 +12,7 @@ use crate::extensions::Extensions;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};
 use crate::session::LinkNumber;
 use crate::started_calls::Begun;
-use crate::task_queries::TaskQuestions;
+use crate::task_queries::{TaskQuestions, TaskUser};
 use crate::tasks::Watch;
 use crate::transmit::Transmit;
 use crate::wire::{Call, CallId, ClassId, OutcomeOf, TaskId, Verb};
@@ -156,7 +156,7 @@ impl WorkerCore {
                 });
             }
             Verb::Start { class, body, on_disconnect, instance } => {
-                let lease = self.start_lease(now, &extensions);
+                let (lease, user) = (self.start_lease(now, &extensions), TaskUser::in_list(&extensions));
                 // A driver that has declared no tags does not take the list.
                 if !extensions.is_empty() && self.extension_tags.contains_key(&class.name) {
                     self.start_extensions.insert(TaskId(id.clone()), extensions);
@@ -164,6 +164,7 @@ impl WorkerCore {
                 let start = Start { class, body, on_disconnect, instance };
                 self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);
+                self.set_task_user(&TaskId(id.clone()), user);
                 if let Ok(Some(from)) = lease {
                     self.grant_lease(now, &TaskId(id.clone()), from);
                 }

@@ -137,6 +137,14 @@ impl WorkerCore {
         self.tasks.exit(task)
     }
 
+    pub(crate) fn task_user(&self, task: &TaskId) -> Option<String> {
+        self.tasks.user(task)
+    }
+
+    pub(crate) fn set_task_user(&mut self, task: &TaskId, user: Option<String>) {
+        self.tasks.set_user(task, user);
+    }
+
     /// Returns the extension list of a retained finished task's end.
     pub(crate) fn task_end_extensions(&self, task: &TaskId) -> Option<Extensions> {
         self.tasks.end_extensions(task)

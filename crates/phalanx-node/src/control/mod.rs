@@ -183,6 +183,7 @@ impl ControlContext {
         self.observed_table(certificates::REVOCATIONS, revocations.clone());
         self.mirrored_table(certificates::GOSSIPED, revocations);
         self.record_table(certificates::CREDENTIALS);
+        self.record_table(certificates::USERS);
     }
 
     /// Declares a metadata table, which all control nodes replicate.

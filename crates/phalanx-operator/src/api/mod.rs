@@ -24,6 +24,7 @@ pub mod nodes;
 mod operation;
 #[cfg(test)]
 mod quorum_tests;
+pub mod quotas;
 mod requests;
 #[cfg(all(test, feature = "process"))]
 mod role_tests;
@@ -53,6 +54,7 @@ const UNROUTED: &[Entry] = &[
     Entry::of::<state::GetStateMetrics>(),
     Entry::of::<state::ListStateLosses>(),
     Entry::of::<jobs::WriteJob>(),
+    Entry::of::<access::AssignUser>(),
     Entry::of::<jobs::WaitForJob>(),
     Entry::of::<vault::CheckJobSecrets>(),
     Entry::of::<mqtt::WriteMqttAccounts>(),
@@ -75,6 +77,7 @@ pub fn operations() -> impl Iterator<Item = &'static Entry> {
         tasks::OPERATIONS,
         batches::OPERATIONS,
         schedules::OPERATIONS,
+        quotas::OPERATIONS,
         data::OPERATIONS,
         topics::OPERATIONS,
         mqtt::OPERATIONS,

@@ -24,7 +24,7 @@ const ACCESS: &[(&str, &str)] = &[
          describe_schedule list_data get_data_set_health list_orphaned_sets list_topics list_topic_rules
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
-         wait_for_job
+         get_usage list_quotas wait_for_job
          list_schedules_with_lost_files list_batch_items get_resources list_storage_workers",
     ),
     ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
@@ -53,7 +53,7 @@ const ACCESS: &[(&str, &str)] = &[
          import_topic_rules revoke_mqtt reinstate_mqtt invite_operator invite_worker invite_workers
          list_certificates revoke_access create_token list_tokens revoke_token list_audit_entries put_secret
          write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret
-         store_on_node",
+         set_quota remove_quota store_on_node assign_user",
     ),
 ];
 
@@ -204,6 +204,23 @@ async fn responses_omit_what_a_role_may_not_read() {
                 "{name}"
             );
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operations_on_a_task_need_its_owner() {
+    let mut fixture = Fixture::start().await;
+    let control = fixture.roles[0].service().unwrap().control().unwrap().clone();
+    control.certificates().enforce_ownership(true).await.unwrap();
+    let ben = Door::new(&control).context(&Visitor::new("ben", Permissions::new(Run)));
+    let worker = ben.calls().await.unwrap().worker(control.id());
+    fixture.program =
+        shown(control.id(), worker.start::<Process>(process::Run::new("true")).await.unwrap().id());
+    fixture.container = shown(control.id(), worker.start::<Container>(()).await.unwrap().id());
+    let names = ["stop_task", "kill_task", "signal_task", "write_task_input", "exec_in_container"];
+    for entry in operations().filter(|entry| names.contains(&entry.spec.name)) {
+        let row = fixture.row(entry, |it| !it.as_ref().is_err_and(|error| error.code == Code::Denied)).await;
+        assert_eq!(row, "-----+", "{}", entry.spec.name);
     }
 }
 

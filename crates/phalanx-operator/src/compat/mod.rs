@@ -48,6 +48,16 @@ pub(crate) fn from_text(text: String) -> ApiError {
     ApiError::new(code_in(&text), text)
 }
 
+/// Returns the refusal of a change to the work of `owner`, with the phrase by which clients recognize a denial.
+pub(crate) fn not_owner(login: &str, owner: &str, change: &str) -> ApiError {
+    let (invite, option) = match phalanx::NodeId::new(owner) {
+        Ok(_) => (format!("if you are {owner}, ask an admin for"), format!("--user {owner}")),
+        Err(_) => ("an admin can promote you with".to_owned(), "--role admin".to_owned()),
+    };
+    let remedy = format!("{invite} {}{login} {option}`", denied::INVITATION);
+    ApiError::new(Code::Denied, format!("only its owner {owner} or an admin may {change} ({remedy})"))
+}
+
 /// Returns the missing permission that has caused `error`. Ignores the names of objects and files.
 pub(crate) fn denial_in(error: &DataError) -> Option<Denied> {
     let among = |all: &[Refusal]| all.iter().find_map(|it| Denied::quoted_in(&it.why));

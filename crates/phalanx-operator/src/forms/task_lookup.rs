@@ -68,7 +68,10 @@ async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, Operation
     let notes = notes.into_iter().flatten().map(|note| (note.task.clone(), note));
     // A task that ended in between has two notes. The later, more complete one wins.
     let mut notes: BTreeMap<TaskId, TaskNote> = notes.collect();
+    let tasks: Vec<TaskId> = rows.iter().map(|row| row.task.clone()).collect();
+    let mut users = worker.task_users(&tasks).await?;
     for row in &mut rows {
+        row.owner = users.remove(&row.task);
         if let Some(note) = notes.remove(&row.task) {
             row.note(note);
         }

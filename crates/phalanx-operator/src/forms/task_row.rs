@@ -16,6 +16,8 @@ pub struct Row {
     pub state: &'static str,
     /// The job, instance and attempt that the task belongs to, if any.
     pub instance: Option<String>,
+    /// The user who started the task or owns its job, if known.
+    pub owner: Option<String>,
     /// The task's program and arguments. Empty if unknown.
     pub program: Vec<String>,
     /// The task's exit status and the milliseconds since it ended, or `None` while it runs.
@@ -57,7 +59,16 @@ impl From<TaskInfo> for Row {
     fn from(info: TaskInfo) -> Self {
         let instance = info.instance.map(|instance| instance.to_string());
         let (state, program) = (info.state.as_str(), Vec::new());
-        Self { task: info.task, class: info.class, state, instance, program, ended: None, usage: None }
+        Self {
+            task: info.task,
+            class: info.class,
+            state,
+            instance,
+            owner: None,
+            program,
+            ended: None,
+            usage: None,
+        }
     }
 }
 
@@ -68,6 +79,7 @@ impl From<EndedTask> for Row {
             task: task.task,
             class: task.class,
             state: status.state,
+            owner: None,
             instance: task.instance.map(|instance| instance.to_string()),
             program: Vec::new(),
             ended: Some((status, task.ended_ms_ago)),

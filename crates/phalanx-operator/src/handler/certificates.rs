@@ -54,6 +54,11 @@ impl Service {
                 Ok(invitation_reply(control, &signed?))
             }
             CertificateRequest::InviteWorker { name, key, lifetime_ms } => {
+                if is_control_node(control, &name) {
+                    return Err(ApiError::failed(format!(
+                        "{name} is a control node; choose another name, or stop it and run `phalanx remove {name}`"
+                    )));
+                }
                 let life = Duration::from_millis(lifetime_ms);
                 let signed = certificates.issue_invitation(&name, None, key, life, caller.who()).await;
                 Ok(invitation_reply(control, &signed?))
@@ -97,13 +102,19 @@ impl Service {
     }
 }
 
+fn is_control_node(control: &Control, name: &NodeId) -> bool {
+    control.cluster().borrow().member(name).is_some()
+}
+
 /// Returns the caller's join token, unless a node has the name that it requests.
 fn join_token<'a>(control: &Control, caller: &'a Caller, name: &NodeId) -> Result<&'a Certificate, ApiError> {
     let token =
         caller.certificate().ok_or_else(|| ApiError::failed("the caller did not present a join token"))?;
     // Control nodes, and workers that use the shared key, have no certificate record to protect their names.
-    let is_control = control.cluster().borrow().members.iter().any(|member| member.boot.node == *name);
-    if is_control || control.location_of(name).is_some() || control.missing_worker(name).is_some() {
+    if is_control_node(control, name)
+        || control.location_of(name).is_some()
+        || control.missing_worker(name).is_some()
+    {
         return Err(ApiError::failed(format!(
             "the name {name} is taken by another node; choose another with --node"
         )));

@@ -6,7 +6,7 @@ use phalanx_base::fields::Fields;
 use crate::error::ApiError;
 use crate::permissions::{READ, Requirement};
 use crate::quorum::RecordAccess;
-use crate::service::Service;
+use crate::service::{Service, exclusive_owner};
 use crate::{JobDetails, JobLine};
 
 impl Service {
@@ -29,12 +29,24 @@ impl Service {
     }
 
     pub(crate) async fn remove_job(&self, name: JobName) -> Result<(), ApiError> {
-        let work = async { Ok(self.control()?.jobs().remove(&name).await?) };
+        let work = async {
+            let control = self.control()?;
+            let removed = control.jobs().remove(&name).await;
+            // The owner and the secrets of a lost job are unknown, so only an administrator may stop its tasks.
+            if matches!(removed, Err(JobChangeError::NotFound(_)))
+                && self.caller.check(&Requirement::Role(phalanx::OperatorRole::Admin)).is_ok()
+                && control.jobs().remove_unknown(&name, &control.tasks().await).await?
+            {
+                return Ok(());
+            }
+            Ok(removed?)
+        };
         self.change("remove_job", &name, &Requirement::Job(name.clone()), RecordAccess::Write, work).await
     }
 
     /// Replaces a job's spec with the result of `edit`, which runs again after a concurrent change. The caller
-    /// must be allowed the class and the secrets of the replaced spec and of the new one.
+    /// must be allowed the class and the secrets of the replaced spec and of the new one. The caller owns a new
+    /// job, and an existing one keeps its owner.
     pub(crate) async fn edit_job(
         &self,
         name: &JobName,
@@ -42,8 +54,18 @@ impl Service {
     ) -> Result<JobSpec, ApiError> {
         let jobs = self.control()?.jobs();
         jobs.edit(name, |current| {
-            current.map_or(Ok(()), |current| self.caller.check_job(current))?;
-            let spec = edit(current)?;
+            current.map_or(Ok(()), |current| self.check_job_change(current))?;
+            let owner = current.map_or_else(|| Some(self.caller.owner().to_owned()), JobSpec::owner);
+            let spec = edit(current)?.with_owner(owner.clone());
+            if spec.owner() != owner {
+                return Err(ApiError::usage(
+                    "the job's added fields leave no space for its owner; remove some",
+                ));
+            }
+            self.check_owner(
+                exclusive_owner(&spec),
+                &format!("stop sharing job {name}: keep shared = true"),
+            )?;
             self.caller.check_job(&spec)?;
             Ok::<_, ApiError>(JobSpec { name: name.clone(), ..spec })
         })

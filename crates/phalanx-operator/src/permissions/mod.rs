@@ -1,12 +1,12 @@
 //! Permissions, and those that calls to workers require. A request or an operation declares its own.
 
 use bytes::Bytes;
-use phalanx::{JobClass, JobName, OperatorRole, Permissions};
+use phalanx::{JobClass, JobName, OperatorRole, Permissions, TaskId};
 use phalanx_data::Copies;
 use phalanx_data::sets::{SetQuestion, SetRequest};
 use phalanx_jobs::{
     DataQuestions, GatewayUse, HealthQuestions, MetricsQuestions, Operation, Operations, OperatorQuestions,
-    TaskQuestion, TaskQuestions, TopicQuestions,
+    TaskQuestion, TaskQuestions, TaskUse, TopicQuestions,
 };
 
 use crate::message::RequestV2;
@@ -27,6 +27,9 @@ const PROCESS_CLASS: &str = "process";
 /// The job class that runs containers, and the first byte of its request for a container's output.
 const DOCKER_CLASS: &str = "docker";
 const DOCKER_OUTPUT_REQUEST: u8 = 4;
+
+/// The first byte of the request to run a command in a container. The task's ID follows.
+const DOCKER_EXEC_REQUEST: u32 = 0;
 
 /// The permission that an operator needs for a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,6 +100,19 @@ pub(crate) fn gateway_requirement(request: &GatewayUse<'_>) -> Requirement {
     }
 }
 
+/// Returns the existing task that a call can change, if any.
+pub(crate) fn changed_task(call: &GatewayUse<'_>) -> Option<TaskId> {
+    match call {
+        GatewayUse::Task { how: TaskUse::Output | TaskUse::Fetch, .. } => None,
+        GatewayUse::Task { task, .. } => Some((*task).clone()),
+        GatewayUse::Request { class: DOCKER_CLASS, body, .. } => match postcard::from_bytes(body) {
+            Ok((DOCKER_EXEC_REQUEST, task)) => Some(task),
+            _ => None,
+        },
+        _ => None,
+    }
+}
+
 /// Returns whether a call only fetches extra details for a task list. An operator without permission to see
 /// those details gets the list without them.
 pub(crate) fn is_optional(request: &GatewayUse<'_>) -> bool {
@@ -159,7 +175,9 @@ fn operation_requirement(request: &Operation) -> Requirement {
 
 fn task_query_requirement(request: &TaskQuestion) -> Requirement {
     match request {
-        TaskQuestion::Exit(_) | TaskQuestion::Resources | TaskQuestion::Usage(_) => READ,
+        TaskQuestion::Exit(_) | TaskQuestion::Resources | TaskQuestion::Usage(_) | TaskQuestion::Users(_) => {
+            READ
+        }
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Requirement::Class(PROCESS_CLASS.to_owned()),
         // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,

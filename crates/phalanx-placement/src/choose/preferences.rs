@@ -96,7 +96,8 @@ pub struct Preferences {
 
 impl Extensible for Preferences {
     const KIND: u8 = 1;
-    const TAGS: &'static [u16] = &[];
+    // The owner and the sharing, which `phalanx-supervision` defines.
+    const TAGS: &'static [u16] = &[1, 2];
 }
 
 impl Preferences {

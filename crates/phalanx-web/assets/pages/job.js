@@ -107,6 +107,7 @@ function propertiesOf(job) {
     ["Health check", job.health ? describeCheck(job.health) : job.has_health_check ? "hidden" : "none"],
     ["Restart policy", `${restart.when}, backoff ${duration(restart.pause_initial_seconds * 1000)} to ${duration(restart.pause_max_seconds * 1000)}`],
     ["On worker loss", lost.replace_after_seconds !== null && `replace after ${duration(lost.replace_after_seconds * 1000)}`],
+    ["Owner", job.owner ? `${job.owner}${job.shared ? " (shared)" : ""}` : "None (shared)"],
     ["Version", `${job.version} (task version ${job.task_version})`],
   ];
 }

@@ -20,6 +20,7 @@ const COLUMNS = [
   { name: "Running", numeric: true, cell: ({ running, desired }) => (desired === null ? `${number(running)} (per node)` : `${number(running)} of ${number(desired)}`) },
   { name: "Job class", wide: true, cell: ({ class: kind }) => kind },
   { name: "Version", wide: true, numeric: true, cell: ({ version }) => version },
+  { name: "Owner", wide: true, cell: ({ owner }) => owner && escapeText(owner) },
   { name: "Reason", wide: true, cell: ({ waits }) => waits && escapeText(waits) },
 ];
 

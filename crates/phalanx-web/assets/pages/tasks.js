@@ -31,6 +31,7 @@ export const COLUMNS = [
   { name: "Memory", wide: true, numeric: true, cell: ({ usage }) => memoryOf(usage) },
   { name: "Program", wide: true, cell: (row) => html`<span class="cut" title=${escapeText(commandLine(row.program))}>${escapeText(commandLine(row.program)) || row.class}</span>` },
   { name: "Job", wide: true, cell: ({ instance }) => instance && html`<a href=${linkTo("job", { name: jobOf(instance) })}>${attemptName(instance)}</a>` },
+  { name: "Owner", wide: true, cell: ({ owner }) => owner && escapeText(owner) },
   { name: "Exit status", wide: true, cell: ({ end, ended_ms_ago: ms }) => end && html`<span class="cut" title=${escapeText(end)}>${ago(ms)}: ${escapeText(end)}</span>` },
 ];
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use phalanx_base::{Generation, NodeStatus, Resources, planted};
-use phalanx_jobs::internal::{Extensions, FencingToken};
+use phalanx_jobs::internal::{Extensions, FencingToken, TaskUser};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
 use phalanx_jobs::{
     CallError, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
@@ -106,6 +106,10 @@ pub(crate) async fn start(
     let secrets = vault.resolve_job(&start.body).map_err(refused)?;
     if let Some(token) = start.fencing_token {
         let mut list = Extensions::default().with(&FencingToken(token));
+        if let Some(owner) = super::records::find(records, &start.tag.job).and_then(|job| job.spec().owner())
+        {
+            list = list.and_then(|list| list.with(&TaskUser(owner)));
+        }
         if !secrets.0.is_empty() {
             list = list.and_then(|list| list.with(&secrets));
         }

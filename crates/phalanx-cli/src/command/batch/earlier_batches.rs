@@ -30,9 +30,10 @@ pub(super) async fn attach(
         _ => return Ok(None),
     };
     let caller = connection.cx.after_failover().await.invoke(GetIdentity {}).await;
-    let caller = caller.map_err(|error| BatchError::new(BatchErrorKind::Unavailable, error.message))?.name;
+    let caller = caller.map_err(|error| BatchError::new(BatchErrorKind::Unavailable, error.message))?;
     // The owner's name is in parentheses if the caller has used the cluster's secret.
-    let problem = if ![format!("({caller})"), caller].contains(&status.owner) {
+    let names = [format!("({})", caller.name), caller.user.unwrap_or_default(), caller.name];
+    let problem = if !names.contains(&status.owner) {
         format!("is owned by {}; choose another name", status.owner)
     } else if status.spec.fields.get().ok().flatten() != Some(identity) {
         format!(

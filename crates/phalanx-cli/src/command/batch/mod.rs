@@ -115,6 +115,9 @@ pub(crate) struct List {
     /// Only those whose names start with this text
     #[arg(long)]
     prefix: Option<String>,
+    /// Only those of this user
+    #[arg(long, value_name = "USER")]
+    owner: Option<String>,
     #[command(flatten)]
     common: Common,
 }
@@ -152,8 +155,8 @@ impl Command {
             Self::Cache(cache) => Box::pin(cache.run()).await,
             Self::Pin(pin) => pin.run(),
             Self::Bridge(bridge) => Box::pin(bridge.run()).await,
-            Self::Ls(List { prefix, common: Common { target, format } }) => {
-                let batches = target.invoke(ListBatches { prefix, ..ListBatches::default() }).await?;
+            Self::Ls(List { prefix, owner, common: Common { target, format } }) => {
+                let batches = target.invoke(ListBatches { prefix, owner, ..ListBatches::default() }).await?;
                 format.print(&batches, |batches| print_table(&views::table(batches)))
             }
             Self::Describe(Named { batch, common }) => {
@@ -168,14 +171,22 @@ impl Command {
             }
             Self::Retry(retry) => Box::pin(retry.run()).await,
             Self::Set(set) => Box::pin(set.run(None)).await,
-            Self::Pause(names) => names.change(|name| PauseBatch { name }).await,
-            Self::Resume(names) => names.change(|name| ResumeBatch { name }).await,
+            Self::Pause(names) => names.select(&["running"]).await?.change(|name| PauseBatch { name }).await,
+            Self::Resume(names) => names.select(&["paused"]).await?.change(|name| ResumeBatch { name }).await,
             Self::Cancel(Selection { item, names }) => match (item.is_empty(), names.batches.len()) {
-                (true, _) => names.change(|name| CancelBatch { name }).await,
+                (true, _) => {
+                    names.select(&["running", "paused"]).await?.change(|name| CancelBatch { name }).await
+                }
                 (false, 1) => names.change(|name| CancelBatchItems { name, item: item.clone() }).await,
                 (false, _) => Err(Failure::usage("--item selects the items of one batch: name only one")),
             },
-            Self::Rm(names) => names.invoke(|name| RemoveBatch { name }, |_| Ok(())).await,
+            Self::Rm(names) => {
+                names
+                    .select(&["succeeded", "failed", "cancelled"])
+                    .await?
+                    .invoke(|name| RemoveBatch { name }, |_| Ok(()))
+                    .await
+            }
         }
     }
 }

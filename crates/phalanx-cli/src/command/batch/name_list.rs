@@ -3,10 +3,10 @@
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use phalanx_operator::api::ApiOperation;
-use phalanx_operator::api::batches::BatchView;
+use phalanx_operator::api::batches::{BatchView, ListBatches};
 
 use super::{Common, views};
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::output::print;
 
 /// The number of changes in flight. A cancellation waits for its items to exit, which can take seconds.
@@ -15,13 +15,35 @@ const CONCURRENCY: usize = 32;
 #[derive(Debug, Args)]
 pub(crate) struct NameList {
     /// Names or IDs of batches or pipelines, or PIPELINE:STEP
-    #[arg(value_name = "BATCH", required = true)]
+    #[arg(value_name = "BATCH", required_unless_present = "owner")]
     pub(super) batches: Vec<String>,
+    /// All batches of this user to which the command applies, instead of named ones
+    #[arg(long, value_name = "USER", conflicts_with = "batches")]
+    owner: Option<String>,
     #[command(flatten)]
     common: Common,
 }
 
 impl NameList {
+    /// Replaces `--owner` by the names of that user's batches that are in one of these states.
+    pub(super) async fn select(mut self, states: &[&str]) -> Result<Self, Failure> {
+        let Some(owner) = &self.owner else { return Ok(self) };
+        let all = self
+            .common
+            .target
+            .invoke(ListBatches { owner: Some(owner.clone()), ..ListBatches::default() })
+            .await?;
+        if all.is_empty() {
+            let message = format!("{owner} owns no batch; `phalanx batch ls` shows the owners");
+            return Err(Failure::new(Exit::NotFound, message));
+        }
+        self.batches = all.into_iter().filter(|it| states.contains(&&*it.state)).map(|it| it.name).collect();
+        if self.batches.is_empty() {
+            errln!("no batch of {owner} is {}", states.join(" or "));
+        }
+        Ok(self)
+    }
+
     /// Changes each batch, and prints its new state.
     pub(super) async fn change<O>(self, operation: impl Fn(String) -> O) -> Result<(), Failure>
     where

@@ -8,6 +8,7 @@ use phalanx_operator::api::Text;
 use phalanx_operator::api::jobs::{DescribeJob, JobDescription, JobInstance};
 
 use crate::exit::Failure;
+use crate::output::owner::owner_text;
 use crate::output::task::command_line;
 use crate::output::{FormatArguments, Table, escape, instance_name, plural, print, terminal_width};
 use crate::target::Target;
@@ -44,6 +45,7 @@ fn summary_lines(job: &JobDescription) -> Vec<String> {
     let hidden_check = if job.has_health_check { "hidden" } else { "" };
     let fields = [
         ("job", job.name.clone()),
+        ("owner", owner_text(job.ownership.owner.as_deref(), job.ownership.shared)),
         ("status", job.status.clone()),
         ("reason", job.waits.clone().unwrap_or_default()),
         ("version", format!("{} (task version {})", job.version, job.task_version)),

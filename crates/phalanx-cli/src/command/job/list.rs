@@ -4,6 +4,7 @@ use clap::Args;
 use phalanx_operator::api::jobs::{JobSummary, ListJobs};
 
 use crate::exit::Failure;
+use crate::output::owner::owner_text;
 use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
 
@@ -23,10 +24,13 @@ impl List {
 }
 
 fn table(jobs: &[JobSummary]) -> Table {
-    let mut table = Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "REASON"])
-        .key_columns(&["JOB", "STATUS"])
-        .reason_columns(&["REASON"]);
-    for JobSummary { name, status, running, desired, class, version, waits } in jobs.iter().cloned() {
+    let mut table =
+        Table::new(&["JOB", "STATUS", "RUNNING", "DESIRED", "CLASS", "VERSION", "OWNER", "REASON"])
+            .key_columns(&["JOB", "STATUS"])
+            .reason_columns(&["REASON"]);
+    for JobSummary { name, ownership, status, running, desired, class, version, waits } in
+        jobs.iter().cloned()
+    {
         let desired = desired.map_or("per-node".to_owned(), |count| count.to_string());
         table.row([
             name,
@@ -35,10 +39,11 @@ fn table(jobs: &[JobSummary]) -> Table {
             desired,
             class,
             version.to_string(),
+            owner_text(ownership.owner.as_deref(), ownership.shared),
             waits.unwrap_or_default(),
         ]);
     }
-    table
+    table.without_empty("OWNER")
 }
 
 #[cfg(test)]

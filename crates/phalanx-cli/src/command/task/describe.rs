@@ -8,6 +8,7 @@ use phalanx_operator::api::tasks::{DescribeTask, TaskDescription};
 use phalanx_operator::forms::TaskName;
 
 use crate::exit::Failure;
+use crate::output::owner::owner_text;
 use crate::output::task::command_line;
 use crate::output::{FormatArguments, attempt_name, escape, print};
 use crate::size::Size;
@@ -47,6 +48,8 @@ fn text(TaskDescription { task, running_ms, log }: &TaskDescription) -> String {
         lines.push(format!("cpu       {rate}{} in total", seconds(usage.cpu_ms)));
         lines.push(format!("memory    {}", Size(usage.memory_bytes)));
     }
+    let owner = owner_text(task.owner.as_deref(), false);
+    lines.extend((!owner.is_empty()).then(|| format!("owner     {owner}")));
     lines.extend(task.instance.as_ref().map(|instance| format!("instance  {}", attempt_name(instance))));
     lines.extend(task.end.as_ref().map(|end| format!("result    {end}")));
     lines.extend(task.ended_ms_ago.map(|ago| format!("ended     {} ago", seconds(ago))));

@@ -9,6 +9,7 @@ use phalanx_operator::api::tasks::{ListTasks, TaskView};
 use phalanx_operator::forms::Code;
 
 use crate::exit::Failure;
+use crate::output::owner::owner_text;
 use crate::output::task::{program_cell, single_line};
 use crate::output::{FormatArguments, Table, attempt_name, plural, print_table, split_attempt};
 use crate::size::Size;
@@ -66,26 +67,27 @@ fn is_of_job(task: &TaskView, job: &JobName) -> bool {
 
 fn table(tasks: &[TaskView], all: bool) -> Table {
     let table = match all {
-        true => {
-            Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "ENDED", "PROGRAM", "RESULT"])
-        }
-        false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "PROGRAM"]),
+        true => Table::new(&[
+            "TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "ENDED", "PROGRAM", "RESULT",
+        ]),
+        false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "PROGRAM"]),
     };
     let mut table = table.key_columns(&["TASK", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
-    for TaskView { task, class, state, instance, program, end, ended_ms_ago, usage, .. } in
+    for TaskView { task, class, state, instance, owner, program, end, ended_ms_ago, usage, .. } in
         tasks.iter().cloned()
     {
+        let owner = owner_text(owner.as_deref(), false);
         let cpu =
             usage.and_then(|usage| usage.cpu_percent).map(|cpu| format!("{cpu:.0}%")).unwrap_or_default();
         let memory = usage.map(|usage| Size(usage.memory_bytes).to_string()).unwrap_or_default();
         let (instance, program) = (instance.map(attempt_name).unwrap_or_default(), program_cell(&program));
         let (ended, end) = (ended_ms_ago.map(ago).unwrap_or_default(), single_line(&end.unwrap_or_default()));
         match all {
-            true => table.row([task, class, state, instance, cpu, memory, ended, program, end]),
-            false => table.row([task, class, state, instance, cpu, memory, program]),
+            true => table.row([task, class, state, instance, cpu, memory, owner, ended, program, end]),
+            false => table.row([task, class, state, instance, cpu, memory, owner, program]),
         }
     }
-    table
+    table.without_empty("OWNER")
 }
 
 /// Formats how long ago a task ended, rounded down to whole seconds.

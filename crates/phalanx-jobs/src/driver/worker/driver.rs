@@ -440,7 +440,9 @@ impl Driver {
                 waits: false,
             };
             if self.core.handle_kept(now(), task.clone(), start) {
+                self.core.set_task_user(&task, kept.user);
                 tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
+                self.core.restore_reservation(&task, kept.instance.clone(), &kept.reservation);
                 let (instance, body, extensions) = (kept.instance, kept.body, Extensions::default());
                 self.run_task(&class, NewTask { task, instance, body, extensions, kept: true });
             } else {
@@ -455,8 +457,8 @@ impl Driver {
         let task = new.task.clone();
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
-        let (lease, devices) = (self.core.granted_lease(&task), self.core.device_variables(&task));
-        self.tasks.begin(job, on_disconnect, lease, devices, scope, new);
+        let (lease, reservation) = (self.core.granted_lease(&task), self.core.reservation(&task));
+        self.tasks.begin(job, on_disconnect, lease, reservation, scope, new);
         // The stop grace period may have been set while the task waited for an earlier attempt to end.
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));
     }

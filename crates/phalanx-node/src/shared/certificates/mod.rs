@@ -16,6 +16,7 @@ mod temporary;
 #[cfg(test)]
 mod tests;
 mod token;
+mod users;
 
 /// The items that the crate exports.
 pub(crate) mod public {
@@ -52,6 +53,9 @@ pub(crate) const REVOCATIONS: RecordTable = RecordTable::new("revocations");
 
 /// The records of tokens and invitations, by ID.
 pub(crate) const CREDENTIALS: RecordTable = RecordTable::new("credentials");
+
+/// The user of each login that is assigned to one.
+pub(crate) const USERS: RecordTable = RecordTable::new("users");
 
 /// The maximum number of records that one write prunes or repairs.
 const CHANGES_MAX: usize = 32;

@@ -7,6 +7,7 @@ use phalanx::{Control, CredentialState, CredentialStatus, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::users::{ActiveWork, active_work};
 use super::{fingerprint, role_and_classes};
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::{ApiError, Code, time};
@@ -125,7 +126,7 @@ impl RevokeToken {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RevokeAccess {
-    /// The name of the operator or worker.
+    /// The name of the operator or worker. The name of a user stands for all of its logins.
     pub name: Text<NodeId>,
     /// Also revoke what this operator has issued to others, and what those have issued in turn.
     #[serde(default)]
@@ -143,6 +144,9 @@ pub struct RevokedName {
     pub credentials: Vec<CredentialName>,
     /// The credentials that the operator has issued to others, directly or not, and that remain valid.
     pub remaining: Vec<CredentialName>,
+    /// The work of the operator's user that is still active.
+    #[serde(default)]
+    pub work: Vec<ActiveWork>,
 }
 
 /// Identifies a certificate, a token or an invitation.
@@ -195,10 +199,10 @@ fn recorded(control: &Control) -> Vec<Held> {
     of_names.chain(others).collect()
 }
 
-/// Returns the valid credentials that `name` has issued, and those that their admins have issued in turn.
-fn issued_by(control: &Control, name: &NodeId) -> Vec<Held> {
+/// Returns the valid credentials that `names` have issued, and those that their admins have issued in turn.
+fn issued_by(control: &Control, names: &[NodeId]) -> Vec<Held> {
     let (mut rest, mut found) = (recorded(control), Vec::new());
-    let mut issuers = BTreeSet::from([name.to_string()]);
+    let mut issuers: BTreeSet<_> = names.iter().map(ToString::to_string).collect();
     while !issuers.is_empty() {
         let is_issued = |held: &Held| held.what.issuer.as_ref().is_some_and(|it| issuers.contains(it));
         let (next, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(is_issued);
@@ -244,11 +248,29 @@ impl ApiOperation for RevokeAccess {
         {
             cx.warn(warning);
         }
-        Ok(RevokedName { name: self.name.to_string(), revoked: true, credentials, remaining })
+        let work = match cx.control().ok().and_then(|control| self.owners(control)) {
+            Some(owners) => active_work(cx, &owners).await,
+            None => Vec::new(),
+        };
+        Ok(RevokedName { name: self.name.to_string(), revoked: true, credentials, remaining, work })
     }
 }
 
 impl RevokeAccess {
+    /// Returns the names under which the revoked logins can own work, or `None` for a worker's certificate.
+    fn owners(&self, control: &Control) -> Option<Vec<String>> {
+        let (name, certificates) = (self.name.as_str(), control.certificates());
+        let mut owners: Vec<_> = certificates.logins_of(name).iter().map(ToString::to_string).collect();
+        let is_worker = owners.is_empty()
+            && certificates
+                .list()
+                .into_iter()
+                .any(|it| it.name == *self.name && it.passport.is_some_and(|it| it.rights.is_none()));
+        owners.extend([name.to_owned(), certificates.user_of(name)]);
+        owners.dedup();
+        (!is_worker).then_some(owners)
+    }
+
     /// Fails if revoking the name would have no known effect.
     fn check_name(&self, control: &Control, all: &[Held]) -> Result<(), ApiError> {
         let name = &self.name.0;
@@ -284,15 +306,19 @@ impl RevokeAccess {
     ) -> Result<(Vec<CredentialName>, Vec<CredentialName>), ApiError> {
         let (name, certificates) = (&self.name.0, control.certificates());
         let all = recorded(control);
-        if !self.force {
+        let mut names = certificates.logins_of(name.as_str());
+        if !self.force && names.is_empty() {
             self.check_name(control, &all)?;
         }
-        let own = all.into_iter().filter(|held| held.holder == *name && held.is_valid);
+        names.push(name.clone());
+        let own = all.into_iter().filter(|held| names.contains(&held.holder) && held.is_valid);
         let mut revoked: Vec<_> = own.map(|held| held.what).collect();
-        certificates.revoke(name).await?;
+        for name in &names {
+            certificates.revoke(name).await?;
+        }
         // Repeat, because a holder can issue more until it is revoked.
         loop {
-            let issued = issued_by(control, name);
+            let issued = issued_by(control, &names);
             if !self.issued || issued.is_empty() {
                 return Ok((revoked, issued.into_iter().map(|held| held.what).collect()));
             }

@@ -2,6 +2,7 @@
 
 mod audit;
 mod credentials;
+mod users;
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -18,6 +19,8 @@ pub use self::audit::{AuditEntryList, AuditEntryView, ListAuditEntries};
 pub use self::credentials::{
     CredentialName, CredentialView, ListTokens, RevokeAccess, RevokeToken, RevokedName,
 };
+pub use self::users::ActiveWork;
+pub(super) use self::users::AssignUser;
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
 use crate::OperatorPassport;
 use crate::certificates::CertificateRequest;
@@ -149,6 +152,8 @@ fn is_loopback(address: &Address) -> bool {
 pub struct InviteOperator {
     /// The name of the operator, as it will appear in the audit log.
     pub name: Text<NodeId>,
+    /// The user who owns the work of this login. Defaults to the user of its previous invitation, or else its name.
+    pub user: Option<Text<NodeId>>,
     /// The role of the operator: read, logs, run or admin.
     pub role: Text<OperatorRole>,
     /// For the role run: a job class that the operator may run. By default, all are allowed.
@@ -166,9 +171,15 @@ impl ApiOperation for InviteOperator {
     type Response = InvitationView;
 
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
-        let (name, permissions) = (self.name.0, permissions(*self.role, &self.classes)?);
+        let (name, permissions) = (self.name.0.clone(), permissions(*self.role, &self.classes)?);
         let request = |key, lifetime_ms| CertificateRequest::Invite { name, permissions, key, lifetime_ms };
-        InvitationView::issue(cx, invitation_lifetime(self.within)?, self.reach, request).await
+        let invitation =
+            InvitationView::issue(cx, invitation_lifetime(self.within)?, self.reach, request).await?;
+        // If this fails, the invitation's key is discarded, so nobody can log in as the wrong user.
+        if let Some(user) = self.user {
+            cx.invoke(AssignUser { name: self.name, user }).await?;
+        }
+        Ok(invitation)
     }
 }
 
@@ -228,6 +239,9 @@ pub struct ListCertificates {}
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct CertificateView {
     pub name: String,
+    /// The user that the login is assigned to. Absent if the login is its own user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// Either operator or worker. Null for a revoked name that never had a certificate.
     pub role: Option<String>,
     /// The operator's role: read, logs, run or admin.
@@ -268,15 +282,18 @@ impl CertificateView {
             issued: holder.map(|_| time(certificate.issued_unix_ms)),
             until: holder.map(|_| time(certificate.until_unix_ms)),
             state: state.to_owned(),
+            user: None,
             issuer: None,
             signed_by: None,
         }
     }
 
-    fn detailed(status: CertificateStatus) -> Self {
+    fn detailed(status: CertificateStatus, certificates: &Certificates) -> Self {
+        let user =
+            Some(certificates.user_of(status.name.as_str())).filter(|user| user != status.name.as_str());
         let (issuer, signed_by) = (status.issuer.clone(), status.signed_by.as_ref().map(fingerprint));
         let is_locked_out = status.is_locked_out;
-        let mut view = Self { issuer, signed_by, ..Self::new(&status.into()) };
+        let mut view = Self { user, issuer, signed_by, ..Self::new(&status.into()) };
         if is_locked_out && view.state == "valid" {
             "locked-out".clone_into(&mut view.state);
         }
@@ -292,7 +309,12 @@ impl ApiOperation for ListCertificates {
         if !cx.is_in_node() {
             return Ok(cx.client().await?.passports().await?.iter().map(CertificateView::new).collect());
         }
-        Ok(cx.control()?.certificates().list().into_iter().map(CertificateView::detailed).collect())
+        let certificates = cx.control()?.certificates();
+        Ok(certificates
+            .list()
+            .into_iter()
+            .map(|status| CertificateView::detailed(status, &certificates))
+            .collect())
     }
 }
 
@@ -305,6 +327,9 @@ pub struct GetIdentity {}
 pub struct IdentityView {
     /// The caller's name in the audit log.
     pub name: String,
+    /// The user that the login is assigned to. Absent if the login is its own user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
     /// The caller's role. The cluster's secret and an agent's socket have the role admin.
     pub may: String,
     /// The job classes that the caller is limited to, if any.
@@ -327,7 +352,8 @@ impl ApiOperation for GetIdentity {
         let until = until.or(caller.token().map(|token| token.until_unix_ms)).map(time);
         let logs = caller.permissions().is_none_or(Permissions::may_read_all_logs);
         let may = may.unwrap_or_else(|| Admin.to_string());
-        Ok(IdentityView { name: caller.who().to_owned(), may, classes, logs, until })
+        let user = caller.user.clone().filter(|user| user != caller.login_name());
+        Ok(IdentityView { name: caller.who().to_owned(), user, may, classes, logs, until })
     }
 }
 

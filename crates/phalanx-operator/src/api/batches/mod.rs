@@ -124,6 +124,8 @@ fn parts(batch: &Status) -> &[Status] {
 pub struct ListBatches {
     /// Only batches whose names start with this text.
     pub prefix: Option<String>,
+    /// Only batches of this user.
+    pub owner: Option<String>,
     /// The pagination cursor: only batches whose names sort after this one.
     pub after: Option<String>,
     /// The number of rows per page. Defaults to 100, and is at most 1000.
@@ -144,20 +146,22 @@ impl ApiOperation for ListBatches {
     async fn run(self, cx: &Context) -> Result<Vec<BatchView>, ApiError> {
         let (batches, limit) = (cx.batches(), self.limit.unwrap_or(usize::MAX));
         let prefix = self.prefix.unwrap_or_default();
-        let start = cursor_before(&prefix).max(self.after.unwrap_or_default());
-        let (mut views, has_prefix) = (Vec::new(), |view: &BatchView| view.name.starts_with(&prefix));
-        while views.len() <= limit && views.last().is_none_or(has_prefix) {
-            let after = views.last().map_or(&start, |last| &last.name).clone();
-            match batches.call(Request::List(after)).await? {
-                Response::List(page) if page.is_empty() => break,
-                Response::List(page) => views.extend(page.iter().map(BatchView::from)),
-                _ => return Err(unexpected()),
-            }
+        let mut after = Some(cursor_before(&prefix).max(self.after.unwrap_or_default()));
+        let (mut views, mut is_stale) = (Vec::new(), false);
+        let has_prefix = |view: &BatchView| view.name.starts_with(&prefix);
+        let has_owner = |view: &BatchView| self.owner.as_ref().is_none_or(|owner| *owner == view.owner);
+        while let Some(cursor) = after.filter(|_| views.len() <= limit) {
+            let Response::List(page) = batches.call(Request::List(cursor)).await? else {
+                return Err(unexpected());
+            };
+            let page: Vec<_> = page.iter().map(BatchView::from).collect();
+            is_stale |= page.iter().any(|view| view.stale);
+            after = page.last().filter(|last| has_prefix(last)).map(|last| last.name.clone());
+            views.extend(page.into_iter().filter(has_prefix).filter(has_owner));
         }
-        if views.iter().any(|view| view.stale) {
+        if is_stale {
             cx.notify(Notice::Stale);
         }
-        views.retain(has_prefix);
         let has_more = views.len() > limit;
         views.truncate(limit);
         cx.notify(Notice::Page {

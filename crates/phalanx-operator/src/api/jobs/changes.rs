@@ -10,6 +10,7 @@ use super::file::{FILE_BYTES_MAX, spec_in_body};
 use super::{check_version, not_found};
 use crate::api::{ApiOperation, Context, Method, Requirement, Spec, Text};
 use crate::forms::ApiError;
+use crate::service::exclusive_owner;
 use crate::{JobDetails, REQUEST_BYTES_MAX};
 
 /// The versions of a job after a change.
@@ -111,10 +112,19 @@ impl ApiOperation for WriteJob {
         if !cx.is_in_node() && self.if_version.is_none() {
             return Ok(cx.client().await?.apply_job(spec).await?.into());
         }
-        edit_in_node(cx, &self.name, |current| {
+        let mut owner = None;
+        let edited = edit_in_node(cx, &self.name, |current| {
+            owner = current.and_then(exclusive_owner);
             check_version(&self.name, current, self.if_version).map(|()| spec.clone())
-        })
-        .await
+        });
+        let (job, caller) = (edited.await?, cx.control_and_caller()?.1);
+        if let Some(owner) = owner.filter(|owner| !job.unchanged && !caller.is_owner(owner)) {
+            cx.warn(format!(
+                "job {0} belongs to {owner}; `phalanx job history {0}` shows your change",
+                job.name
+            ));
+        }
+        Ok(job)
     }
 }
 

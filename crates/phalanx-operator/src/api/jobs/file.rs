@@ -7,8 +7,8 @@ use phalanx_base::saved_text;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::check_version;
 use super::toml_file::{file_table, locate_errors};
+use super::{JobOwnership, check_version};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
 
@@ -64,6 +64,8 @@ pub struct ShowJob {
 pub struct JobDefinition {
     pub name: String,
     pub class: String,
+    #[serde(flatten)]
+    pub ownership: JobOwnership,
     /// The job file, in TOML.
     pub file: String,
     /// Whether applying the file reproduces the job exactly.
@@ -82,6 +84,7 @@ impl ApiOperation for ShowJob {
         Ok(JobDefinition {
             name: spec.name.to_string(),
             class: format!("{}/{}", spec.class.name, spec.class.version),
+            ownership: (&spec).into(),
             file: file.text,
             complete: file.is_whole,
             hidden: is_redacted(&spec),
@@ -132,7 +135,11 @@ impl ApiOperation for DiffJob {
     async fn run(self, cx: &Context) -> Result<JobDiff, ApiError> {
         let new = spec_in_body(cx)?;
         let current = cx.find_job(&new.name).await?;
-        let spec = current.as_ref().map(|job| &job.spec);
+        // The released reply lacks the job's added fields.
+        let is_shared = current.is_some()
+            && cx.detached().invoke(ShowJob { name: Text(new.name.clone()) }).await?.ownership.shared;
+        let spec = current.as_ref().map(|job| job.spec.clone().with_shared(is_shared));
+        let spec = spec.as_ref();
         check_version(&new.name, spec, self.if_version)?;
         let mut diff = JobDiff::new(spec, new);
         if diff.change == JobEffect::None && current.is_some_and(|job| job.status == "paused") {
@@ -163,7 +170,7 @@ impl JobDiff {
 }
 
 fn effect(current: &JobSpec, new: JobSpec) -> JobEffect {
-    let after = JobSpec { version: current.version, ..new.after(current) };
+    let after = JobSpec { version: current.version, ..new.with_owner(current.owner()).after(current) };
     match after.task_version == current.task_version {
         _ if after == *current => JobEffect::None,
         true if !after.stopped && after.on_lost.stop_after() != current.on_lost.stop_after() => {

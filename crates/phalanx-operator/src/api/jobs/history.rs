@@ -78,7 +78,7 @@ fn change(previous: Option<&JobSpec>, spec: &JobSpec) -> Option<&'static str> {
         (true, false) => "started",
         _ if previous.task_version != spec.task_version => "restarted",
         _ if previous.count != spec.count => "scaled",
-        _ if is_same_definition(previous, spec) => "resumed",
+        _ if previous.is_shared() == spec.is_shared() && is_same_definition(previous, spec) => "resumed",
         _ => "updated",
     })
 }
@@ -121,7 +121,7 @@ impl ApiOperation for RollBackJob {
                 ApiError::new(Code::NotFound, message)
             })?;
             restored = Some(spec.version);
-            Ok(spec)
+            Ok(spec.with_ownership_of(current))
         })
         .await?;
         Ok(JobVersion { restored, ..job })

@@ -25,7 +25,9 @@ pub use self::file::{
 pub use self::history::{GetJobHistory, JobHistoryEntry, RollBackJob};
 pub use self::toml_file::toml_table;
 pub(super) use self::toml_file::{file_table, locate_errors};
-pub use self::views::{HealthCheckView, JobCount, JobDescription, JobInstance, JobSummary, RunTimes};
+pub use self::views::{
+    HealthCheckView, JobCount, JobDescription, JobInstance, JobOwnership, JobSummary, RunTimes,
+};
 pub use self::wait::{JobGoal, WaitForJob};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::{ApiError, reason, reasons};
@@ -76,9 +78,9 @@ fn depends_on_tasks(status: &str) -> bool {
     !matches!(status, "complete" | "failed" | "stopped" | "removing")
 }
 
-/// Returns whether two specs differ at most in their versions.
+/// Returns whether two specs differ at most in their versions and ownership.
 fn is_same_definition(a: &JobSpec, b: &JobSpec) -> bool {
-    *a == JobSpec { version: a.version, task_version: a.task_version, ..b.clone() }
+    *a == JobSpec { version: a.version, task_version: a.task_version, ..b.clone() }.with_ownership_of(a)
 }
 
 /// Checks the condition `if_version`, in which 0 stands for a job that does not exist.
@@ -138,7 +140,12 @@ impl ApiOperation for ListJobs {
         let (unknown, known): (Vec<&JobLine>, Vec<&JobLine>) = jobs.iter().partition(|job| is_unknown(job));
         let mut waits = reasons(cx, known).await?;
         waits.extend(unknown.into_iter().map(|job| (job.name.clone(), STALE_REASON.to_owned())));
-        Ok(jobs.iter().map(|job: &JobLine| JobSummary::new(job, waits.remove(&job.name))).collect())
+        let spec = |name: &JobName| cx.control().ok()?.jobs().current_spec(name);
+        let summary = |job: &JobLine| JobSummary {
+            ownership: spec(&job.name).as_ref().map(Into::into).unwrap_or_default(),
+            ..JobSummary::new(job, waits.remove(&job.name))
+        };
+        Ok(jobs.iter().map(summary).collect())
     }
 }
 

@@ -131,10 +131,30 @@ async fn unknown_optional_field_survives_changes_and_a_critical_one_is_refused()
     let read = client.job(name.clone()).await.unwrap().spec;
     assert_eq!(read.preferences, plain.preferences, "a released reply has no trailer");
     client.apply_job(JobSpec { stopped: true, ..read }).await.unwrap();
-    let has_field = jobs.history(&name).into_iter().map(|it| it.spec.preferences == spec.preferences);
+    let has_field =
+        jobs.history(&name).into_iter().map(|it| it.spec.with_owner(None).preferences == spec.preferences);
     assert_eq!(has_field.collect::<Vec<_>>(), [true, true, true, true, false]);
 
     spec.preferences.job_fields.set(&UnknownField::<true>).unwrap();
     assert!(jobs.apply(spec.clone()).await.unwrap_err().to_string().contains("upgrade this control node"));
     client.apply_job(spec).await.unwrap_err();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_requests_respect_the_owner_and_a_job_without_one_stays_shared() {
+    let control = start(WireRange::SUPPORTED.max).await;
+    control.certificates().enforce_ownership(true).await.unwrap();
+    let (anna, jobs, name) = (context(&control, OperatorRole::Run), control.jobs(), web().0);
+    apply(&anna, "a", None).await.unwrap();
+    let mut ben =
+        Door::new(&control).client(Visitor::new("ben", Permissions::new(OperatorRole::Run))).await.unwrap();
+    let spec = JobSpec { stopped: true, ..ben.job(name.clone()).await.unwrap().spec };
+    assert_eq!(jobs.apply(spec.clone()).await.unwrap().owner().as_deref(), Some("anna"));
+    for error in [ben.apply_job(spec.clone()).await.unwrap_err(), ben.remove_job(name).await.unwrap_err()] {
+        assert_eq!(ApiError::from(error).code, Code::Denied);
+    }
+    let old = jobs.apply(JobSpec { name: "old".parse().unwrap(), ..spec }).await.unwrap();
+    ben.apply_job(old.clone().with_owner(Some("ben".to_owned()))).await.unwrap();
+    anna.invoke(ScaleJob { name: Text(old.name.clone()), to: 2 }).await.unwrap();
+    assert_eq!(jobs.current_spec(&old.name).unwrap().owner(), None);
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use phalanx::{Count, EndedAttempt, InstanceName, InstanceRecord, Jobs, LostPolicy, ProgramExit};
+use phalanx::{Count, EndedAttempt, InstanceName, InstanceRecord, JobSpec, Jobs, LostPolicy, ProgramExit};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,8 @@ pub type RunTimes = BTreeMap<InstanceName, u64>;
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct JobSummary {
     pub name: String,
+    #[serde(flatten)]
+    pub ownership: JobOwnership,
     pub status: String,
     pub running: u32,
     /// The desired number of instances, or null for a per-node job.
@@ -31,6 +33,8 @@ pub struct JobSummary {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct JobDescription {
     pub name: String,
+    #[serde(flatten)]
+    pub ownership: JobOwnership,
     pub status: String,
     /// Why the job is not running as specified.
     pub waits: Option<String>,
@@ -58,6 +62,22 @@ pub struct JobDescription {
     pub instances: Vec<JobInstance>,
     /// The number of instances that did not fit in `instances`.
     pub more: u32,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct JobOwnership {
+    /// The user who created the job. Absent if the application or a version before 0.1.14 did.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Whether the job has `shared = true`, so that other users may change it. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared: bool,
+}
+
+impl From<&JobSpec> for JobOwnership {
+    fn from(spec: &JobSpec) -> Self {
+        Self { owner: spec.owner(), shared: spec.is_shared() }
+    }
 }
 
 /// A number of instances, or `per-node`.
@@ -165,7 +185,16 @@ impl JobSummary {
     #[must_use]
     pub fn new(job: &JobLine, waits: Option<String>) -> Self {
         let JobLine { name, version, class, desired, running, status } = job.clone();
-        Self { name: name.to_string(), status, running, desired, class, version, waits }
+        Self {
+            name: name.to_string(),
+            ownership: JobOwnership::default(),
+            status,
+            running,
+            desired,
+            class,
+            version,
+            waits,
+        }
     }
 }
 
@@ -180,6 +209,7 @@ impl JobDescription {
         };
         Self {
             name: spec.name.to_string(),
+            ownership: spec.into(),
             status: status.clone(),
             waits,
             version: spec.version,

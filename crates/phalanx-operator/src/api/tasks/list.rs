@@ -27,6 +27,8 @@ pub struct ListTasks {
     pub class: Option<String>,
     /// Only tasks in this state, such as running.
     pub status: Option<String>,
+    /// Only tasks that this user has started, or whose job this user owns.
+    pub owner: Option<String>,
     /// Include finished tasks that their workers still have a record of.
     #[serde(default)]
     pub all: bool,
@@ -85,7 +87,8 @@ impl ApiOperation for ListTasks {
         // If the page has the whole list, count its rows, because workers report their counts a few seconds late.
         let total = match has_more || after.is_some() {
             false => Some(rows.len()),
-            true => (self.class.is_none() && self.status.is_none() && !self.all).then_some(reported),
+            true => (self.class.is_none() && self.status.is_none() && self.owner.is_none() && !self.all)
+                .then_some(reported),
         };
         let tasks: Vec<_> =
             rows.into_iter().take(limit).map(|(worker, row)| TaskView::new(&worker, row)).collect();
@@ -170,6 +173,7 @@ impl ListTasks {
     fn matches(&self, worker: &NodeId, row: &Row, after: Option<&(NodeId, TaskId)>) -> bool {
         self.class.as_ref().is_none_or(|name| *name == row.class.name || *name == class(&row.class))
             && self.status.as_ref().is_none_or(|status| status == row.state)
+            && (self.owner.is_none() || self.owner == row.owner)
             && after.is_none_or(|(node, task)| (worker, &row.task) > (node, task))
     }
 }

@@ -76,6 +76,7 @@ impl ApiOperation for DescribeTask {
         let usage = worker.task_usage(std::slice::from_ref(&task)).await.unwrap_or_default().remove(&task);
         let mut description = TaskDescription::new(worker.id(), details, program, status);
         description.task.usage = usage.map(Into::into);
+        description.task.owner = worker.task_users(std::slice::from_ref(&task)).await?.remove(&task);
         Ok(description)
     }
 }

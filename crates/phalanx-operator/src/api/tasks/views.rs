@@ -16,6 +16,9 @@ pub struct TaskView {
     pub state: String,
     /// The job, instance and attempt that the task belongs to.
     pub instance: Option<String>,
+    /// The user who started the task or owns its job. Absent if none is recorded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The command line. Empty if the task has none, or the operator may not run programs.
     pub program: Vec<String>,
     /// A description of how the task ended.
@@ -71,6 +74,7 @@ impl TaskView {
             class: class(&row.class),
             state: row.state.to_owned(),
             instance: row.instance,
+            owner: row.owner,
             program: row.program,
             exit: Ending::exit_form(status.as_ref()),
             end: status.map(|status| status.words),
@@ -107,6 +111,7 @@ impl TaskDescription {
             program,
             ended: status.map(|status| (status, 0)),
             usage: None,
+            owner: None,
         };
         Self { task: TaskView { ended_ms_ago, ..TaskView::new(worker, row) }, running_ms, log }
     }

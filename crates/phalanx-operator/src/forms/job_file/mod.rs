@@ -61,6 +61,7 @@ pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
     let (update, auto_reverts) = update(&mut section);
     let stop_grace = duration(&mut section, "stop-grace", JobSpec::STOP_GRACE);
     let delay = shutdown_delay::read(&mut section);
+    let is_shared = section.one("shared").unwrap_or(false);
     let stopped = section.one("stopped").unwrap_or(false);
     let preferences = preferences(&mut section, &placement);
     let errors = section.finish();
@@ -88,7 +89,7 @@ pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
             "near: only a process job can be scheduled next to an object: use [process]".to_owned(),
         ]);
     }
-    let base = JobSpec { requirements, preferences, stopped, ..base };
+    let base = JobSpec { requirements, preferences, stopped, ..base }.with_shared(is_shared);
     base.check().map_err(to_errors)?;
     // Each policy is checked alone, so that its error can name its key.
     let policies = [

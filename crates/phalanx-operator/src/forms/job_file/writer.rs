@@ -38,7 +38,8 @@ pub fn file_of(spec: &JobSpec) -> JobFile {
     let text = lines.0;
     let parsed = toml::from_str(&text).ok().and_then(|table| job_of(table).ok());
     let (version, task_version) = (spec.version, spec.task_version);
-    let is_complete = parsed.is_some_and(|parsed| JobSpec { version, task_version, ..parsed } == *spec);
+    let is_complete = parsed
+        .is_some_and(|parsed| JobSpec { version, task_version, ..parsed }.with_owner(spec.owner()) == *spec);
     JobFile { text, is_whole: is_complete }
 }
 
@@ -168,6 +169,7 @@ fn write_top_level(lines: &mut Lines, spec: &JobSpec) {
     #[cfg(any(feature = "process", feature = "docker"))]
     lines.texts("ports", super::ports::ports_of(spec));
     lines.texts("artifacts", super::artifacts::artifacts_of(spec));
+    lines.flag("shared", spec.is_shared());
     if spec.stopped {
         lines.value("stopped", true);
     }
