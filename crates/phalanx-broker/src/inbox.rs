@@ -58,8 +58,9 @@ impl Inbox {
         })
     }
 
-    /// Starts the service unless it runs already.
+    /// Starts the service for an MQTT listener, unless it runs already.
     pub(super) fn start(&self) {
+        self.0.context.has_listener.send_replace(true);
         self.service();
     }
 

@@ -28,6 +28,7 @@ pub fn start(cx: &mut ControlContext, mqtt_limits: ClientSettings) {
         rule_changes,
         mqtt_accounts: mqtt_accounts.clone(),
         mqtt_limits,
+        has_listener: watch::Sender::new(false),
         started_at: tokio::time::Instant::now(),
         view: cx.control.membership.view(),
         formation: cx.control.formation.clone(),

@@ -33,6 +33,8 @@ struct Reader {
     /// The progress of delivering retained messages to this subscriber. It is kept for [`LATE_MAX`] after the
     /// last of them has been delivered.
     catch_up: Option<CatchUp>,
+    /// When the subscriber was first served retained messages.
+    read_at: Option<Instant>,
     has_missed: bool,
 }
 
@@ -52,7 +54,7 @@ impl Readers {
     /// [catches up](Self::catch_up).
     pub(super) fn add(&mut self, id: SubscriberId, filter: Filter, queue: Arc<Queue>) {
         let catch_up = Some(CatchUp::default());
-        self.readers.insert(id, Reader { filter, queue, catch_up, has_missed: false });
+        self.readers.insert(id, Reader { filter, queue, catch_up, read_at: None, has_missed: false });
     }
 
     pub(super) fn remove(&mut self, id: SubscriberId) {
@@ -84,6 +86,7 @@ impl Readers {
     pub(super) fn catch_up(&mut self, now: Now, exchange: &Exchange, id: SubscriberId) {
         let Some(reader) = self.readers.get_mut(&id) else { return };
         let Some(catching_up) = &mut reader.catch_up else { return };
+        reader.read_at.get_or_insert(now.at);
         while !catching_up.is_done && reader.queue.has_capacity() {
             let Some(message) = exchange.next_retained(now, &reader.filter, catching_up.after.as_ref())
             else {
@@ -120,6 +123,20 @@ impl Readers {
                 && let Some(catching_up) = &reader.catch_up
                 && reader.filter.matches(&message.topic)
                 && !catching_up.seen.contains(&message.topic)
+            {
+                self.missed +=
+                    reader.queue.push(QueuedMessage { message: message.clone(), is_retained: true });
+            }
+        }
+    }
+
+    /// Delivers a result of [`Exchange::poll_backfill`] to the readers that were served before `at`, unless
+    /// [`handle_retained`](Self::handle_retained) has covered it.
+    pub(super) fn backfill(&mut self, at: Instant, message: &Arc<Message>) {
+        let covered = if message.payload.is_empty() { Duration::ZERO } else { LATE_MAX };
+        for reader in self.readers.values() {
+            if reader.read_at.is_some_and(|read_at| read_at + covered < at)
+                && reader.filter.matches(&message.topic)
             {
                 self.missed +=
                     reader.queue.push(QueuedMessage { message: message.clone(), is_retained: true });

@@ -50,6 +50,8 @@ pub(crate) struct ServiceContext {
     pub(crate) rule_changes: watch::Receiver<()>,
     pub(crate) mqtt_accounts: Arc<mqtt::Accounts>,
     pub(crate) mqtt_limits: ClientSettings,
+    /// Whether the node accepts MQTT clients.
+    pub(crate) has_listener: watch::Sender<bool>,
     pub(crate) started_at: Instant,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     pub(crate) formation: watch::Receiver<Formation>,
@@ -82,6 +84,7 @@ impl ServiceContext {
             &self.boot,
             self.state.clone(),
             self.records.status(),
+            self.has_listener.subscribe(),
             has_disk,
         );
         broker.set_store(now(&*self.environment.wall_clock), self.boot.clone(), key, store);
@@ -317,6 +320,10 @@ impl Service {
         while let Some(message) = self.exchange.poll_retained() {
             self.readers.handle_retained(now, &message);
             self.broker.handle_retained(now, &self.exchange, &message);
+        }
+        while let Some((at, message)) = self.exchange.poll_backfill(now) {
+            self.readers.backfill(at, &message);
+            self.broker.backfill(now, &self.exchange, at, &message);
         }
     }
 

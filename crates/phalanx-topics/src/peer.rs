@@ -32,6 +32,9 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(250);
 /// How often the route checksum is verified with a peer that has been sent routes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
+/// The maximum number of route updates that wait separately for a peer's retained messages.
+const BARRIERS_MAX: usize = 16;
+
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) boot: Boot,
@@ -42,6 +45,11 @@ pub(crate) struct Peer {
     pub(crate) is_live: bool,
     /// Whether the peer supports topics. Versions before 0.1.4 do not.
     pub(crate) is_supported: bool,
+    /// Whether the peer runs a version before 0.1.14, whose group members receive no stored messages.
+    pub(crate) is_outdated: bool,
+    /// For each recent route update, the position in the route log before it, and the version of the peer's
+    /// retained messages when it took effect. The peer has not forwarded the messages up to that version.
+    barriers: VecDeque<(Option<u64>, u64)>,
     pub(crate) outbox: Outbox,
     retained: VecDeque<Bytes>,
     /// The version of this node's retained messages that the peer should confirm.
@@ -94,6 +102,8 @@ impl Peer {
             epoch,
             is_live: false,
             is_supported: true,
+            is_outdated: false,
+            barriers: VecDeque::new(),
             outbox: Outbox::default(),
             retained: VecDeque::new(),
             retained_wanted: 0,
@@ -124,6 +134,16 @@ impl Peer {
     /// log.
     pub(crate) fn synced_until(&self) -> Option<u64> {
         self.sync_state.until()
+    }
+
+    /// Returns the position up to which the peer has the routes, and this node has the retained messages that
+    /// the peer wrote before it had them.
+    pub(crate) fn subscribed_until(&self) -> Option<u64> {
+        self.barriers.front().map_or(self.synced_until(), |(before, _)| self.synced_until().min(*before))
+    }
+
+    pub(crate) fn pass_barriers(&mut self, retained: &Retained) {
+        self.barriers.retain(|(_, version)| *version > retained.replicated_version(&self.boot));
     }
 
     /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
@@ -253,8 +273,8 @@ impl Peer {
         };
         // If another generation of the node responded, it has not processed the request. A membership update
         // will report the restart soon.
-        let Some((response, replicated)) =
-            response.filter(|(response, _)| response.is_known && response.boot == self.boot.generation)
+        let Some((response, replicated, version)) =
+            response.filter(|(response, ..)| response.is_known && response.boot == self.boot.generation)
         else {
             self.retry_at = Some(now.at + RETRY_BACKOFF);
             return;
@@ -264,6 +284,11 @@ impl Peer {
         // Versions up to 0.1.12 do not report what they have applied, so their response must suffice.
         let sent = self.retained.is_empty().then_some(self.retained_queued);
         self.retained_confirmed = self.retained_confirmed.max(replicated.or(sent).unwrap_or(0));
+        self.is_outdated = version.is_none();
+        if let Some(version) = version.filter(|_| next_state.until() != self.synced_until()) {
+            let merged = if self.barriers.len() == BARRIERS_MAX { self.barriers.pop_back() } else { None };
+            self.barriers.push_back((merged.map_or(self.synced_until(), |(before, _)| before), version));
+        }
         self.sync_state = if response.routes_match { next_state } else { SyncState::Unsynced };
         if has_routes {
             self.check_at = Some(now.at + CHECK_INTERVAL);

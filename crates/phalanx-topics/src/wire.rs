@@ -163,11 +163,12 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     }
 }
 
-/// Decodes a response, and the version of the requester's retained messages that the responder has. That
-/// version follows the response, where releases up to 0.1.12 neither write nor read it.
-pub(crate) fn decode_response(bytes: &[u8]) -> Option<(SyncResponse, Option<u64>)> {
+/// Decodes a response and the two versions that follow it: that of the requester's retained messages which the
+/// responder has (since 0.1.13), and that of the responder's own (since 0.1.14). Older releases ignore them.
+pub(crate) fn decode_response(bytes: &[u8]) -> Option<(SyncResponse, Option<u64>, Option<u64>)> {
     let (response, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
-    Some((response, postcard::from_bytes(rest).ok()))
+    let (replicated, rest) = postcard::take_from_bytes::<u64>(rest).ok().unzip();
+    Some((response, replicated, rest.and_then(|rest| postcard::from_bytes(rest).ok())))
 }
 
 #[cfg(test)]
@@ -216,8 +217,9 @@ mod tests {
         let response =
             SyncResponse { boot: Generation::from_u64(8), is_known: true, routes_match: true, acked: 3 };
         assert_eq!(encode(&response), [1, 8, 1, 1, 3].as_slice());
-        assert_eq!(decode_response(&encode(&response)), Some((response, None)));
-        assert_eq!(decode_response(&encode(&(response, 9_u64))), Some((response, Some(9))));
+        assert_eq!(decode_response(&encode(&response)), Some((response, None, None)));
+        assert_eq!(decode_response(&encode(&(response, 9_u64))), Some((response, Some(9), None)));
+        assert_eq!(decode_response(&encode(&(response, 9_u64, 4_u64))), Some((response, Some(9), Some(4))));
         assert_eq!(decode(&encode(&(response, 9_u64))), Some(response));
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
@@ -17,7 +16,7 @@ use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, PublishError, Rec
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::session_store::{Reply, SessionStore, Update};
+use super::session_store::{LEASE, Reply, SessionStore, Update};
 use super::writers::{WriteOutcome, Writer, Writers};
 
 /// An input to the MQTT broker.
@@ -78,9 +77,6 @@ impl Input {
 /// The maximum number of outputs handled per iteration of the service's loop, so that publishers and other
 /// nodes are served in between.
 const OUTPUTS_MAX: usize = 1_000;
-
-/// How long a new durable session or subscription waits for the other live nodes to apply it.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A function that sends a request about clients to another control node.
 pub(crate) type SendRequest = Box<dyn Fn(NodeId, Bytes) -> BoxFuture<'static, Answer> + Send>;
@@ -192,6 +188,7 @@ impl Broker {
     }
 
     pub(crate) fn handle(&mut self, now: Now, exchange: &mut Exchange, input: Input) {
+        self.clients.tick(now);
         match input {
             Input::Opened { connection, from, connect, is_abandoned, writer, admitted, alive } => {
                 self.writers.add(connection, writer);
@@ -279,6 +276,16 @@ impl Broker {
         self.clients.hear_retained(now, exchange, message);
     }
 
+    pub(crate) fn backfill(
+        &mut self,
+        now: Now,
+        exchange: &Exchange,
+        at: std::time::Instant,
+        message: &Arc<Message>,
+    ) {
+        self.clients.backfill(now, exchange, at, message);
+    }
+
     /// Returns the next message that an MQTT client published for an application's subscriber.
     pub(crate) fn poll_delivery(&mut self) -> Option<Delivery> {
         self.clients.poll_delivery()
@@ -297,6 +304,7 @@ impl Broker {
     /// Writes pending output, up to `OUTPUTS_MAX` items. Returns the next deadline, which is `now` if output
     /// remains.
     pub(crate) fn flush(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
+        self.clients.tick(now);
         if self.clients.poll_timeout().is_some_and(|at| at <= now.at) {
             self.clients.handle_timeout(now, exchange);
         }
@@ -308,7 +316,13 @@ impl Broker {
                     break;
                 }
                 self.finish_stop(exchange);
-                return self.clients.poll_timeout().map(Instant::from_std);
+                return self
+                    .clients
+                    .tick(now)
+                    .into_iter()
+                    .chain(self.clients.poll_timeout())
+                    .min()
+                    .map(Instant::from_std);
             };
             match output {
                 Output::Admit(connection) => {
@@ -358,7 +372,13 @@ impl Broker {
         if let Some(revision) = self.clients.handle_stored(now, exchange, mode, entries, result) {
             let request =
                 |peer: &NodeId| (self.send_request)(peer.clone(), SessionStore::apply_request(revision));
-            let applied = timeout(REPLICATION_TIMEOUT, join_all(self.peers.iter().map(request)));
+            let answers = join_all(self.peers.iter().map(request));
+            // A node that does not confirm the write trusts its replica until its lease ends.
+            let applied = timeout(LEASE, async {
+                if answers.await.contains(&Answer::Failed) {
+                    std::future::pending::<()>().await;
+                }
+            });
             self.outgoing.push(applied.map(move |_| Completion::Replicated(revision)).boxed());
         }
         // A new subscription gets this node's later messages from the log, and the earlier ones only as

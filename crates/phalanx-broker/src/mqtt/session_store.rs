@@ -15,7 +15,7 @@ use phalanx_consensus::{StateError, Transaction};
 use phalanx_mqtt::internal::{StateWrite, StorageMode, StoredEntry, WriteResult};
 use phalanx_node::internal::RecordsStatus;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// The prefix of the markers. A node's marker names its last transaction, and each transaction is conditional
 /// on it, so a transaction with an unknown outcome can be repeated and takes effect once.
@@ -26,6 +26,10 @@ const QUOTA_DIVISOR: u64 = 4;
 
 /// The delay before a failed read or write is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// How long a node trusts its replica after the leader has confirmed it. A new durable session or subscription
+/// waits equally long for a node that does not confirm it.
+pub(super) const LEASE: Duration = Duration::from_secs(2);
 
 /// The first byte of a request to apply a revision. Other requests about clients start with 1.
 const APPLY: u8 = 0x80;
@@ -61,13 +65,22 @@ impl SessionStore {
         boot: &Boot,
         state: Consensus,
         status: watch::Receiver<RecordsStatus>,
+        has_listener: watch::Receiver<bool>,
         has_disk: bool,
     ) -> Self {
         let ((writes, write_inbox), (outbox, updates)) = (mpsc::channel(1), mpsc::channel(1));
         let (requests, request_inbox) = mpsc::channel(REQUESTS_MAX);
         let (changes, revisions) = (state.key_changes(), BTreeMap::new());
-        let replica =
-            Replica { state, changes, revisions, is_complete: false, has_disk, has_sessions: false };
+        let replica = Replica {
+            state,
+            changes,
+            revisions,
+            is_complete: false,
+            has_disk,
+            has_sessions: false,
+            has_listener,
+            lease: Instant::now(),
+        };
         let marker =
             Marker { key: format!("{MARKERS}{}", boot.node), boot: boot.clone(), count: 0, revision: None };
         spawn.spawn_topics(Box::pin(run(replica, marker, status, write_inbox, request_inbox, outbox)));
@@ -111,9 +124,10 @@ async fn run(
     let state = replica.state.clone();
     let mut state_status = state.status_changes();
     let (mut marker, mut commit) = (Some(marker), pending().boxed());
-    let mut catch_ups = FuturesUnordered::<BoxFuture<'static, Reply>>::new();
+    let mut catch_ups = FuturesUnordered::<BoxFuture<'static, Option<Reply>>>::new();
     let (mut update, mut reported) = (Update::default(), None::<StorageMode>);
     let (mut has_failed, mut health_change) = (false, failure(state.clone()).boxed());
+    let mut renewal = renew(state.clone(), Instant::now()).boxed();
     loop {
         let records = *status.borrow_and_update();
         let entries = replica.read().await;
@@ -145,18 +159,34 @@ async fn run(
                 let (Some(write), Some(marker)) = (write, marker.take()) else { return };
                 commit = marker.commit(state.clone(), write).boxed();
             }
-            Some(reply) = catch_ups.next() => update.replies.push(reply),
+            Some(reply) = catch_ups.next() => update.replies.extend(reply),
             Some((revision, reply)) = requests.recv() => {
                 // A stopped replica learns only from this request that a session was stored.
                 replica.has_sessions = true;
                 let state = state.clone();
-                catch_ups.push(async move { reach(&state, revision).await }.map(|_| reply).boxed());
+                catch_ups.push(async move { reach(&state, revision).await.then_some(reply) }.boxed());
             }
+            lease = &mut renewal, if mode.lease.is_some() => {
+                (replica.lease, renewal) = (lease, renew(state.clone(), lease - LEASE * 3 / 4).boxed());
+            }
+            Ok(()) = replica.has_listener.changed() => {}
             Ok(()) = status.changed() => {}
             Ok(()) = state_status.changed() => {}
             () = sleep(RETRY_DELAY), if !is_read => {}
             () = replica.changes.changed(), if is_read => {}
         }
+    }
+}
+
+/// Catches up with the leader, beginning at `at`. Returns the end of the new lease.
+async fn renew(state: Consensus, mut at: Instant) -> Instant {
+    loop {
+        sleep_until(at).await;
+        let began_at = Instant::now();
+        if state.catch_up().await.is_ok() {
+            return began_at + LEASE;
+        }
+        at = began_at + RETRY_DELAY;
     }
 }
 
@@ -188,8 +218,11 @@ struct Replica {
     /// Whether `changes` has every key that differs from `revisions`.
     is_complete: bool,
     has_disk: bool,
-    /// Whether this process has learned of any durable session. Until then, topics do not depend on the replica.
+    /// Whether this process has learned of any durable session.
     has_sessions: bool,
+    has_listener: watch::Receiver<bool>,
+    /// The end of the latest lease.
+    lease: Instant,
 }
 
 impl Replica {
@@ -206,9 +239,19 @@ impl Replica {
         // A node without a disk may be part of a cluster that never has a quorum.
         let needs_quorum = self.has_disk && (self.has_sessions || !self.is_complete);
         let has_caught_up = has_quorum || !is_on_raft || (has_settled && !needs_quorum);
+        // Topics need no quorum unless the node has a reason to expect durable sessions.
+        let expects_sessions =
+            is_on_raft && (self.has_sessions || (self.has_disk && *self.has_listener.borrow()));
+        let is_alone = match self.state.status_changes().borrow().members.len() {
+            0 => has_failed,
+            count => count == 1,
+        };
+        // A lease must not overtake the changes that it covers.
+        let lease = last.lease.filter(|_| !is_read).unwrap_or(self.lease.into_std());
         StorageMode {
+            lease: (expects_sessions && !is_alone).then_some(lease),
             is_current: last.is_current || (has_caught_up && (is_read || !self.has_disk)),
-            is_behind: is_on_raft && self.has_sessions && (has_failed || (!is_read && last.is_behind)),
+            is_behind: expects_sessions && (has_failed || (!is_read && last.is_behind)),
             creates_sessions: self.has_disk && is_on_raft,
             ..last
         }

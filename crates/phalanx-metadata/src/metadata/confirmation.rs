@@ -69,6 +69,12 @@ impl Metadata {
             && self.origins.live().iter().any(is_withholding)
     }
 
+    /// Returns whether this node has received all records of a connected peer, including the restored ones.
+    #[must_use]
+    pub fn has_synced_with(&self, node: &phalanx_base::NodeId) -> bool {
+        self.peers.is_fully_synced(node)
+    }
+
     /// Returns the milliseconds and the counter of the latest timestamp that this node has issued or seen.
     #[must_use]
     pub fn logical_time(&self) -> (u64, u32) {

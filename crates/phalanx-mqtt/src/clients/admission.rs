@@ -138,7 +138,7 @@ impl Clients {
     }
 
     /// Resumes or creates the client's session on this node, and attaches the connection to it.
-    fn serve(
+    pub(super) fn serve(
         &mut self,
         now: Now,
         exchange: &mut Exchange,
@@ -161,13 +161,7 @@ impl Clients {
             self.end_session(now, exchange, subscriber);
         }
         if self.needs_record(&connect) {
-            return self.begin_takeover(
-                now,
-                exchange,
-                PendingConnection { connection, from, connect },
-                ack,
-                streak,
-            );
+            return self.begin_takeover(now, PendingConnection { connection, from, connect }, ack, streak);
         }
         let subscriber = match self.registry.find(&connect.client_id) {
             Some(subscriber) => {
@@ -326,6 +320,7 @@ impl Clients {
             is_held: true,
             idle_timeout: (keep_alive > 0).then(|| Duration::from_millis(u64::from(keep_alive) * 1_500)),
             since_unix_ms: now.unix_ms,
+            opened_at: now.at,
             last_received_at: now.at,
             window: usize::from(connect.receive_maximum.min(self.settings.window)),
             packet_bytes_max: connect.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),

@@ -66,6 +66,7 @@ pub(super) struct Connection {
     /// The idle time after which the connection is closed: 1.5 times the Keep Alive.
     pub(super) idle_timeout: Option<Duration>,
     pub(super) since_unix_ms: u64,
+    pub(super) opened_at: Instant,
     pub(super) last_received_at: Instant,
     /// The maximum number of QoS 1 and 2 messages in flight to the client.
     pub(super) window: usize,
@@ -117,6 +118,8 @@ pub(super) struct Client {
     /// The retained messages that the client has received since its last SUBSCRIBE. Set only for a short time
     /// after that, while retained messages from other nodes may still arrive.
     pub(super) seen_retained: Option<Box<SeenRetained>>,
+    /// When the client was first served retained messages.
+    pub(super) retained_read_at: Option<Instant>,
     pub(super) subscriptions: usize,
     /// One topic filter for each new filter shape that this client has introduced. A shape is defined by the
     /// positions of the `+` wildcards. The list is used to enforce the client's quota of shapes.
@@ -165,6 +168,7 @@ impl Client {
             is_ready: false,
             awaits_retained: false,
             seen_retained: None,
+            retained_read_at: None,
             subscriptions: 0,
             shapes: Vec::new(),
             mailbox: Mailbox::default(),

@@ -57,11 +57,29 @@ impl Clients {
         for delivery in deliveries.drain(..).filter(|delivery| delivery.to.0.is_multiple_of(2)) {
             // The SUBACK of a durable session waits for earlier messages, and later ones are in the log.
             let client = self.registry.get(delivery.to).filter(|client| client.durable.is_none());
+            // A pending subscription reads the retained messages after its SUBACK, when they are complete.
+            let client =
+                client.filter(|it| it.connection.as_ref().is_none_or(|link| link.subacks.is_empty()));
             let seen = client.and_then(|client| client.seen_retained.as_ref());
             if seen.is_some_and(|seen| seen.until > now.at && !seen.has(&message.topic)) {
                 self.accept(now, Delivery { retain: true, ..delivery });
             }
         }
         self.deliveries = deliveries;
+    }
+
+    /// Delivers a result of [`Exchange::poll_backfill`] to the clients that were served before `at`.
+    #[doc(hidden)]
+    pub fn backfill(&mut self, now: Now, exchange: &Exchange, at: Instant, message: &Arc<Message>) {
+        let mut deliveries = Vec::new();
+        exchange.find_subscribers(message, &mut deliveries);
+        for delivery in deliveries {
+            let Some(client) = self.registry.get(delivery.to) else { continue };
+            let is_seen =
+                client.seen_retained.as_ref().is_some_and(|it| it.until > at && it.has(&message.topic));
+            if !is_seen && client.retained_read_at.is_some_and(|read_at| read_at < at) {
+                self.accept(now, Delivery { retain: true, ..delivery });
+            }
+        }
     }
 }

@@ -9,6 +9,7 @@ mod late_retained;
 mod mailbox;
 mod migration;
 mod output;
+mod pause;
 mod publish;
 mod refusals;
 mod registry;
@@ -110,6 +111,7 @@ pub struct Clients {
     encoded: Option<output::Encoded>,
     counters: ClientsStatus,
     migrations: Migrations,
+    pauses: pause::PauseDetector,
     /// The durable sessions, on a node that has access to the cluster state.
     durable: Option<Box<durable::Durable>>,
     /// Whether the node cannot write the retained messages to its disk.
@@ -147,6 +149,7 @@ impl Clients {
             encoded: None,
             counters: ClientsStatus::default(),
             migrations: Migrations::default(),
+            pauses: pause::PauseDetector::default(),
             durable: None,
             is_store_failing: false,
             wills: wills::Wills::default(),
@@ -193,6 +196,9 @@ impl Clients {
         client.grace_until = None;
         let Some(link) = &mut client.connection else { return };
         link.last_received_at = now.at;
+        if self.pauses.is_stale(now, link, &packet) {
+            return self.close(now, exchange, subscriber, Reason::SERVER_BUSY);
+        }
         if link.out.len() > settings::REPLIES_BYTES_MAX {
             return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);
         }

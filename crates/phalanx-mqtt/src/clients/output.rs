@@ -265,6 +265,7 @@ impl Client {
         if self.retained.is_empty() || !exchange.knows_retained() {
             return false;
         }
+        self.retained_read_at.get_or_insert(now.at);
         while self.mailbox.len() < QUEUE_FIRST
             && *budget > 0
             && let Some(mut entry) = self.retained.first_entry()
@@ -290,7 +291,7 @@ impl Client {
             };
             let (qos, ids) = (message.qos.min(*qos), id.iter().copied().collect());
             let delivery = Delivery { to: self.subscriber, message, qos, ids, retain: true };
-            if !self.can_send(out, &delivery) {
+            if !self.can_send(out, &delivery) || !self.can_inline(&delivery) {
                 return false;
             }
             if let Some(mut entry) = self.retained.first_entry() {
@@ -311,7 +312,8 @@ impl Client {
     fn put_queued(&mut self, now: Now, out: &mut BytesMut, counters: &mut ClientsStatus) -> bool {
         let Some(delivery) = self.mailbox.front() else { return false };
         let is_expired = delivery.message.expires_at.is_some_and(|at| at <= now.at);
-        if !is_expired && !self.can_send(out, delivery) {
+        let fits = self.can_send(out, delivery) && self.can_inline(delivery);
+        if !is_expired && !fits {
             return false;
         }
         if let Some(delivery) = self.mailbox.pop() {

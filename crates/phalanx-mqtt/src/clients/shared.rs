@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use phalanx_topics::{Exchange, Filter, Message, Now, Shared, SubscriberId};
+use phalanx_topics::{Exchange, Filter, Message, Now, Qos, Shared, SubscriberId};
 
 use super::client::{Access, Client};
 use super::{Clients, ClientsStatus};
@@ -39,7 +39,7 @@ impl Clients {
                 }
             }
             if !returned.is_empty() {
-                exchange.give_back(now, returned);
+                self.give_back(now, exchange, returned);
                 continue;
             }
             let Some(subscriber) = self.members.pop() else { return };
@@ -49,6 +49,7 @@ impl Clients {
             if let Some(sharing) = &mut client.sharing {
                 sharing.is_dirty = false;
                 exchange.set_room(now, subscriber, client.capacity());
+                self.durable.iter_mut().for_each(|it| it.review_groups(exchange.groups_of(subscriber)));
             }
         }
     }
@@ -62,9 +63,17 @@ impl Clients {
         // Collect pending assignments first, or they would be requeued ahead of older messages.
         self.dispatch_shared(now, exchange);
         exchange.set_room(now, subscriber, None);
-        if let Some(client) = self.registry.get_mut(subscriber) {
-            exchange.give_back(now, client.take_unacked_shared());
+        self.durable.iter_mut().for_each(|it| it.review_groups(exchange.groups_of(subscriber)));
+        let unacked = self.registry.get_mut(subscriber).map(Client::take_unacked_shared);
+        self.give_back(now, exchange, unacked.unwrap_or_default());
+    }
+
+    /// Returns messages to the queues that they came from, which are stored or in memory.
+    fn give_back(&mut self, now: Now, exchange: &mut Exchange, mut messages: Vec<(Filter, Arc<Message>)>) {
+        if let Some(durable) = &mut self.durable {
+            messages.retain(|(group, message)| !durable.take_back(group, message));
         }
+        exchange.give_back(now, messages);
     }
 
     /// Queues a message of a shared subscription for the client that it was assigned to. Returns the message
@@ -195,6 +204,11 @@ impl Client {
         true
     }
 
+    /// Returns whether the message in flight with this packet ID still belongs to a share group.
+    pub(super) fn is_shared(&self, id: u16) -> bool {
+        self.sharing.as_ref().is_some_and(|sharing| sharing.sent.contains_key(&id))
+    }
+
     /// Stops tracking a message of a shared subscription once the client has sent its PUBACK or PUBREC. The
     /// message is then never reassigned to another member of the group.
     pub(super) fn commit_shared(&mut self, id: u16) {
@@ -209,6 +223,10 @@ impl Client {
         let mut sent = std::mem::take(&mut sharing.sent);
         let mut returned = Vec::new();
         for (id, delivery) in self.window.take(|id| sent.contains_key(&id)) {
+            if delivery.qos == Qos::ExactlyOnce && self.durable.is_some() {
+                // The client may hold the packet ID, and would discard the next message that has it.
+                self.window.restore(id, None);
+            }
             returned.extend(sent.remove(&id).map(|group| (group, delivery.message)));
         }
         returned.extend(sharing.queue.drain(..).map(|shared| (shared.group, shared.delivery.message)));

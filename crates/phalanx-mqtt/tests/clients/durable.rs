@@ -1,164 +1,16 @@
 //! Durable sessions, on nodes that share only a model of the cluster state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Boot, Generation};
-use phalanx_mqtt::internal::{StateWrite, StorageMode, StoredEntry, WriteResult};
+use phalanx_base::Boot;
 use phalanx_mqtt::*;
 use phalanx_topics::{Qos, TopicName};
 
-use crate::kit::{Node, ack, begin, boot, numbered, persistent, transient, wanted};
+use crate::kit::{ack, boot, numbered, persistent, transient, wanted};
 use crate::packets::ServerPacket;
-
-type State = BTreeMap<String, (u64, Bytes)>;
-
-struct Replica {
-    node: Node,
-    boot: Boot,
-    seen: State,
-    write: Option<StateWrite>,
-    result: Option<WriteResult>,
-}
-
-struct World {
-    state: State,
-    revision: u64,
-    mode: StorageMode,
-    settings: ClientSettings,
-    replicas: Vec<Replica>,
-    boots: u64,
-}
-
-impl World {
-    fn new(count: usize) -> Self {
-        Self::with(count, ClientSettings::default())
-    }
-
-    fn with(count: usize, settings: ClientSettings) -> Self {
-        let mode =
-            StorageMode { is_current: true, is_behind: false, creates_sessions: true, capacity: 1 << 20 };
-        let mut world =
-            Self { state: State::new(), revision: 0, mode, settings, replicas: Vec::new(), boots: 0 };
-        (0..count).for_each(|at| world.restart(at));
-        world
-    }
-
-    /// Kills a node, which loses its transaction in flight, and starts it again.
-    fn restart(&mut self, at: usize) {
-        self.boots += 1;
-        let (name, now) = (format!("c{at}"), self.replicas.first().map_or_else(begin, |it| it.node.now));
-        let boot = Boot { generation: Generation::from_u64(self.boots), ..boot(&name) };
-        let mut node = Node::named(&name, now, self.settings.clone());
-        node.clients.enable_storage(now, boot.clone(), [7; 16]);
-        node.clients.handle_peers(now, &mut node.exchange, &boot, std::slice::from_ref(&boot), true);
-        let replica = Replica { node, boot, seen: State::new(), write: None, result: None };
-        self.replicas.splice(at..(at + 1).min(self.replicas.len()), [replica]);
-        self.follow(at);
-    }
-
-    fn node(&mut self, at: usize) -> &mut Node {
-        &mut self.replicas[at].node
-    }
-
-    /// Lets a node learn the current state and the outcome of its transaction, and begin the next one.
-    fn follow(&mut self, at: usize) {
-        let Replica { node, seen, write, result, .. } = &mut self.replicas[at];
-        let keys: BTreeSet<&String> = seen.keys().chain(self.state.keys()).collect();
-        let changed = keys.into_iter().filter(|key| seen.get(*key) != self.state.get(*key));
-        let entries =
-            changed.map(|key| StoredEntry { key: key.clone(), stored: self.state.get(key).cloned() });
-        let (now, entries) = (node.now, entries.collect());
-        *seen = self.state.clone();
-        if let Some(revision) =
-            node.clients.handle_stored(now, &mut node.exchange, self.mode, entries, result.take())
-        {
-            node.clients.handle_replicated(now, &mut node.exchange, revision);
-        }
-        node.pump();
-        while node.clients.wants_write(now) {
-            *write = node.clients.poll_write(now, &mut node.exchange);
-            node.pump();
-        }
-    }
-
-    /// Commits a node's transaction in flight. Returns whether there was one.
-    fn commit(&mut self, at: usize) -> bool {
-        let Some(StateWrite { conditions, changes }) = self.replicas[at].write.take() else { return false };
-        let holds = conditions.iter().all(|(key, revision)| self.state.get(key).map(|it| it.0) == *revision);
-        self.revision += 1;
-        for (key, value) in changes.into_iter().filter(|_| holds) {
-            match value {
-                Some(value) => self.state.insert(key, (self.revision, value)),
-                None => self.state.remove(&key),
-            };
-        }
-        let result = if holds { WriteResult::Committed(self.revision) } else { WriteResult::Conflict };
-        self.replicas[at].result = Some(result);
-        true
-    }
-
-    fn settle(&mut self) {
-        let all = 0..self.replicas.len();
-        loop {
-            all.clone().for_each(|at| self.follow(at));
-            if all.clone().filter(|at| self.commit(*at)).count() == 0 {
-                return;
-            }
-        }
-    }
-
-    fn tick(&mut self, millis: u64) {
-        for Replica { node, .. } in &mut self.replicas {
-            node.now.at += Duration::from_millis(millis);
-            node.now.unix_ms += millis;
-            node.clients.handle_timeout(node.now, &mut node.exchange);
-        }
-    }
-
-    fn advance_secs(&mut self, seconds: u64) {
-        for _ in 0..seconds * 4 {
-            self.tick(250);
-            self.settle();
-        }
-    }
-
-    /// Connects a client. Returns its connection, and the Session Present flag.
-    fn join(&mut self, at: usize, connect: Connect) -> (ConnectionId, bool) {
-        let connection = self.node(at).connect(connect);
-        self.settle();
-        (connection, self.node(at).take_connack(connection))
-    }
-
-    fn exchange(&mut self, at: usize, from: ConnectionId, packet: Packet) -> Vec<ServerPacket> {
-        self.node(at).send(from, packet);
-        self.settle();
-        self.node(at).seen(from)
-    }
-
-    fn subscriber(&mut self, at: usize, connect: Connect, filter: &str, qos: Qos) -> ConnectionId {
-        let (connection, _) = self.join(at, connect);
-        let subscribe = Subscribe { id: 9, subscription_id: None, filters: vec![wanted(filter, qos)] };
-        let replies = self.exchange(at, connection, Packet::Subscribe(subscribe));
-        assert_eq!(replies, [ServerPacket::SubAck(9, vec![qos as u8])]);
-        connection
-    }
-
-    fn offline_subscriber(&mut self, id: &str, filter: &str) {
-        let connection = self.subscriber(0, persistent(id), filter, Qos::AtLeastOnce);
-        self.node(0).lose(connection);
-        self.settle();
-    }
-
-    fn log_bytes(&self) -> usize {
-        self.state.iter().filter(|(key, _)| key.starts_with("mqtt/log/")).map(|(_, it)| it.1.len()).sum()
-    }
-}
-
-fn once(topic: &str, payload: impl std::fmt::Display, id: u16) -> Packet {
-    Packet::Publish(numbered(topic, payload.to_string(), Qos::AtLeastOnce, id))
-}
+use crate::world::{Replica, World, once};
 
 #[test]
 fn acknowledgement_waits_for_the_commit_and_the_message_survives_a_restart() {
@@ -575,4 +427,87 @@ fn session_that_fills_the_log_is_held_back_alone() {
     world.join(0, transient("viewer"));
     world.advance_secs(1);
     assert!(accepts(&mut world, "camera", 20_000) && world.log_bytes() < 1_000);
+}
+
+#[test]
+fn node_without_a_lease_stores_messages_for_subscriptions_that_it_lacks() {
+    for filter in ["q", "$share/g/q"] {
+        let mut world = World::new(2);
+        world.mode.lease = Some(world.node(1).now.at + Duration::from_secs(2));
+        let (publisher, _) = world.join(1, transient("p"));
+        world.node(1).send(publisher, once("q", "unwanted", 1));
+        assert_eq!(world.node(1).seen(publisher), [ServerPacket::PubAck(1, 0)]);
+        world.tick(2_000);
+        let mut cut_off = world.replicas.remove(1);
+        world.offline_subscriber("away", filter);
+        cut_off.node.send(publisher, once("q", "kept", 2));
+        cut_off.write = cut_off.node.clients.poll_write(cut_off.node.now, &mut cut_off.node.exchange);
+        cut_off.node.pump();
+        assert_eq!(cut_off.node.seen(publisher), []);
+        world.replicas.push(cut_off);
+        world.settle();
+        assert_eq!(world.node(1).seen(publisher), [ServerPacket::PubAck(2, 0)]);
+        world.replicas.pop();
+        let (back, _) = world.join(0, persistent("away"));
+        assert_eq!(world.node(0).texts(back), ["kept"]);
+    }
+}
+
+#[test]
+fn large_retained_messages_are_resent_after_a_reconnect() {
+    let mut world = World::new(1);
+    let (publisher, _) = world.join(0, transient("p"));
+    for id in 1..=3 {
+        let publish =
+            numbered(&format!("x/{id}"), "v".repeat(usize::from(id) * 40_000), Qos::AtLeastOnce, id);
+        world.node(0).publish(publisher, Publish { retain: true, ..publish });
+    }
+    let (mut reader, _) = world.join(0, persistent("r"));
+    let filters = vec![wanted("x/#", Qos::AtLeastOnce)];
+    world.exchange(0, reader, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
+    for topic in ["x/1", "x/2", "x/3"] {
+        world.node(0).lose(reader);
+        reader = world.join(0, persistent("r")).0;
+        let message = world.node(0).messages(reader).remove(0);
+        assert_eq!(message.topic, topic);
+        world.exchange(0, reader, Packet::PubAck(ack(message.id)));
+    }
+}
+
+#[test]
+fn disconnect_during_an_adoption_neither_repeats_nor_loses_a_message() {
+    for (millis, is_logged_first) in
+        [0, 2_990, 4_000, 5_990].into_iter().flat_map(|it| [(it, false), (it, true)])
+    {
+        let mut world = World::new(2);
+        world.mode.creates_sessions = false;
+        world.introduce();
+        world.settle();
+        let old = world.subscriber(0, persistent("old"), "q", Qos::AtLeastOnce);
+        world.mode.creates_sessions = true;
+        let (publisher, _) = world.join(1, transient("p"));
+        world.exchange(0, old, Packet::PingReq);
+        world.tick(millis);
+        let arrive = |world: &mut World, is_logged: bool| {
+            if is_logged {
+                return drop(world.exchange(1, publisher, once("q", "one", 1)));
+            }
+            let mut message = phalanx_topics::Message::new(TopicName::new("q").unwrap(), "one");
+            message.qos = Qos::AtLeastOnce;
+            let (node, mut deliveries) = (world.node(0), Vec::new());
+            node.exchange.find_subscribers(&message.into(), &mut deliveries);
+            node.clients.deliver(node.now, &mut deliveries);
+            node.pump();
+        };
+        arrive(&mut world, is_logged_first);
+        let early = world.node(0).messages(old);
+        early.iter().for_each(|message| world.node(0).send(old, Packet::PubAck(ack(message.id))));
+        world.tick(20);
+        world.node(0).lose(old);
+        arrive(&mut world, !is_logged_first);
+        let (back, is_present) = world.join(0, persistent("old"));
+        world.advance_secs(7);
+        let count = early.len() + world.node(0).messages(back).len();
+        assert_eq!((is_present, count), (true, 1), "after {millis} ms, logged first: {is_logged_first}");
+    }
 }

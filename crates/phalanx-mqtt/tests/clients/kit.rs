@@ -217,6 +217,9 @@ impl Node {
         while let Some(message) = self.exchange.poll_retained() {
             self.clients.hear_retained(self.now, &self.exchange, &message);
         }
+        while let Some((at, message)) = self.exchange.poll_backfill(self.now) {
+            self.clients.backfill(self.now, &self.exchange, at, &message);
+        }
         while let Some(receipt) = self.exchange.poll_settled() {
             self.clients.settled(self.now, receipt);
         }

@@ -18,4 +18,6 @@ mod resumption;
 mod retained;
 mod sessions;
 mod shares;
+mod stored_groups;
 mod wills;
+mod world;

@@ -1,8 +1,13 @@
 //! Tests of retained messages.
 
-use phalanx_mqtt::{Connect, Packet, Publish, RetainHandling, Unsubscribe, Wanted};
+use std::time::Duration;
+
+use phalanx_mqtt::{
+    ClientSettings, Connect, ConnectionId, Packet, Publish, RetainHandling, Subscribe, Unsubscribe, Wanted,
+};
 use phalanx_topics::{Answer, Filter, Qos};
 
+use crate::cluster::Cluster;
 use crate::kit::{Node, ack, boot, message, numbered, persistent, transient, wanted};
 use crate::packets::ServerPacket;
 
@@ -123,4 +128,76 @@ fn long_retained_scan_does_not_block_other_clients() {
     }
     assert_eq!(node.texts(searcher), ["found"]);
     assert!((5..20).contains(&turns), "{turns}");
+}
+
+fn join(cluster: &mut Cluster, at: usize, id: &str) -> ConnectionId {
+    let connection = cluster.nodes[at].connect(transient(id));
+    cluster.run(100);
+    cluster.nodes[at].take_connack(connection);
+    connection
+}
+
+#[test]
+fn node_that_was_frozen_does_not_retain_an_unread_message() {
+    for (millis, is_dropped) in [(2_000, false), (3_000, true)] {
+        let mut cluster = Cluster::new(2, 1);
+        let old = join(&mut cluster, 0, "p");
+        let node = &mut cluster.nodes[0];
+        node.clients.tick(node.now);
+        node.now.at += Duration::from_millis(millis);
+        node.clients.tick(node.now);
+        node.publish(old, retain(numbered("x", "old", Qos::AtLeastOnce, 1)));
+        let retained = |node: &Node| node.exchange.next_retained(node.now, &Filter::new("x").unwrap(), None);
+        assert_eq!((node.closed.contains(&old), retained(node).is_none()), (is_dropped, is_dropped));
+        let new = join(&mut cluster, 0, "p");
+        cluster.nodes[0].publish(new, retain(message("x", "new")));
+        assert_eq!(retained(&cluster.nodes[0]).unwrap().payload, "new");
+    }
+}
+
+#[test]
+fn subscriber_gets_the_retained_messages_of_a_node_that_is_reached_late() {
+    let mut cluster = Cluster::new(2, 1);
+    let now = cluster.nodes[0].now;
+    cluster.nodes = ["c0", "c1"].map(|name| Node::named(name, now, ClientSettings::default())).into();
+    cluster.partition(0);
+    for (at, payload) in ["old", "new"].into_iter().enumerate() {
+        let publisher = join(&mut cluster, at, payload);
+        cluster.nodes[at].publish(publisher, retain(message("x", payload)));
+    }
+    let reader = join(&mut cluster, 0, "r");
+    cluster.nodes[0].subscribe(reader, vec![wanted("x", Qos::AtMostOnce)]);
+    cluster.run(2_000);
+    assert_eq!(cluster.nodes[0].texts(reader), ["old"]);
+    cluster.heal();
+    cluster.run(1_000);
+    assert_eq!(cluster.nodes[0].texts(reader), ["new"]);
+}
+
+#[test]
+fn no_value_is_missing_between_the_retained_message_and_the_live_ones() {
+    for seed in 0..100 {
+        let mut cluster = Cluster::new(2, seed);
+        let (publisher, readers) =
+            (join(&mut cluster, 1, "p"), ["a", "b"].map(|id| join(&mut cluster, 0, id)));
+        for value in 1..30_usize {
+            cluster.nodes[1].publish(publisher, retain(message("x", value.to_string())));
+            if value % 10 == 0 {
+                let subscribe =
+                    Subscribe { id: 9, subscription_id: None, filters: vec![wanted("x", Qos::AtMostOnce)] };
+                cluster.nodes[0].send(readers[value / 10 - 1], Packet::Subscribe(subscribe));
+            }
+            let steps = cluster.random(4) as usize;
+            cluster.run(steps);
+        }
+        cluster.run(100);
+        for reader in readers {
+            let value = |packet| match packet {
+                ServerPacket::Publish(message) => message.text().parse::<usize>().ok(),
+                _ => None,
+            };
+            let values: Vec<usize> = cluster.nodes[0].seen(reader).into_iter().filter_map(value).collect();
+            assert_eq!(values, Vec::from_iter(values[0]..30), "seed {seed}");
+        }
+    }
 }

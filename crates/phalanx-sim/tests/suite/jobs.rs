@@ -153,3 +153,11 @@ fn control_node_with_a_wrong_clock_knows_the_jobs_once_ready() {
         );
     });
 }
+
+#[test]
+fn jobs_have_their_tasks_again_after_random_crashes_and_leaves() {
+    let faults = Faults::only([sim::Class::Crash, sim::Class::Leave]).episodes_per_minute(8.0);
+    let sim = sim::cluster().controls(2).workers(2).supervised().faults(faults).fault_time(60 * SECOND);
+    let report = sim.run_seed(1, async |cluster| cluster.sleep(60 * SECOND).await);
+    assert!(report.is_good(), "{}", sim::explain(&report));
+}

@@ -55,3 +55,22 @@ fn single_node_keeps_its_sessions_and_the_run_is_reproducible() {
     let faults = Faults::none().episode(10 * SECOND, SECOND, Fault::Leave { node: node(1) });
     assert_eq!(assert_mqtt_works(1, faults.clone(), 20), assert_mqtt_works(1, faults, 20));
 }
+
+#[test]
+fn node_that_is_cut_off_before_the_first_session_acknowledges_no_unstored_message() {
+    let cut = Fault::Network {
+        effect: Effect::Cut,
+        from: vec![node(1)],
+        to: vec![node(2), node(3)],
+        both_ways: true,
+    };
+    assert_mqtt_works(3, Faults::none().episode(Duration::ZERO, 25 * SECOND, cut), 45);
+}
+
+#[test]
+fn frozen_node_replaces_no_newer_retained_message() {
+    let pause = |faults: Faults, number: u32| {
+        faults.episode((number * 25 - 15) * SECOND, 17 * SECOND, Fault::Pause { node: node(number as usize) })
+    };
+    assert_mqtt_works(3, (1..=2).fold(Faults::none(), pause), 60);
+}

@@ -38,3 +38,36 @@ fn evicted_control_node_receives_no_message_twice() {
     };
     assert_topics_work(1, Faults::none().episode(5 * SECOND, 50 * SECOND, cut));
 }
+
+#[test]
+fn node_confirms_messages_as_soon_as_it_resumes_from_a_long_pause() {
+    const STATE: phalanx::Topic<u32> = phalanx::Topic::json("state");
+    let report = sim::cluster().controls(3).run_seed(1, async |cluster| {
+        cluster.formed().await;
+        // A retained message waits for every live node. Returns the longest wait in twelve seconds.
+        let publish = async |number| {
+            let (control, mut longest) =
+                (cluster.control(number).expect("the node should run"), Duration::ZERO);
+            for value in 0..48 {
+                let begin = cluster.elapsed();
+                control
+                    .topics()
+                    .publish("state", &STATE, &value)
+                    .retain()
+                    .await
+                    .expect("publishing should work");
+                longest = longest.max(cluster.elapsed().saturating_sub(begin));
+                cluster.sleep(SECOND / 4).await;
+            }
+            longest
+        };
+        publish(1).await;
+        let mut waits = Vec::new();
+        for (number, seconds) in [(1, 16), (2, 20), (3, 25), (1, 45)] {
+            cluster.during(Fault::Pause { node: format!("control-{number}") }, seconds * SECOND).await;
+            waits.extend(futures_util::future::join_all([1, 2, 3].map(&publish)).await);
+        }
+        assert!(waits.iter().all(|wait| *wait < 2 * SECOND), "{waits:?}");
+    });
+    assert!(report.is_good(), "{}", sim::explain(&report));
+}

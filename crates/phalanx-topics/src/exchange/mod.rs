@@ -4,6 +4,7 @@
 mod hold;
 mod retain;
 mod status;
+mod stored_groups;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -186,7 +187,7 @@ impl Exchange {
             .peers
             .values()
             .filter(|peer| peer.is_available())
-            .all(|peer| peer.synced_until() >= Some(end));
+            .all(|peer| peer.subscribed_until() >= Some(end));
         let waiting = (!is_known).then(|| {
             let receipt = self.next_receipt();
             self.subscribers.push_back((end, receipt, now.at + PROPAGATION_TIMEOUT));
@@ -401,6 +402,10 @@ impl Exchange {
                     self.receipts += 1;
                     receipt = Some(Receipt(self.receipts));
                 }
+                if message.retain {
+                    // The peer's next subscriber must not read a value that is older than this message.
+                    peer.retained_wanted = self.retained.version();
+                }
                 nodes += 1;
                 peer.outbox.push(message.clone(), receipt);
             } else if is_acknowledged && peer.has_sent_request() {
@@ -541,13 +546,15 @@ impl Exchange {
         for message in request.retained {
             self.retained.handle_message(now, from, message);
         }
-        let routes_match = match request.routes {
-            Some(update) => self.apply_route_update(from, &update),
-            None => true,
-        };
+        self.settle_subscribers(now);
+        let routes_match = request.routes.as_ref().is_none_or(|update| self.apply_route_update(from, update));
         let peer = self.peers.get_mut(from)?;
         // A node that sends this request supports topics.
         peer.is_supported = true;
+        let version = self.retained.version();
+        if request.routes.is_some_and(|update| !update.added.is_empty()) {
+            peer.retained_wanted = version;
+        }
         for (at, sent) in (0..).zip(request.messages) {
             // The sender resends the remaining messages.
             if deliveries.len() > DELIVERIES_MAX {
@@ -564,13 +571,14 @@ impl Exchange {
                 }
                 Some(message) => {
                     self.counters.received += 1;
+                    self.retained.handle_forwarded(&message);
                     self.subscriptions.deliver(None, &Arc::new(message), deliveries);
                 }
                 None => {}
             }
         }
         let response = SyncResponse { boot, is_known, routes_match, acked: peer.last_received() };
-        let response = wire::encode(&(response, self.retained.replicated_version(&request.from)));
+        let response = wire::encode(&(response, self.retained.replicated_version(&request.from), version));
         if self.last_sender.as_ref() != Some(&request.from.node) {
             self.last_sender = Some(request.from.node);
         }
@@ -580,8 +588,9 @@ impl Exchange {
     /// Ends the wait for each new subscription that all peers have learned of, or whose wait has timed out.
     /// Also removes from the log the route changes that all peers have received.
     fn settle_subscribers(&mut self, now: Now) {
+        self.peers.values_mut().for_each(|peer| peer.pass_barriers(&self.retained));
         let available = self.peers.values().filter(|peer| peer.is_available());
-        let known = available.map(|peer| peer.synced_until().unwrap_or(0)).min();
+        let known = available.map(|peer| peer.subscribed_until().unwrap_or(0)).min();
         let known = known.unwrap_or_else(|| self.log.end());
         self.log.truncate_before(known);
         while let Some((end, receipt, deadline)) = self.subscribers.front()
@@ -741,7 +750,7 @@ impl Exchange {
         waiting: Option<Receipt>,
     ) -> Option<Receipt> {
         let receipt = waiting.unwrap_or(Receipt(self.receipts + 1));
-        let nodes = self.shares.publish(now, levels, message, receipt);
+        let nodes = self.shares.publish(now, levels, message, receipt, self.stores_for_groups(message));
         if nodes == 0 {
             return waiting;
         }

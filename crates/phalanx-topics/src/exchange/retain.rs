@@ -75,6 +75,12 @@ impl Exchange {
         self.retained.will_from(topic, origin)
     }
 
+    /// Returns the next retained message, or removal, that this node has learned only from its first sync
+    /// with another, and when. Subscribers that read the retained messages before then lack it.
+    pub fn poll_backfill(&mut self, now: Now) -> Option<(std::time::Instant, std::sync::Arc<Message>)> {
+        self.retained.poll_backfill(now)
+    }
+
     /// Returns the next retained message that a will from another node has replaced.
     pub fn poll_displaced(&mut self) -> Option<Displaced> {
         self.retained.poll_displaced()

@@ -3,6 +3,7 @@
 //! The messages are stored in a last-writer-wins table of `phalanx-metadata`. A separate index by topic
 //! serves filter lookups.
 
+mod backfill;
 mod index;
 mod parts;
 mod value;
@@ -149,6 +150,8 @@ pub(crate) struct Retained {
     updates: VecDeque<Arc<Message>>,
     displaced: BTreeMap<Key, Displaced>,
     sweeper: parts::Sweeper,
+    backfill: backfill::Backfill,
+    last_timeout: Instant,
 }
 
 #[derive(Debug)]
@@ -181,6 +184,8 @@ impl Retained {
             updates: VecDeque::new(),
             displaced: BTreeMap::new(),
             sweeper: parts::Sweeper::default(),
+            backfill: backfill::Backfill::default(),
+            last_timeout: now.at,
         }
     }
 
@@ -192,6 +197,7 @@ impl Retained {
         self.apply_events(now);
         // Local subscribers get this message from the publish itself.
         self.updates.truncate(update_count);
+        self.backfill.cancel(&message.topic);
         written
     }
 
@@ -314,16 +320,34 @@ impl Retained {
             self.metadata.handle_peer_up(now.at, boot);
         }
         self.peers = others;
+        self.backfill.set_peers(known.iter().map(|boot| &boot.node).filter(|node| **node != self.me.node));
         self.apply_events(now);
     }
 
     /// Applies a retained-message update from another node.
     pub(crate) fn handle_message(&mut self, now: Now, from: &NodeId, message: &[u8]) {
+        self.backfill.begin_update(|node| node == from || self.peers.contains_key(node));
         let is_accepted = phalanx_metadata::Message::decode(message)
             .is_ok_and(|message| self.metadata.handle_message(now.at, now.unix_ms, from, message).is_ok());
         self.refused += u64::from(!is_accepted);
         // Even a rejected update may have been applied in part.
         self.apply_events(now);
+        self.backfill.end_update(|node| self.metadata.has_synced_with(node));
+    }
+
+    /// Notes that local subscribers receive a message from another node.
+    pub(crate) fn handle_forwarded(&mut self, message: &Message) {
+        if message.retain {
+            self.backfill.handle_forwarded(&message.topic);
+        }
+    }
+
+    pub(crate) fn poll_backfill(&mut self, now: Now) -> Option<(Instant, Arc<Message>)> {
+        let (at, topic) = self.backfill.poll(now.at)?;
+        let current = self.entries.get(&self.key(&topic)).map(|entry| entry.message.clone());
+        let current = current.filter(|message| message.expires_at.is_none_or(|at| at > now.at));
+        let removal = || Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) });
+        Some((at, current.unwrap_or_else(removal)))
     }
 
     /// Returns the next replication message for a node. The protocol tolerates its loss.
@@ -334,11 +358,15 @@ impl Retained {
     /// Returns when [`handle_timeout`](Self::handle_timeout) must next be called.
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let expire_at = (!self.expiry_checks.is_empty()).then_some(self.expire_at);
-        self.metadata.poll_timeout().into_iter().chain(expire_at).min()
+        [self.metadata.poll_timeout(), expire_at, self.backfill.poll_timeout(self.last_timeout)]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Runs the replication timers and removes expired messages.
     pub(crate) fn handle_timeout(&mut self, now: Now) {
+        self.last_timeout = now.at;
         self.metadata.handle_timeout(now.at, now.unix_ms);
         self.sweeper.sweep(&mut self.metadata, now);
         self.apply_events(now);
@@ -420,11 +448,15 @@ impl Retained {
         self.changes += 1;
         let previous = self.remove_entry(key);
         let current = stored.and_then(|stored| self.insert_entry(now, key, stored));
+        let changed = current.as_ref().or(previous.as_ref()).filter(|_| is_different);
+        if let Some(message) = changed {
+            self.backfill.handle_change(now.at, &message.topic);
+        }
         let Some(Order(client, since_unix_ms)) = will else {
             self.displaced.remove(key);
             return;
         };
-        if let Some(message) = current.as_ref().or(previous.as_ref()).filter(|_| is_different) {
+        if let Some(message) = changed {
             let (topic, will) = (message.topic.clone(), WillTag { client, since_unix_ms });
             // After several wills in a row, keep the message that the first one replaced.
             self.displaced.entry(key.clone()).or_insert(Displaced { topic, will, previous }).will = will;

@@ -38,6 +38,8 @@ pub(super) struct Group {
     /// This node's credit in the weighted round robin: how far it is behind its share of messages.
     credit: i64,
     pub(super) queue: Queue,
+    /// Whether the group's QoS 1 and 2 messages are queued in the cluster state instead.
+    pub(super) is_stored: bool,
     /// The nodes whose latest report from this node said that no local member of the share group is ready.
     /// They are notified when a member becomes ready.
     pub(super) reported_full: BTreeSet<NodeId>,
@@ -95,6 +97,7 @@ impl Group {
             remotes: BTreeMap::new(),
             credit: 0,
             queue: Queue::default(),
+            is_stored: false,
             reported_full: BTreeSet::new(),
             known_at: BTreeSet::new(),
             subscribers: Vec::new(),

@@ -130,6 +130,7 @@ impl Shares {
         levels: &Levels,
         message: &Arc<Message>,
         receipt: Receipt,
+        skips_stored: bool,
     ) -> usize {
         if self.awaits_groups {
             self.replay.push(now, message);
@@ -139,12 +140,39 @@ impl Shares {
         }
         let mut found = Vec::new();
         self.index.deliver_at(levels, None, message, &mut found);
+        found.retain(|group| !(skips_stored && self.groups[group.to.0 as usize].is_stored));
         let receipt = (message.qos > Qos::AtMostOnce).then_some(receipt);
         let mut nodes = 0;
         for group in found {
             nodes += usize::from(self.offer(now, group.to.0 as usize, message, receipt));
         }
         nodes
+    }
+
+    pub(crate) fn set_stored(&mut self, name: &Filter, is_stored: bool) {
+        if let Some(&at) = self.by_name.get(name) {
+            self.groups[at].is_stored = is_stored;
+        }
+    }
+
+    /// Returns the stored groups that match a message.
+    pub(crate) fn stored(&self, message: &Message) -> Vec<Filter> {
+        let mut found = Vec::new();
+        if !self.groups.is_empty() {
+            self.index.deliver(None, &Arc::new(message.clone()), &mut found);
+        }
+        let groups = found.iter().map(|group| &self.groups[group.to.0 as usize]);
+        groups.filter(|group| group.is_stored).map(|group| group.name.clone()).collect()
+    }
+
+    pub(crate) fn local_members(&self, name: &Filter) -> (u32, u32) {
+        let status = self.local_status(name);
+        (status.connected.unwrap_or(0), status.capacity)
+    }
+
+    pub(crate) fn assign_locally(&mut self, name: &Filter, message: Arc<Message>) -> bool {
+        let ready = self.by_name.get(name).copied().filter(|at| self.groups[*at].ready().len() > 0);
+        ready.map(|at| self.deliver_locally(at, message)).is_some()
     }
 
     /// Delays the confirmation of the subscription `receipt` until all live peers know the share group

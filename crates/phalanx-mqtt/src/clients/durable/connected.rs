@@ -4,17 +4,15 @@
 //! that change. Progress through QoS 1 messages is saved lazily, because repeating them is allowed.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use phalanx_topics::{
-    Delivery, Exchange, Filter, Message, Now, Qos, RetainedPlace, SubscriberId, Subscription,
-};
+use phalanx_topics::{Delivery, Exchange, Filter, Now, Qos, RetainedPlace, SubscriberId, Subscription};
 
 use super::Parting;
+use super::overlap::{Overlap, content_hash};
 use super::record::{InFlight, Owner, Position, Record, Source, StoredSubscription, StoredWill};
 use super::steps::{Action, Step};
 use crate::WorkerClient;
@@ -30,7 +28,7 @@ const SAVE_DELAY: Duration = Duration::from_millis(250);
 const FILTER_BYTES_MAX: usize = 512 << 10;
 const FILTER_OVERHEAD: usize = 24;
 
-/// The limit on the size of the messages in flight that a record stores itself.
+/// The limit on the size of the messages in flight that a record stores itself, unless there is only one.
 const INLINE_BYTES_MAX: usize = 64 << 10;
 
 /// The limit on the size of a record's places in retained messages. Searches beyond it start over.
@@ -40,29 +38,8 @@ const PLACES_BYTES_MAX: usize = 64 << 10;
 const WINDOW_MAX: usize = 1_024;
 const IDS_MAX: usize = 32;
 
-/// How long after its first write an adopted session still takes QoS 1 and 2 messages from the exchange.
-const OVERLAP: Duration = Duration::from_secs(3);
-
-/// The maximum number of distinct messages that an [`Overlap`] tracks.
-const OVERLAP_MESSAGES_MAX: usize = 1 << 16;
-
 /// The number of messages from before an adoption with which an [`Overlap`] begins.
 const RECENT_MAX: usize = 64;
-
-fn content_hash(message: &Message) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (message.topic.as_str(), &message.payload).hash(&mut hasher);
-    hasher.finish()
-}
-
-/// The period in which a session that was in memory changes to the log. Until all nodes have its record, only
-/// some of the messages that come through the exchange are logged too, so it takes the first copy of each.
-#[derive(Debug, Default)]
-struct Overlap {
-    until: Option<Instant>,
-    /// By hash of the contents, how many more copies have come through the exchange than from the log.
-    balances: BTreeMap<u64, i64>,
-}
 
 #[derive(Debug, Default)]
 pub(in crate::clients) struct DurableState {
@@ -132,21 +109,14 @@ impl DurableState {
         is_unsent
     }
 
-    /// Returns whether to deliver a QoS 1 or 2 message that has come from the log, or through the exchange.
-    fn takes(&mut self, now: Now, message: &Message, is_logged: bool) -> bool {
-        self.overlap.take_if(|overlap| overlap.until.is_some_and(|until| until + OVERLAP <= now.at));
-        let Some(Overlap { balances, until }) = &mut self.overlap else { return is_logged };
-        // The log may still bring second copies of the last messages from the exchange.
-        let hash = content_hash(message);
-        if until.is_some_and(|until| until <= now.at) && !balances.contains_key(&hash) {
-            return is_logged;
-        }
-        if balances.len() >= OVERLAP_MESSAGES_MAX {
-            balances.clear();
-        }
-        let (balance, sign) = (balances.entry(hash).or_default(), if is_logged { -1 } else { 1 });
-        *balance += sign;
-        *balance * sign > 0
+    /// Returns the session's change from the exchange to the log, unless it is complete.
+    fn overlap(&mut self, now: Now) -> Option<&mut Overlap> {
+        self.overlap.take_if(|overlap| overlap.is_over(now));
+        self.overlap.as_mut()
+    }
+
+    fn pop(&mut self) -> Option<(Position, Delivery)> {
+        self.queue.pop_front_if(|(_, next)| self.overlap.as_mut().is_none_or(|overlap| overlap.release(next)))
     }
 }
 
@@ -167,8 +137,7 @@ impl Client {
         if !is_expired && !is_denied && (self.window.len() >= WINDOW_MAX || !self.can_send(out, next)) {
             return false;
         }
-        let Some((position, delivery)) = self.durable.as_mut().and_then(|state| state.queue.pop_front())
-        else {
+        let Some((position, delivery)) = self.durable.as_mut().and_then(|state| state.pop()) else {
             return false;
         };
         let (id, before) = (self.window.next_id(), self.window.len());
@@ -184,6 +153,15 @@ impl Client {
             state.sent.extend((self.window.len() > before).then_some((id, position)));
         }
         true
+    }
+
+    /// Returns whether the record has space for a message that is not in the log, while it is in flight.
+    pub(in crate::clients) fn can_inline(&self, next: &Delivery) -> bool {
+        let Some(state) = self.durable.as_ref().filter(|_| next.qos > Qos::AtMostOnce) else { return true };
+        let inline =
+            self.window.iter().filter(|(id, _)| !state.sent.contains_key(id) && !self.is_shared(*id));
+        let bytes: usize = inline.filter_map(|(_, delivery)| Some(delivery?.message.bytes())).sum();
+        bytes == 0 || bytes + next.message.bytes() <= INLINE_BYTES_MAX
     }
 
     /// Discards the output that reveals changes which are not saved, because the connection is ending.
@@ -222,17 +200,14 @@ impl Client {
                 StoredSubscription { qos, id, no_local, retain_as_published, wants_retained, since: 0 },
             )
         });
-        let mut inline_bytes = 0;
         let in_flight = self.window.iter().filter_map(|(id, delivery)| {
             let Some(Delivery { message, qos, ids, retain, .. }) = delivery else {
                 return Some((id, InFlight::Release));
             };
             let source = match state.sent.get(&id) {
                 Some(position) => Source::Log(*position),
-                None if inline_bytes + message.bytes() <= INLINE_BYTES_MAX => {
-                    inline_bytes += message.bytes();
-                    Source::Inline(message.to_bytes(now))
-                }
+                None if !self.is_shared(id) => Source::Inline(message.to_bytes(now)),
+                // The share group assigns the message again.
                 None => return (*qos == Qos::ExactlyOnce).then_some((id, InFlight::Release)),
             };
             let ids = ids.iter().copied().take(IDS_MAX).collect();
@@ -267,8 +242,11 @@ impl Clients {
         let (Some(durable), Some(client)) = (&self.durable, self.registry.get_mut(delivery.to)) else {
             return false;
         };
-        if let Some(state) = &mut client.durable {
-            return !state.takes(now, &delivery.message, false);
+        if let Some(DurableState { overlap, queue, .. }) = client.durable.as_deref_mut() {
+            let Some(overlap) = overlap.as_mut().filter(|overlap| !overlap.is_over(now)) else { return true };
+            let is_taken = overlap.takes_forwarded(now, delivery, queue);
+            client.wake(&mut self.ready);
+            return !is_taken;
         }
         // The message may be logged for another session, and be committed after this one has been adopted.
         if durable.mode.creates_sessions
@@ -368,7 +346,7 @@ impl Clients {
             let state = DurableState::new(durable.last_epoch, durable.ledger.head);
             let mut overlap = Overlap::default();
             for hash in mem::take(&mut client.recent) {
-                *overlap.balances.entry(hash).or_default() += 1;
+                overlap.add_delivered(hash);
             }
             client.durable = Some(Box::new(DurableState { filter_bytes, overlap: Some(overlap), ..state }));
             durable.schedule.urgently(&client.id);
@@ -390,7 +368,9 @@ impl Clients {
             let Some(logged) = durable.ledger.log.get(*position) else { continue };
             let delivery =
                 session.record.delivery(client.subscriber, *position, &logged.message, logged.is_from(id));
-            if let Some(delivery) = delivery.filter(|delivery| state.takes(now, &delivery.message, true)) {
+            if let Some(delivery) = delivery
+                && state.overlap(now).is_none_or(|overlap| overlap.takes_logged(&delivery.message))
+            {
                 if let Some(seen) = client.seen_retained.as_mut().filter(|_| delivery.message.retain) {
                     seen.add(&delivery.message.topic);
                 }
@@ -418,13 +398,19 @@ impl Clients {
             durable.schedule.urgently(id);
         }
         if !mem::replace(&mut state.is_stored, true) {
-            state.overlap.iter_mut().for_each(|overlap| overlap.until = Some(now.at + OVERLAP));
+            state.overlap.iter_mut().for_each(|overlap| overlap.stored_at = Some(now.at));
             self.schedule_mirror(subscriber);
         }
     }
 
     pub(super) fn plan_save(&mut self, now: Now, exchange: &Exchange, id: &Arc<str>) -> Option<Step> {
-        let (durable, client) = (self.durable.as_deref()?, self.registry.find_mut(id)?);
+        let (durable, client) = (self.durable.as_deref_mut()?, self.registry.find_mut(id)?);
+        if let Some(state) = client.durable.as_mut().filter(|state| state.overlap.is_some()) {
+            match state.overlap(now).and_then(|overlap| overlap.ends_at()) {
+                Some(at) => durable.schedule.at(at, id),
+                None => client.wake(&mut self.ready),
+            }
+        }
         let (state, link) = (client.durable.as_deref()?, client.connection.as_ref()?);
         let (epoch, version, subscribes) = (state.epoch, state.version, link.subacks.next());
         let has_subscribed = subscribes > link.mirrored_subscribes;
@@ -488,10 +474,11 @@ impl Clients {
         let record = client.to_record(now, exchange, state, durable.owner(state.epoch));
         let is_incomplete = |overlap: &Overlap| {
             client.mailbox.after(0).1.any(|delivery| delivery.qos > Qos::AtMostOnce)
-                || overlap.until.is_none_or(|until| now.at < until)
+                || overlap.needs_exchange(now)
+                || state.has_queued()
         };
         // A session that is being adopted stays in memory, because the log may lack or repeat its messages.
-        let stays = state.overlap.as_ref().is_some_and(is_incomplete)
+        let stays = state.overlap.as_ref().is_some_and(|it| !it.is_over(now) && is_incomplete(it))
             && durable.owns(&client.id, state.epoch, state.is_stored);
         let record = if stays { Record { expiry: 0, will: None, ..record } } else { record };
         durable.parting.insert(client.id.clone(), Parting { record, is_stored: state.is_stored });
@@ -500,7 +487,8 @@ impl Clients {
             client.will = None;
             return self.end_session(now, exchange, subscriber);
         }
-        for (_, delivery) in client.durable.take().into_iter().flat_map(|state| state.queue) {
+        let overlap = client.durable.take().and_then(|state| state.overlap);
+        for delivery in overlap.unwrap_or_default().withheld {
             self.counters.overflowed +=
                 client.mailbox.push(delivery, usize::MAX, self.settings.queue_bytes_max);
         }

@@ -6,8 +6,11 @@
 //! manual's page on the design of MQTT gives the reasons.
 
 mod connected;
+mod group_queue;
+mod groups;
 mod ledger;
 mod log;
+mod overlap;
 mod record;
 mod round;
 mod schedule;
@@ -43,7 +46,7 @@ const TRIM_DELAY: Duration = Duration::from_millis(500);
 /// The same delay on all but the first live node. They trim too, in case that node cannot write.
 const STANDBY_TRIM_DELAY: Duration = Duration::from_secs(30);
 
-/// The member that stands for the durable members of a share group, so that the group queues messages while
+/// The member that stands for the durable members of a share group, so that the group exists while
 /// they are offline. It never has capacity, and no client has this ID.
 const OFFLINE_MEMBER: SubscriberId = SubscriberId(u64::MAX - 3);
 
@@ -85,6 +88,9 @@ pub struct StorageMode {
     pub is_current: bool,
     /// Whether a storage error has stopped the replica, and it has not caught up since.
     pub is_behind: bool,
+    /// Until when the replica is sure to have every acknowledged subscription, or `None` if that is always so.
+    /// After this time, the node logs every QoS 1 and 2 message.
+    pub lease: Option<Instant>,
     /// Whether new persistent sessions become durable on this node.
     pub creates_sessions: bool,
     /// The limit on the size of the log in bytes. The same limit applies to all session records together.
@@ -102,6 +108,7 @@ struct Parting {
 pub(super) struct Durable {
     mode: StorageMode,
     ledger: Ledger,
+    groups: groups::Groups,
     /// The live control nodes, sorted.
     live: Vec<Boot>,
     has_majority: bool,
@@ -169,12 +176,24 @@ impl Durable {
         self.mode.is_behind && self.live.len() > 1
     }
 
+    /// Returns whether a message needs no storage if it matches no subscription in the replica.
+    fn knows_subscriptions(&self, now: Now) -> bool {
+        self.mode.is_current
+            && !self.may_miss_subscriptions()
+            && self.mode.lease.is_none_or(|until| now.at < until)
+    }
+
+    fn stored_bytes(&self) -> usize {
+        self.ledger.log.bytes + self.groups.bytes
+    }
+
     fn is_log_full(&self) -> bool {
-        self.ledger.log.bytes + self.append_bytes >= self.mode.capacity
+        self.stored_bytes() + self.append_bytes >= self.mode.capacity
     }
 
     /// Schedules the sessions and the trimming for which this node may have become responsible.
     fn review(&mut self, now: Now) {
+        self.groups.review();
         let own = self.ledger.after(None).filter(|session| self.is_responsible(&session.record));
         for id in own.map(|session| session.id.clone()).collect::<Vec<_>>() {
             self.schedule.at(now.at, &id);
@@ -200,6 +219,7 @@ impl Clients {
         self.durable = Some(Box::new(Durable {
             mode: StorageMode::default(),
             ledger: Ledger::new(me, key),
+            groups: groups::Groups::default(),
             live: Vec::new(),
             has_majority: false,
             absent_since: BTreeMap::new(),
@@ -244,6 +264,7 @@ impl Clients {
         }
         let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
         durable.mode = mode;
+        durable.groups.apply(now, &entries, is_backlog);
         let applied = durable.ledger.apply(now, &self.settings, entries, is_backlog);
         durable.schedule_trim(now);
         for group in &applied.groups {
@@ -253,6 +274,8 @@ impl Clients {
             } else {
                 exchange.unsubscribe(OFFLINE_MEMBER, group);
             }
+            exchange.set_group_stored(group, durable.ledger.groups.contains_key(group));
+            durable.groups.open(group);
         }
         applied.changed.iter().for_each(|id| self.handle_record(now, exchange, id));
         applied.dropped.iter().for_each(|(id, position)| self.count_dropped(now, id, *position));
@@ -276,7 +299,7 @@ impl Clients {
         ClientsStatus {
             clients: status.clients + self.offline_sessions(None).count(),
             durable_sessions: durable.ledger.len(),
-            log_bytes: durable.ledger.log.bytes,
+            log_bytes: durable.stored_bytes(),
             log_capacity: durable.mode.capacity,
             cannot_persist: self.cannot_persist(now),
             ..status
@@ -310,6 +333,7 @@ impl Clients {
         let Some(durable) = durable else { return };
         if exchange.is_time_confirmed() || (durable.live.len() == 1 && durable.has_majority) {
             durable.ledger.apply_stored_times(exchange.cluster_time(now));
+            durable.groups.apply_stored_times(exchange.cluster_time(now));
             durable.review(now);
         }
     }
@@ -422,7 +446,7 @@ impl Clients {
     /// Returns the number of changes that a stopping node has yet to commit.
     pub(super) fn unsaved_changes(&self) -> usize {
         self.durable.as_ref().map_or(0, |durable| {
-            let round = usize::from(durable.round.is_some());
+            let round = usize::from(durable.round.is_some() || durable.groups.schedule.has_urgent());
             durable.parting.len() + durable.fired.len() + durable.appends.len() + round
         })
     }

@@ -5,8 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
-use phalanx_topics::{Delivery, Exchange, Message, Now, PublishError, Qos, Receipt, SubscriberId, WillTag};
+use phalanx_topics::{
+    Delivery, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, SubscriberId, WillTag,
+};
 
+use super::group_queue::{CHUNKS, GROUPS, PROGRESS};
+use super::groups::GroupWrite;
 use super::log::Trim;
 use super::record::{SESSIONS, StoredChunk, StoredMessage, chunk_key, encode};
 use super::steps::{Action, Step};
@@ -19,6 +23,9 @@ const ROUND_BYTES_MAX: usize = 512 << 10;
 /// The maximum number of records, and of trimmed chunks, per transaction. A replica that applies too many
 /// keys at once makes its readers start over.
 const KEYS_MAX: usize = 128;
+
+/// The size that each key of a share group counts for, which keeps their number within `KEYS_MAX`.
+const GROUP_KEY_BYTES: usize = ROUND_BYTES_MAX / KEYS_MAX;
 
 /// The maximum number of sessions or chunks that are examined before yielding to other work.
 const EXAMINED_MAX: usize = 2_048;
@@ -33,10 +40,16 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// How long transactions leave out the changes that need space, after one has exceeded the quota.
 const OVER_QUOTA_DELAY: Duration = Duration::from_secs(1);
 
+const GROUP_FULL: &str = "dropped the oldest stored messages of a shared subscription; add members to it";
+
 /// A published message that waits to be logged.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Append {
     message: Message,
+    /// The share group whose queue gets this copy. The copy for the sessions follows those for the groups.
+    group: Option<Filter>,
+    /// The groups that have their copies, if the replica may have lacked further ones.
+    known_groups: Option<Vec<Filter>>,
     /// The receipt that holds back the publisher's acknowledgement.
     receipt: Option<Receipt>,
     /// The publisher's client ID, if it has a durable session.
@@ -53,6 +66,7 @@ pub(super) struct Round {
     steps: BTreeMap<Arc<str>, Step>,
     appends: Vec<Append>,
     trims: Vec<(u64, Trim)>,
+    groups: Vec<(Arc<str>, GroupWrite)>,
     bytes: usize,
     /// The number of expected filters whose subscriptions the transaction stores.
     expected: usize,
@@ -78,7 +92,7 @@ impl Durable {
 
     fn has_urgent_write(&self) -> bool {
         (self.restriction() == 0 && !self.appends.is_empty())
-            || (self.restriction() <= 1 && self.schedule.has_urgent())
+            || (self.restriction() <= 1 && (self.schedule.has_urgent() || self.groups.schedule.has_urgent()))
     }
 
     /// Returns when the next transaction may be due, unless it is due as soon as output is polled.
@@ -86,7 +100,8 @@ impl Durable {
         if self.round.is_some() || !self.mode.is_current {
             return None;
         }
-        let sessions = self.schedule.next_timer().filter(|_| self.restriction() <= 1);
+        let sessions = self.schedule.next_timer().into_iter().chain(self.groups.schedule.next_timer()).min();
+        let sessions = sessions.filter(|_| self.restriction() <= 1);
         let timers = [sessions, self.trim_at, self.over_quota.map(|(_, until)| until)];
         self.retry_at.or(timers.into_iter().flatten().min())
     }
@@ -107,6 +122,18 @@ impl Durable {
             self.ledger.log.candidates.remove(&number);
         }
         self.schedule_trim(now);
+    }
+
+    fn add_groups(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
+        for _ in 0..EXAMINED_MAX {
+            let Some(id) = self.groups.schedule.pop(now.at) else { return };
+            let Some(write) = self.plan_group(now, exchange, &id) else { continue };
+            let values: usize = write.changes.values().flatten().map(bytes::Bytes::len).sum();
+            if !round.reserve(values + write.changes.len() * GROUP_KEY_BYTES) {
+                return self.groups.schedule.urgently(&id);
+            }
+            round.groups.push((id, write));
+        }
     }
 
     fn encode_round(&mut self, now: Now, round: &Round) -> StateWrite {
@@ -132,22 +159,59 @@ impl Durable {
                 write.changes.push((key, None));
             }
         }
-        let mut messages = Vec::new();
-        for append in round.appends.iter().filter(|append| self.ledger.matches(&append.message.topic)) {
-            self.last_serial += 1;
-            let stored = StoredMessage::new(now, self.last_serial, append.from.as_deref(), &append.message);
-            messages.push(StoredMessage { will_of: append.will_of, ..stored });
+        for (id, GroupWrite { revision, changes, .. }) in &round.groups {
+            let key = |suffix: &str| format!("{GROUPS}{id}/{suffix}");
+            write.conditions.extend(changes.contains_key(PROGRESS).then(|| (key(PROGRESS), *revision)));
+            write.changes.extend(changes.iter().map(|(suffix, value)| (key(suffix), value.clone())));
         }
-        if !messages.is_empty() {
-            let chunk = encode(&StoredChunk { origin: None, messages });
-            write.changes.push((chunk_key(self.last_serial), Some(chunk)));
-        }
+        self.encode_appends(now, &round.appends, &mut write);
         write
+    }
+
+    /// Adds one chunk for the sessions, and one for each share group.
+    fn encode_appends(&mut self, now: Now, appends: &[Append], write: &mut StateWrite) {
+        let mut chunks = BTreeMap::<Option<&Filter>, Vec<StoredMessage>>::new();
+        for Append { message, group, from, will_of, .. } in appends {
+            if group.is_some() || !self.knows_subscriptions(now) || self.ledger.matches(&message.topic) {
+                self.last_serial += 1;
+                let stored = StoredMessage::new(now, self.last_serial, from.as_deref(), message);
+                chunks.entry(group.as_ref()).or_default().push(StoredMessage { will_of: *will_of, ..stored });
+            }
+        }
+        for (group, messages) in chunks {
+            write.changes.push(if let Some(group) = group {
+                let key = format!("{GROUPS}{}/{CHUNKS}{:016x}", Exchange::group_id(group), self.last_serial);
+                (key, Some(encode(&(group, messages))))
+            } else {
+                (chunk_key(self.last_serial), Some(encode(&StoredChunk { origin: None, messages })))
+            });
+        }
+    }
+
+    /// Returns a share group's copy of a message, which also holds back the publisher's acknowledgement.
+    fn copy_for(&mut self, exchange: &mut Exchange, append: &Append, group: Filter) -> Append {
+        self.append_bytes += append.message.bytes();
+        let receipt = append.receipt.map(|receipt| exchange.hold(Some(receipt)));
+        Append { group: Some(group), known_groups: None, receipt, ..append.clone() }
+    }
+
+    /// Releases the messages of a transaction, after queuing them for the groups that the replica has lacked.
+    fn finish_appends(&mut self, exchange: &mut Exchange, appends: &[Append]) {
+        for append in appends.iter().rev() {
+            let Some(known) = &append.known_groups else { continue };
+            for group in exchange.stored_groups(&append.message).into_iter().filter(|it| !known.contains(it))
+            {
+                let copy = Append { packet: None, ..self.copy_for(exchange, append, group) };
+                self.appends.push_front(copy);
+            }
+        }
+        appends.iter().for_each(|append| self.release(exchange, append));
     }
 
     /// Puts the contents of a failed transaction back, and delays the next one.
     fn retry(&mut self, now: Now, round: Round, result: WriteResult) {
         round.steps.keys().for_each(|id| self.schedule.urgently(id));
+        round.groups.iter().for_each(|(id, _)| self.groups.schedule.urgently(id));
         for append in round.appends.into_iter().rev() {
             self.unlogged.extend(append.packet);
             self.appends.push_front(append);
@@ -206,11 +270,12 @@ impl Clients {
         // Each kind comes first in turn, so that large items of one kind cannot starve the others.
         durable.turn += 1;
         let turn = durable.turn;
-        for kind in turn..turn + 3 {
-            match kind % 3 {
+        for kind in turn..turn + 4 {
+            match kind % 4 {
                 0 if restriction == 0 => self.add_appends(now, exchange, &mut round),
                 1 if restriction <= 1 => self.add_steps(now, exchange, &mut round),
                 2 => self.durable.as_deref_mut()?.add_trims(exchange.cluster_time(now), &mut round),
+                3 if restriction <= 1 => self.durable.as_deref_mut()?.add_groups(now, exchange, &mut round),
                 _ => {}
             }
         }
@@ -218,7 +283,7 @@ impl Clients {
         let write = durable.encode_round(exchange.cluster_time(now), &round);
         if write.changes.is_empty() {
             durable.ledger.forget_expected(round.expected);
-            round.appends.iter().for_each(|append| durable.release(exchange, append));
+            durable.finish_appends(exchange, &round.appends);
             durable.pending_since = durable.pending_since.filter(|_| round.is_partial);
             return None;
         }
@@ -255,10 +320,11 @@ impl Clients {
         if needs_disk && self.is_store_failing && !self.has_capable_peers() {
             return Err(PublishError::StoreFailing);
         }
+        let groups = exchange.stored_groups(&message);
         let durable = self.durable.as_deref_mut().filter(|durable| {
             message.qos > Qos::AtMostOnce
-                && (!durable.mode.is_current
-                    || durable.may_miss_subscriptions()
+                && (!durable.knows_subscriptions(now)
+                    || !groups.is_empty()
                     || durable.ledger.matches(&message.topic))
         });
         let Some(durable) = durable else { return exchange.publish(now, subscriber, message, deliveries) };
@@ -272,7 +338,7 @@ impl Clients {
             self.counters.overflowed += u64::from(is_will);
             return exchange.publish(now, subscriber, message, deliveries);
         }
-        let is_full = durable.mode.is_current && durable.refuses(&message.topic);
+        let is_full = durable.mode.is_current && durable.refuses(&message.topic, &groups);
         let is_failing = durable.is_stalled(now) || durable.may_miss_subscriptions();
         if !is_will && (is_full || is_backlogged || is_failing) {
             return Err(if is_full { PublishError::LogFull } else { PublishError::NotDurable });
@@ -283,7 +349,13 @@ impl Clients {
         let packet = state.map(|state| state.epoch).zip(packet);
         durable.unlogged.extend(packet);
         durable.append_bytes += message.bytes();
-        durable.appends.push_back(Append { message, receipt, from, packet, will_of: None });
+        let known_groups = (!durable.knows_subscriptions(now)).then(|| groups.clone());
+        let append = Append { message, group: None, known_groups, receipt, from, packet, will_of: None };
+        for group in groups {
+            let copy = durable.copy_for(exchange, &append, group);
+            durable.appends.push_back(copy);
+        }
+        durable.appends.push_back(append);
         Ok(receipt.or(waiting))
     }
 
@@ -330,6 +402,7 @@ impl Clients {
     }
 
     fn add_appends(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
+        let mut groups = std::collections::BTreeSet::new();
         while round.steps.len() < 2 * KEYS_MAX
             && let Some(append) = self.durable.as_mut().and_then(|durable| durable.appends.pop_front())
         {
@@ -341,10 +414,13 @@ impl Clients {
             let step = unplanned.and_then(|id| Some((id.clone(), self.plan(now, exchange, id)?)));
             let Some(durable) = self.durable.as_deref_mut() else { return };
             let bytes = append.message.bytes() + step.as_ref().map_or(0, |(_, step)| step.bytes());
-            if is_owned && !round.reserve(bytes) {
+            let is_new_key = append.group.as_ref().is_some_and(|group| groups.insert(group.clone()));
+            if is_owned && !round.reserve(bytes + usize::from(is_new_key) * GROUP_KEY_BYTES) {
                 return durable.appends.push_front(append);
             }
-            append.packet.iter().for_each(|packet| _ = durable.unlogged.remove(packet));
+            if let (Some(packet), None) = (&append.packet, &append.group) {
+                durable.unlogged.remove(packet);
+            }
             if is_owned {
                 round.steps.extend(step);
                 round.appends.push(append);
@@ -371,7 +447,11 @@ impl Clients {
         durable.failures = 0;
         durable.ledger.forget_expected(round.expected);
         durable.pending_since = durable.pending_since.filter(|_| round.is_partial);
-        round.appends.iter().for_each(|append| durable.release(exchange, append));
+        durable.finish_appends(exchange, &round.appends);
+        for (group, count) in round.groups.into_iter().filter_map(|(_, write)| write.dropped) {
+            self.counters.overflowed += count as u64;
+            self.refusals.record(now, GROUP_FULL, "", &group);
+        }
         let waiting: Vec<(Arc<str>, Action)> = round
             .steps
             .into_iter()

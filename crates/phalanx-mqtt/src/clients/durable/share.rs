@@ -1,13 +1,13 @@
 //! Keeps the last eighth of the log for the sessions that receive their messages.
 
-use phalanx_topics::TopicName;
+use phalanx_topics::{Filter, TopicName};
 
 use super::Durable;
 use super::ledger::Session;
 
 impl Durable {
     fn free_bytes(&self) -> usize {
-        self.mode.capacity.saturating_sub(self.ledger.log.bytes + self.append_bytes)
+        self.mode.capacity.saturating_sub(self.stored_bytes() + self.append_bytes)
     }
 
     fn is_log_short(&self) -> bool {
@@ -20,8 +20,8 @@ impl Durable {
         self.is_log_short() && session.queue_bytes > self.free_bytes() / (4 * sharers)
     }
 
-    /// Returns whether the log has no space for a message on `topic`.
-    pub(super) fn refuses(&self, topic: &TopicName) -> bool {
+    /// Returns whether the log has no space for a message on `topic`, which matches the stored `groups`.
+    pub(super) fn refuses(&self, topic: &TopicName, groups: &[Filter]) -> bool {
         if !self.is_log_short() {
             return false;
         }
@@ -29,6 +29,7 @@ impl Durable {
         let is_minor = self.free_bytes() > self.mode.capacity / 16
             && self.ledger.log.topic_bytes(topic) < self.mode.capacity / 1_024;
         self.is_log_full()
+            || groups.iter().any(|group| self.groups.bytes_of(group) > self.free_bytes() / 4)
             || (!is_minor && self.ledger.has_subscriber(topic, |session| self.is_held(session)))
     }
 }

@@ -88,15 +88,11 @@ impl Clients {
     pub(in crate::clients) fn begin_takeover(
         &mut self,
         now: Now,
-        exchange: &mut Exchange,
         pending: PendingConnection,
         ack: ConnAck,
         streak: Option<TakeoverStreak>,
     ) {
         let id: Arc<str> = pending.connect.client_id.as_str().into();
-        if let Some(subscriber) = self.registry.find(&id) {
-            self.end_session(now, exchange, subscriber);
-        }
         let Some(durable) = self.durable.as_deref_mut() else { return };
         durable.last_epoch += 1;
         let epoch = durable.last_epoch;
@@ -133,7 +129,7 @@ impl Clients {
         let is_durable = resumed.is_some() || (connect.session_expiry > 0 && durable.mode.creates_sessions);
         let is_full = durable.ledger.len() >= self.settings.clients_max
             || durable.ledger.bytes >= durable.mode.capacity;
-        if stored.is_none() && !is_durable {
+        if stored.is_none() && (!is_durable || self.registry.find(id).is_some()) {
             self.finish_takeover(now, exchange, id, epoch, false);
             return None;
         }
@@ -197,6 +193,15 @@ impl Clients {
             return;
         };
         let Connecting { pending, mut ack, streak, .. } = connecting;
+        // An interrupted adoption has left the session in memory, and its record has been deleted since.
+        if self.durable.as_ref().is_some_and(|durable| durable.ledger.get(id).is_none())
+            && let Some(client) = self.registry.find_mut(id)
+        {
+            if client.outbound.is_some() || client.gate.is_some() {
+                return self.refuse_superseded(&pending);
+            }
+            return self.serve(now, exchange, pending, ack, None);
+        }
         if let Some(stale) = self.registry.find(id) {
             self.close(now, exchange, stale, Reason::SESSION_TAKEN_OVER);
             self.end_session(now, exchange, stale);

@@ -96,8 +96,11 @@ impl Migrations {
     /// Returns whether a connected client has probably moved to another node while this one was frozen. Its
     /// unread messages are then outdated.
     pub(super) fn has_abandoned(&self, now: Now, client: &Client) -> bool {
-        client.due().is_some_and(|at| at + ABANDONED_AFTER <= now.at)
-            && !(self.peers.is_empty() && self.gone.is_empty())
+        client.due().is_some_and(|at| at + ABANDONED_AFTER <= now.at) && self.has_had_peers()
+    }
+
+    pub(super) fn has_had_peers(&self) -> bool {
+        !(self.peers.is_empty() && self.gone.is_empty())
     }
 
     /// Returns the backup node for a client of this node.
