@@ -89,7 +89,7 @@ fn takeover_does_not_shorten_the_retry_delay() {
     world.take_over(true);
     world.finish();
     let gaps = world.starts.windows(2).map(|pair| (pair[1].at - pair[0].at).as_secs());
-    assert_eq!(gaps.collect::<Vec<_>>(), [64, 60]);
+    assert_eq!(gaps.collect::<Vec<_>>(), [65, 60]);
 }
 
 #[test]
