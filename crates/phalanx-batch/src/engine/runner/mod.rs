@@ -248,7 +248,8 @@ impl<R> Runner<R> {
         let replied_at = earlier.as_ref().and_then(|caller| caller.replied_at);
         self.actions.extend(earlier.and_then(|caller| caller.open).map(|open| Action::Reply(open, None)));
         let (heard_at, open) = (now, Some(handle));
-        let caller = Caller { sequence, seen, accepts_results, heard_at, extra_hold, replied_at, open, fenced };
+        let caller =
+            Caller { sequence, seen, accepts_results, heard_at, extra_hold, replied_at, open, fenced };
         self.callers.insert(from.clone(), caller);
     }
 
