@@ -90,8 +90,9 @@ fn only_its_owner_changes_a_job_until_it_is_shared() {
     team.run("ben", "job scale web 0").exits_with(0);
     team.run("ben", "job rollback web --to 1").exits_with(0);
     team.assert_refused("job apply web.toml");
-    let job = team.run("ben", "job show web -o json").json();
-    assert_eq!(json!([job["owner"], job["shared"], job["complete"]]), json!(["anna", true, true]));
+    let job = team.run("ben", "job describe web -o json").json();
+    assert_eq!(json!([job["owner"], job["shared"]]), json!(["anna", true]));
+    assert_eq!(team.run("ben", "job show web").exits_with(0).err, "", "the file must count as complete");
     team.run("ben", "job rm web --wait").exits_with(0);
 }
 
