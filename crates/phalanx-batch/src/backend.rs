@@ -1,5 +1,6 @@
 //! The requests about batches that every control node serves.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::artifact_model::ArtifactRequest;
 use crate::error::BatchError;
 use crate::model::{ItemResult, Items, LiveAttempt, RunId, RunningItems, Spec, Status};
+use crate::quota_model::{Quota, UsageReport};
 use crate::revision::Amendment;
 use crate::schedule_model::{ScheduleRequest, ScheduleRun, ScheduleStatus};
 use crate::storage_model::{StorageRequest, StorageResponse};
@@ -36,6 +38,10 @@ pub trait Backend: Send + Sync {
 pub trait Principal: Send + Sync {
     /// Returns the name that identifies the owner of a batch.
     fn name(&self) -> &str;
+    /// Returns the name of the operator's login. Several logins can have one [`name`](Self::name).
+    fn login(&self) -> &str {
+        self.name()
+    }
     /// Returns whether the operator may change the batches of others.
     fn is_admin(&self) -> bool;
     /// Checks the permission to run a job class.
@@ -201,6 +207,12 @@ pub enum Request {
     InputRoute(BatchId, NodeId, u128),
     /// Asks whether the provisioned workers share the control node's file system.
     SharesFiles,
+    /// Returns the `Usage` of this month, or of the current one.
+    Usage(Option<String>),
+    /// Returns the `Quotas`.
+    Quotas,
+    /// Sets or removes a user's quota. Returns `Done`.
+    SetQuota(String, Option<Quota>),
 }
 
 /// The end of a batch's submission.
@@ -314,6 +326,10 @@ pub enum Response {
     Route(Bytes),
     /// Whether the provisioned workers share the control node's file system.
     SharesFiles(bool),
+    /// The usage of all users.
+    Usage(UsageReport),
+    /// The quotas by user.
+    Quotas(BTreeMap<String, Quota>),
 }
 
 #[cfg(test)]

@@ -15,6 +15,8 @@ mod model;
 mod options;
 mod pipe;
 mod pipeline;
+mod quota_model;
+mod quota_monitor;
 mod retention;
 mod reuse;
 mod revision;
@@ -29,6 +31,7 @@ pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, Item
 pub use client::{BatchSettings, Pipeline, PipelineBuilder, PipelineStep};
 pub use error::{BatchError, BatchErrorKind};
 pub use model::BatchState;
+pub use quota_model::{Quota, UsageReport, UserUsage};
 pub use schedule_model::{
     MissedPolicy, OverlapPolicy, RunOutcome, Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun,
     ScheduleState, ScheduleStatus, ScheduleTotals,
@@ -51,6 +54,7 @@ pub mod internal {
     pub use crate::options::{InputRoot, KillWhenLost, Requirements, Strict, ThreadLimit, WarningGroup};
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
+    pub use crate::quota_model::{JobDemand, JobReservation};
     pub use crate::retention::{Expired, Retention};
     pub use crate::reuse::{
         CacheSalt, DryRun, ItemKeys, ResultKey, ResultScope, ResultStore, StoredResult, WorkIdentity,

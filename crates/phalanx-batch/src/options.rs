@@ -193,9 +193,18 @@ impl Extension for AwaitedWorkers {
     const IS_CRITICAL: bool = false;
 }
 
+/// Marks a batch whose items wait for their owner's quota.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AtQuota;
+
+impl Extension for AtQuota {
+    const TAG: u16 = 4;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Activity {
     const KIND: u8 = 8;
-    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG, AwaitedWorkers::TAG];
+    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG, AwaitedWorkers::TAG, AtQuota::TAG];
 }
 
 impl Activity {
@@ -209,6 +218,12 @@ impl Activity {
     #[must_use]
     pub fn is_held(&self) -> bool {
         matches!(self.fields.get(), Ok(Some(Held)))
+    }
+
+    /// Returns whether items wait for their owner's quota.
+    #[must_use]
+    pub fn is_at_quota(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(AtQuota)))
     }
 
     /// Estimates the time until the batch's `remaining` items have results.

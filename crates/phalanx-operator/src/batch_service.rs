@@ -34,6 +34,10 @@ impl Principal for Caller {
         self.owner()
     }
 
+    fn login(&self) -> &str {
+        self.login_name()
+    }
+
     fn is_admin(&self) -> bool {
         self.check(&Requirement::Role(OperatorRole::Admin)).is_ok()
     }
@@ -91,6 +95,12 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         Request::Storage(StorageRequest::Backup(BackupRequest::Begin(hold))) => {
             return Some((if hold.is_restore { "restore_backup" } else { "save_backup" }, String::new()));
         }
+        Request::SetQuota(user, quota) => {
+            return Some((
+                if quota.is_some() { "set_quota" } else { "remove_quota" },
+                format!("{user:.128}"),
+            ));
+        }
         Request::Schedule(request) => return schedule_audit_action(request),
         // Every request is named, because one without an action needs only the role `read`.
         Request::Check(_)
@@ -114,6 +124,8 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::InputRequests(_)
         | Request::InputRoute(..)
         | Request::SharesFiles
+        | Request::Usage(_)
+        | Request::Quotas
         | Request::List(_)
         | Request::Find(_)
         | Request::Status { .. }

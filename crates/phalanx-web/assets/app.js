@@ -27,6 +27,7 @@ import { DataSet } from "./pages/set.js";
 import { Task } from "./pages/task.js";
 import { Tasks } from "./pages/tasks.js";
 import { Topics } from "./pages/topics.js";
+import { Usage } from "./pages/usage.js";
 
 /** The pages in menu order. `detail` is the path of the page that shows one item of the list. */
 const MENU = [
@@ -36,6 +37,7 @@ const MENU = [
   { path: "jobs", name: "Jobs", page: Jobs, detail: "job" },
   { path: "batches", name: "Batches", page: Batches, detail: "batch" },
   { path: "schedules", name: "Schedules", page: Schedules, detail: "schedule" },
+  { path: "usage", name: "Usage", page: Usage },
   { path: "placement", name: "Placement", page: Placement },
   { path: "metrics", name: "Metrics", page: Metrics },
   { path: "data", name: "Data", page: Data, detail: "set" },

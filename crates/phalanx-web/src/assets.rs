@@ -47,6 +47,7 @@ files! {
     "pages/task.js"
     "pages/tasks.js"
     "pages/topics.js"
+    "pages/usage.js"
     "pages/versions.js"
     "parts/action.js"
     "parts/ansi.js"

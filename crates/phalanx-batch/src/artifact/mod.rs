@@ -23,6 +23,7 @@ use crate::backend::Response;
 use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
+use crate::quota_model::JobReservations;
 
 /// The limit on a cluster's artifacts, each of which has a database on three control nodes.
 const ARTIFACTS_MAX: usize = 10_000;
@@ -34,6 +35,8 @@ pub struct JobTables {
     pub specs: [RecordTable; 3],
     /// Returns the worker and the record's revision for each live instance of a job.
     pub placements: fn(&Records, &str) -> Vec<(NodeId, u64)>,
+    /// Returns the resources of the jobs that have an owner.
+    pub reservations: JobReservations,
 }
 
 impl JobTables {

@@ -173,6 +173,7 @@ impl Catalog {
         name: &str,
         owner: &str,
     ) -> Result<Transaction, BatchError> {
+        let transaction = self.take_count(transaction, owner, name).await?;
         // The index is read first, so that the copy has every batch that took the name up to that revision.
         let index = self.0.state.local_entry(name_key(name)).await?;
         self.0.cache.update().await?;

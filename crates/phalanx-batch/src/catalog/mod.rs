@@ -21,6 +21,7 @@ mod losses;
 mod overrides;
 mod pages;
 mod queues;
+mod quotas;
 mod references;
 mod replay;
 mod retried;

@@ -87,6 +87,7 @@ impl Catalog {
                 return Err(BatchError::conflict("the schedule's template was replaced; apply it again"));
             }
             let (mut spec, mut id) = (stored.root.spec.clone(), run);
+            self.quota(owner).check_needs(owner, "an item", &spec.needs)?;
             spec.name = name.to_owned();
             spec.set_tick(tick);
             if let Some(step) = &mut spec.step {

@@ -4,6 +4,7 @@ mod batch;
 mod builder;
 mod link;
 mod pipeline;
+mod quotas;
 mod results;
 mod schedules;
 mod settings;

@@ -10,8 +10,10 @@ use phalanx_jobs::items::{BatchId, ItemEnd, LiveOutput, Probe, StopSignal};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::meter::{Charge, Meter, Reading, Receipt};
 use super::protocol::{PAYLOAD_BYTES, RUNNING_MAX, Stopped, Ticket, size};
 use crate::model::{LiveAttempt, RunId};
+use crate::quota_model::Amount;
 
 /// How long a stopped attempt may take to store its output and be collected.
 pub(super) const COLLECTION_TIMEOUT: Duration = Duration::from_secs(300);
@@ -28,17 +30,30 @@ pub(super) struct Attempt {
     /// Drops the attempt, if its batch has `kill-when-lost`.
     pub(super) abort: Option<AbortHandle>,
     pub(super) probe: Probe,
+    pub(super) owner: String,
+    pub(super) reserved: Amount,
+    /// The time and the CPU time up to which the attempt is charged.
+    pub(super) charged: (Instant, u64),
+}
+
+impl Attempt {
+    fn charge(&mut self, now: Instant, meter: &mut Meter) {
+        let cpu_us = self.probe.lock().usage.cpu_us.unwrap_or(0).max(self.charged.1);
+        let (since, earlier_us) = std::mem::replace(&mut self.charged, (now, cpu_us));
+        meter.open.add(&self.owner, Charge::new(self.reserved, now - since, cpu_us - earlier_us));
+    }
 }
 
 pub(super) struct Attempts {
     generation: Generation,
+    meter: Meter,
     pub(super) running: BTreeMap<u64, Attempt>,
     pub(super) stopped: BTreeMap<u64, (Attempt, Duration, Salvage)>,
 }
 
 impl Attempts {
     pub(super) fn new(generation: Generation) -> Self {
-        Self { generation, running: BTreeMap::new(), stopped: BTreeMap::new() }
+        Self { generation, meter: Meter::default(), running: BTreeMap::new(), stopped: BTreeMap::new() }
     }
 
     pub(super) fn abort(&self, run: u64) {
@@ -48,7 +63,26 @@ impl Attempts {
         }
     }
 
+    /// Charges an attempt that no longer has resources.
+    pub(super) fn release(&mut self, now: Instant, run: u64) {
+        if let Some(attempt) = self.running.get_mut(&run) {
+            attempt.charge(now, &mut self.meter);
+            attempt.reserved = Amount::default();
+        }
+    }
+
+    pub(super) fn read_meter(&mut self, now: Instant, recorded: Option<Receipt>) -> Reading {
+        let mut reserved = BTreeMap::<String, Amount>::new();
+        for attempt in self.running.values_mut() {
+            attempt.charge(now, &mut self.meter);
+            let sum = reserved.entry(attempt.owner.clone()).or_default();
+            *sum = sum.plus(attempt.reserved);
+        }
+        Reading { reserved, ..self.meter.read(self.generation, recorded) }
+    }
+
     pub(super) fn end(&mut self, now: Instant, run: u64, salvage: Option<Salvage>) {
+        self.release(now, run);
         let Some((attempt, salvage)) = self.running.remove(&run).zip(salvage) else { return };
         if self.stopped.len() >= RUNNING_MAX {
             self.stopped.pop_first();

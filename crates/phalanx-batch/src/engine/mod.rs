@@ -2,13 +2,15 @@
 //!
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
 //! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
-//! `collector` keeps the output of cancelled ones.
+//! `collector` keeps the output of cancelled ones. The `accountant` records what each runner's `meter` has charged.
 
+mod accountant;
 mod attempts;
 mod bitmap;
 mod check;
 mod collector;
 mod inspection;
+mod meter;
 mod protocol;
 mod ranges;
 mod runner;
@@ -35,6 +37,7 @@ use phalanx_vault::internal::Vault;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use self::accountant::Accountant;
 use self::protocol::encode;
 pub(crate) use self::ranges::{Ranges, single};
 pub use self::runner::Allocation;
@@ -47,6 +50,7 @@ use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::{Files, InputRequests};
 use crate::model::{Activity, Spec, WaitReason};
+use crate::quota_monitor::QuotaMonitor;
 
 /// The capacity of the queue of requests to the schedulers.
 const QUERIES_MAX: usize = 64;
@@ -92,7 +96,13 @@ pub(crate) struct Schedulers {
 
 impl Schedulers {
     /// Starts scheduling the node's share of the batches.
-    pub(crate) fn start(cx: &mut ControlContext, catalog: Catalog, files: Files, vault: Vault) -> Self {
+    pub(crate) fn start(
+        cx: &mut ControlContext,
+        catalog: Catalog,
+        files: Files,
+        vault: Vault,
+        monitor: QuotaMonitor,
+    ) -> Self {
         let ((sender, queries), service) = (mpsc::channel(QUERIES_MAX), cx.control.service.clone());
         let handle = Queries { sender, inputs: files.input_requests.clone() };
         let (collect, workers) = mpsc::channel(QUERIES_MAX);
@@ -100,7 +110,7 @@ impl Schedulers {
             collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
                 .run(workers),
         );
-        cx.spawn(Driver::new(cx, catalog.clone(), files, vault).run(queries));
+        cx.spawn(Driver::new(cx, catalog.clone(), files, vault, monitor).run(queries));
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
         Self {

@@ -23,7 +23,9 @@ use phalanx_node::internal::builtin_class;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::meter::Receipt;
 use crate::model::{Items, RunId, Spec};
+use crate::quota_model::Amount;
 
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
@@ -74,6 +76,8 @@ pub(super) enum Call {
     Output(BatchId, RunId, [u64; 2]),
     /// Drops these stopped attempts, and returns some of the other [`Stopped`] ones.
     Stopped(Vec<RunId>),
+    /// Confirms that a statement is recorded, and returns the meter's next `Reading`.
+    Usage(Option<Receipt>),
 }
 
 /// An attempt that was asked to stop.
@@ -101,6 +105,27 @@ pub(super) struct Exchange {
     /// Whether the caller has space for results.
     pub(super) accepts_results: bool,
     pub(super) orders: Vec<Order>,
+    pub(super) fields: Fields<Self>,
+}
+
+/// How much longer than [`HOLD`] a runner may keep an exchange open. The deadline is later by as much.
+#[derive(Serialize, Deserialize)]
+pub(super) struct ExtraHold(pub(super) Duration);
+
+impl Extension for ExtraHold {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Exchange {
+    const KIND: u8 = 14;
+    const TAGS: &'static [u16] = &[ExtraHold::TAG];
+}
+
+impl Exchange {
+    pub(super) fn extra_hold(&self) -> Duration {
+        self.fields.get().ok().flatten().map_or(Duration::ZERO, |ExtraHold(time)| time.min(9 * HOLD))
+    }
 }
 
 /// A scheduler's instructions for one batch.
@@ -346,6 +371,18 @@ impl Extension for RunnerClock {
     const IS_CRITICAL: bool = false;
 }
 
+/// The number and the resources of the running attempts whose needs differ from the batch's current ones.
+#[derive(Default, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct OutdatedNeeds {
+    pub(super) count: u64,
+    pub(super) amount: Amount,
+}
+
+impl Extension for OutdatedNeeds {
+    const TAG: u16 = 8;
+    const IS_CRITICAL: bool = false;
+}
+
 /// Marks the outcome of an attempt that has had its worker's whole allocation.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Outlasted;
@@ -365,6 +402,7 @@ impl Extensible for Report {
         MemoryCapacity::TAG,
         Stopping::TAG,
         RunnerClock::TAG,
+        OutdatedNeeds::TAG,
     ];
 }
 

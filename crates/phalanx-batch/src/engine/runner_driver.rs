@@ -30,6 +30,7 @@ use super::runner::{Action, Allocation, Mode, Runner, Start};
 use crate::files::{Courier, Peers};
 use crate::model::Spec;
 use crate::options::{KillWhenLost, Strict, ThreadLimit};
+use crate::quota_model::Amount;
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
 const INBOX_MAX: usize = 256;
@@ -271,6 +272,9 @@ impl Driver {
                 let stopped = self.attempts.collect(now, &collected, |batch| self.courier.is_waiting(batch));
                 _ = reply.send(encode(&stopped));
             }
+            Input::Call(_, Call::Usage(recorded), reply) => {
+                _ = reply.send(encode(&self.attempts.read_meter(now, recorded)))
+            }
             Input::Allocation(allocation) => self.core.allocation = allocation,
             Input::Load(reply) => {
                 let has_programs = self.attempts.running.values().any(|it| it.stop.has_listener());
@@ -280,7 +284,10 @@ impl Driver {
                     ended_at: self.ended_at,
                 });
             }
-            Input::Held(batch, run) => self.core.handle_held(batch, run),
+            Input::Held(batch, run) => {
+                self.attempts.release(now, run);
+                self.core.handle_held(batch, run);
+            }
             Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
                 self.ended_at = Some(now);
@@ -348,11 +355,10 @@ impl Driver {
     }
 
     fn start(&mut self, started_at: Instant, start: Start) {
+        let (abort, aborted) = start.spec.has::<KillWhenLost>().then(AbortHandle::new_pair).unzip();
+        let entry = new_attempt(started_at, &start, abort);
         let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
-        let (stop, probe, attempt) = (StopSignal::default(), Probe::default(), ticket.attempt);
-        let (abort, aborted) = spec.has::<KillWhenLost>().then(AbortHandle::new_pair).unzip();
-        let entry =
-            Attempt { batch, index, ticket, started_at, abort, stop: stop.clone(), probe: probe.clone() };
+        let (stop, probe, attempt) = (entry.stop.clone(), entry.probe.clone(), ticket.attempt);
         self.attempts.running.insert(run, entry);
         let (launcher, store, sender) =
             (self.launchers.get(&spec.class), self.store(batch, run), self.sender.clone());
@@ -394,6 +400,21 @@ impl Driver {
             (stop, probe),
             sender,
         )));
+    }
+}
+
+fn new_attempt(started_at: Instant, start: &Start, abort: Option<AbortHandle>) -> Attempt {
+    Attempt {
+        batch: start.batch,
+        index: start.index,
+        ticket: start.ticket.clone(),
+        started_at,
+        abort,
+        stop: StopSignal::default(),
+        probe: Probe::default(),
+        owner: start.owner.clone(),
+        reserved: Amount::of(&start.needs),
+        charged: (started_at, 0),
     }
 }
 

@@ -30,6 +30,7 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::{Activity, Items};
 use crate::options::Held;
+use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::Found;
 
 /// The delay before a failed claim, commit or read is repeated.
@@ -89,6 +90,7 @@ pub(super) struct Driver {
     catalog: Catalog,
     files: Files,
     vault: Vault,
+    monitor: QuotaMonitor,
     service: ControlService,
     wall_clock: Arc<dyn WallClock>,
     forgotten: broadcast::Receiver<NodeId>,
@@ -115,9 +117,16 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(cx: &ControlContext, catalog: Catalog, files: Files, vault: Vault) -> Self {
+    pub(super) fn new(
+        cx: &ControlContext,
+        catalog: Catalog,
+        files: Files,
+        vault: Vault,
+        monitor: QuotaMonitor,
+    ) -> Self {
         Self {
             vault,
+            monitor,
             core: Scheduler::default(),
             me: cx.node.boot.node.clone(),
             catalog,
@@ -143,7 +152,7 @@ impl Driver {
 
     pub(super) async fn run(mut self, mut queries: mpsc::Receiver<Query>) {
         let (mut entries, mut alarm, mut must_reconcile) = (self.catalog.entries(), Alarm::default(), true);
-        let mut vault = self.vault.changes();
+        let (mut vault, mut quotas) = (self.vault.changes(), self.monitor.changes());
         loop {
             if std::mem::take(&mut must_reconcile) | entries.has_changed().unwrap_or(false) {
                 self.reconcile(&entries.borrow_and_update());
@@ -153,6 +162,7 @@ impl Driver {
                 biased;
                 Some(query) = queries.recv() => self.answer(query),
                 Some(_) = self.owned.changed(), if has_batches => must_reconcile = true,
+                Ok(()) = quotas.changed(), if has_batches => must_reconcile = true,
                 Ok(worker) = self.forgotten.recv() => self.core.handle_forgotten(self.now(), &worker),
                 Ok(()) = vault.changed() => {
                     self.scopes.keys().for_each(|id| self.core.handle_secrets(*id, |it| self.vault.resolve(it)));
@@ -255,7 +265,7 @@ impl Driver {
                 }
                 self.drop_batch(id);
             }
-            if !is_open || !self.is_responsible(&entry.header.spec.name) {
+            if !is_open || !self.is_responsible(self.ring_key(entry)) {
                 self.scopes.remove(&id);
             } else if let btree_map::Entry::Vacant(scope) = self.scopes.entry(id) {
                 scope.insert(watch::Sender::new(()));
@@ -265,6 +275,25 @@ impl Driver {
                 self.spawn(id, acquire(self.catalog.clone(), id, self.reclaim_at.get(&id).copied()));
             }
         }
+        self.update_allowances(entries);
+    }
+
+    /// Returns the name that selects a batch's scheduler. The batches that share cores or GPUs of a quota have the same.
+    fn ring_key<'a>(&self, Entry { header, .. }: &'a Entry) -> &'a String {
+        let quota = self.catalog.quota(&header.owner);
+        if quota.cores.or(quota.gpus).is_some() { &header.owner } else { &header.spec.name }
+    }
+
+    fn update_allowances(&mut self, entries: &BTreeMap<BatchId, Entry>) {
+        let mut allowances = BTreeMap::new();
+        for (id, entry) in entries.iter().filter(|(_, entry)| entry.is_scheduled()) {
+            let owner = entry.header.owner.as_str();
+            if let Some(allowance) = allowances.entry(owner).or_insert_with(|| self.monitor.allowance(owner))
+            {
+                allowance.is_unknown |= entry.claim.is_some() && self.core.epoch(*id).is_none();
+            }
+        }
+        self.core.handle_allowances(|owner| allowances.get(owner).cloned().flatten());
     }
 
     fn drop_batch(&mut self, id: BatchId) {
@@ -331,9 +360,10 @@ impl Driver {
         match action {
             Action::Exchange(worker, exchange) => {
                 let (service, sequence) = (self.service.clone(), exchange.sequence);
+                let deadline = EXCHANGE_TIMEOUT + exchange.extra_hold();
                 let request = encode(&Call::Exchange(exchange));
                 self.work.push(Box::pin(async move {
-                    let reply = call(&service, worker.clone(), request, EXCHANGE_TIMEOUT).await;
+                    let reply = call(&service, worker.clone(), request, deadline).await;
                     Done::Exchanged(worker, sequence, reply)
                 }));
             }
@@ -418,7 +448,10 @@ impl Driver {
                 let (Claim { epoch, entry, .. }, checkpoint) = *claimed;
                 tracing::debug!(batch = entry.header.spec.name, epoch, "scheduling a batch");
                 self.confirm_at = now.at;
+                // The batch must not take the quota of a job that was applied just before it.
+                self.monitor.read_records();
                 self.core.add(now.at, id, epoch, entry.header, (checkpoint, entry.progress));
+                self.core.set_local_worker(id, &self.me);
                 self.core.handle_secrets(id, |references| self.vault.resolve(references));
                 return true;
             }

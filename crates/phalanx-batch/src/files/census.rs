@@ -23,6 +23,9 @@ const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of chunks that each node reads and verifies for a description.
 const VERIFIED_MAX: usize = 8;
 
+/// The number of holders that one request measures. A node may have to open each one's database.
+const MEASURED_MAX: usize = 128;
+
 /// The number of holders in each generation of [`Replicas::seen`].
 const SEEN_MAX: usize = 1 << 16;
 
@@ -176,6 +179,25 @@ impl Replicas {
                 self.local.disk.run(move |disk| disk.with(holder, &initial, |it| it.mark_lost(&hash))).await,
             );
         }
+    }
+
+    pub(super) async fn sizes(&self, holders: &[BatchId]) -> (Vec<[u64; 2]>, BTreeSet<NodeId>) {
+        let (members, mut sizes) = (self.network.members(), vec![[0_u64; 2]; holders.len()]);
+        let mut nodes = alive(&members);
+        nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
+        let mut silent: BTreeSet<_> = members.into_iter().map(|it| it.node).chain(nodes.clone()).collect();
+        for (part, sums) in holders.chunks(MEASURED_MAX).zip(sizes.chunks_mut(MEASURED_MAX)) {
+            let asked = std::mem::take(&mut nodes);
+            for (node, reply) in self.gather(&asked, &Request::Measure(part.to_vec()), BRIEF_TIMEOUT).await {
+                let Reply::Sizes(usages) = reply else { continue };
+                nodes.push(node);
+                for (sum, usage) in sums.iter_mut().zip(usages) {
+                    *sum = [sum[0].saturating_add(usage.bytes), sum[1].saturating_add(usage.own_bytes)];
+                }
+            }
+        }
+        silent.retain(|node| !nodes.contains(node));
+        (sizes, silent)
     }
 
     /// Measures a holder, and counts the copies of the `sample` and of the chunks that a node has found corrupt.

@@ -260,6 +260,16 @@ impl Files {
         storage_ids(&self.director.records).contains(&Some(holder)) || self.replicas.was_used(holder).await
     }
 
+    /// Returns the size of each holder's replicas with and without linked chunks, and the nodes that have not answered.
+    pub(crate) async fn sizes(&self, holders: &[BatchId]) -> (Vec<[u64; 2]>, BTreeSet<NodeId>) {
+        self.replicas.sizes(holders).await
+    }
+
+    /// Returns the holders of the result cache with their users.
+    pub(crate) fn cache_owners(&self) -> Vec<(BatchId, String)> {
+        self.cache_holders.list(None).into_iter().map(|holder| (holder.id, holder.owner)).collect()
+    }
+
     /// Measures a holder, and checks the replicas of a `sample` of its chunks.
     pub(crate) async fn describe(&self, holder: BatchId, sample: Vec<ChunkHash>) -> StoredFiles {
         self.replicas.describe(holder, sample).await

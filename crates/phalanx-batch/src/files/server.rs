@@ -77,6 +77,8 @@ pub(super) enum Request {
     Cache(CacheRequest),
     /// Like `Compare`, but the current watch also spares the chunks.
     Keep(BatchId, Vec<ChunkHash>),
+    /// Returns the `Sizes` of these holders. A damaged one has none.
+    Measure(Vec<BatchId>),
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -90,6 +92,7 @@ pub(super) enum Reply {
     Inventory(Inventory),
     Compacted(bool),
     Cache(CacheReply),
+    Sizes(Vec<Usage>),
 }
 
 /// A reply, and whether the node's chunks survive its restart.
@@ -232,6 +235,7 @@ impl Server {
                 self.disk.run(move |disk| disk.compact(batch, token).map(Reply::Compacted)).await
             }
             Request::Cache(it) => self.disk.run(|disk| disk.serve_cache(it).map(Reply::Cache)).await,
+            Request::Measure(holders) => self.disk.run(move |disk| Ok(measure(disk, &holders))).await,
             Request::Clear => self.disk.run(clear).await,
         };
         (reply, self.is_durable)
@@ -261,6 +265,10 @@ fn describe(disk: &mut Disk, batch: BatchId) -> Result<Reply, String> {
     let is_short = disk.signals.short.borrow().contains(&batch);
     disk.restore_links()?;
     Ok(Reply::Description { usage: disk.usage(batch)?, corrupt, is_short })
+}
+
+fn measure(disk: &mut Disk, holders: &[BatchId]) -> Reply {
+    Reply::Sizes(holders.iter().map(|holder| disk.usage(*holder).unwrap_or_default()).collect())
 }
 
 fn clear(disk: &mut Disk) -> Result<Reply, String> {

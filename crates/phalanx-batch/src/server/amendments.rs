@@ -13,12 +13,19 @@ impl Session {
         let (catalog, schedulers) = (&self.parts.catalog, &self.parts.schedulers);
         catalog.catch_up().await?;
         let group = catalog.group(id)?;
+        let whole = catalog.group(group.first().header.spec.group_id(id))?;
         // New uploads are new code, and the results of one step become the input of the others.
-        for (_, stored) in &catalog.group(group.first().header.spec.group_id(id))?.members {
+        for (_, stored) in &whole.members {
             self.may_change(stored)?;
             self.may_submit(&stored.entry.header.spec)?;
         }
         schedulers.check_upgraded("change a batch's settings").await?;
+        let (owner, patch) = (&whole.first().header.owner, &amendment.patch);
+        let quota = catalog.quota(owner);
+        quota.check_settings(owner, patch.priority.unwrap_or(0), patch.timeout)?;
+        if amendment.retry.is_some() {
+            self.check_reopening(&whole)?;
+        }
         let mut warnings = Vec::new();
         for (_, stored) in group.members.iter().filter(|(member, _)| amendment.targets.contains(member)) {
             let Some(spec) = stored.patched_spec(&amendment.patch)? else { continue };
@@ -31,7 +38,10 @@ impl Session {
                 BatchError::new(it.kind(), format!("cannot change batch {}: {it}", spec.name))
             };
             check_spec(&spec).map_err(named)?;
-            warnings.extend(schedulers.check(&spec).await.map_err(named)?);
+            if !patch.needs.is_empty() || amendment.retry.is_some() {
+                quota.check_needs(owner, "an item", &spec.needs).map_err(named)?;
+            }
+            warnings.extend(schedulers.check(&quota.apply(spec.clone())).await.map_err(named)?);
         }
         warnings.dedup();
         catalog.amend(id, amendment).await.map(|()| Response::Warnings(warnings))

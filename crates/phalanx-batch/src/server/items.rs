@@ -84,6 +84,7 @@ impl Session {
         let (catalog, stored) = (&self.parts.catalog, self.own_batch(id).await?);
         let whole = catalog.group(stored.entry.header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
+        self.check_retry(&whole)?;
         self.parts.schedulers.check_upgraded("retry single items").await?;
         catalog.retry_items(id, round, indexes).await.map(|()| Response::Done)
     }

@@ -5,6 +5,7 @@ mod items;
 mod metrics;
 mod pipelines;
 mod queries;
+mod quotas;
 mod session;
 mod storage;
 mod validation;
@@ -22,10 +23,11 @@ use crate::artifact::{Artifacts, JobTables};
 use crate::backend::{Backend, Identity, Principal, Request, Response};
 use crate::catalog::Catalog;
 use crate::client::Batches;
-use crate::engine::{Schedulers, Supply, start_runner};
+use crate::engine::{Accountant, Schedulers, Supply, start_runner};
 use crate::error::BatchError;
 use crate::files::{Courier, Files, Peers};
 use crate::model::{BatchState, Spec};
+use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::ResultStore;
 use crate::schedule::ScheduleService;
 use session::{Parts, Session};
@@ -54,11 +56,14 @@ pub fn start_on_control(
     let catalog = Catalog::start(cx, files.clone());
     files.maintain(cx, catalog.clone());
     cx.spawn(catalog.clone().compact(cx.owned(|name: &String| hashed_key(name))));
-    let schedulers = Schedulers::start(cx, catalog.clone(), files.clone(), vault);
+    let monitor = QuotaMonitor::start(cx, catalog.clone(), jobs.reservations);
+    let accountant = Accountant::start(cx, catalog.clone(), monitor.clone());
+    let certificates = cx.control.certificates.clone();
+    let schedulers = Schedulers::start(cx, catalog.clone(), files.clone(), vault, monitor.clone());
     let schedules = ScheduleService::start(cx, catalog.clone());
     let artifacts = Artifacts::start(cx, catalog.clone(), files.clone(), jobs);
     let service = BatchService(Arc::new(Inner {
-        parts: Parts { artifacts, catalog, files, schedulers, schedules },
+        parts: Parts { accountant, artifacts, catalog, certificates, files, monitor, schedulers, schedules },
         owned: cx.owned(|name: &String| hashed_key(name)),
         entropy: cx.node.environment.entropy.clone(),
         spawn: cx.node.spawn.clone(),
@@ -113,7 +118,11 @@ impl BatchService {
                 let Some(activity) = schedulers.activity(id).await else { return Some((spec.clone(), None)) };
                 schedulers.supply.note_obstacle(spec, &activity);
                 let running: u64 = activity.running.values().copied().map(u64::from).sum();
-                let wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
+                let mut wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
+                // Further workers do not help the items that wait for a quota.
+                if catalog.quota(&stored.entry.header.owner).counts(&spec.needs) {
+                    wanted = wanted.min(running + activity.unplaced);
+                }
                 (wanted > running && !activity.is_held()).then(|| (spec.clone(), Some(wanted - running)))
             });
         }

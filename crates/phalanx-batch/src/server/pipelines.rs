@@ -87,6 +87,9 @@ fn activity(steps: &[Status]) -> Option<Activity> {
             // A marker always fits.
             _ = sum.fields.set(&crate::options::Held);
         }
+        if part.is_at_quota() {
+            _ = sum.fields.set(&crate::options::AtQuota);
+        }
         part.running.into_iter().for_each(|(worker, count)| *sum.running.entry(worker).or_default() += count);
         sum.waiting.extend(part.waiting);
         sum.items_per_second += part.items_per_second;

@@ -1,33 +1,43 @@
 //! Authorizes the requests of one principal, and serves those that change a batch or move chunks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
 use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::{BatchId, ChunkHash};
+use phalanx_node::Certificates;
 
 use super::validation::{check_items, check_spec, fit};
 use crate::artifact::Artifacts;
 use crate::backend::{Change, Principal, Request, Response, Start};
 use crate::catalog::{Catalog, Stored};
-use crate::engine::Schedulers;
+use crate::engine::{Accountant, Schedulers};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
-use crate::model::{Items, Spec, Step};
+use crate::model::{BatchState, Items, Spec, Step};
+use crate::quota_monitor::QuotaMonitor;
 use crate::schedule::ScheduleService;
 use crate::schedule_model::ScheduleRequest;
 
 /// The size above which a list of uploads enters the cluster state only if a node of 0.1.13 may need it.
 const UPLOAD_LIST_BYTES_MAX: usize = 4 << 10;
 
+/// The number and the interval of the checks for a completed upgrade.
+const UPGRADE_POLLS: u32 = 30;
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The components of a control node that serve requests.
 #[derive(Clone)]
 pub(super) struct Parts {
+    pub(super) accountant: Accountant,
     pub(super) artifacts: Artifacts,
     pub(super) catalog: Catalog,
+    pub(super) certificates: Certificates,
     pub(super) files: Files,
+    pub(super) monitor: QuotaMonitor,
     pub(super) schedulers: Schedulers,
     pub(super) schedules: ScheduleService,
 }
@@ -68,6 +78,9 @@ impl Session {
                 Box::pin(self.parts.artifacts.serve(hash, request)).await
             }
             Request::Storage(request) => Box::pin(self.storage(request)).await,
+            Request::Usage(month) => Box::pin(self.parts.accountant.report(month)).await.map(Response::Usage),
+            Request::Quotas => self.quotas().await,
+            Request::SetQuota(user, quota) => Box::pin(self.set_quota(&user, quota)).await,
             Request::List(after) => self.list(&after).await,
             Request::Find(name) => self.find(&name).await,
             Request::Status { id, wait } => self.wait(id, wait).await,
@@ -106,6 +119,14 @@ impl Session {
         // A change of one step affects the others.
         let whole = catalog.group(group.first().header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
+        match change {
+            Change::Retry(round) if round == group.round() => self.check_retry(&whole)?,
+            // A fast upload may have passed the quota between two measurements.
+            Change::Start(_) if whole.state() == BatchState::Submitting => {
+                self.parts.monitor.check_storage(&whole.first().header.owner, true).await?;
+            }
+            _ => {}
+        }
         catalog.change(id, change).await.map(drop)
     }
 
@@ -133,7 +154,9 @@ impl Session {
 
     pub(super) fn may_change(&self, stored: &Stored) -> Result<(), BatchError> {
         let header = &stored.entry.header;
-        if header.owner != self.principal.name() && !self.principal.is_admin() {
+        // A login keeps the batches that it submitted before it was assigned to a user.
+        let is_owner = header.owner == self.principal.name() || header.owner == self.principal.login();
+        if !is_owner && !self.principal.is_admin() {
             let (name, owner) = (&header.spec.name, &header.owner);
             return Err(denied(format!("only its owner {owner} or an admin may change batch {name}")));
         }
@@ -191,16 +214,30 @@ impl Session {
         self.parts.catalog.check_supported().await
     }
 
+    /// Fails if a control node runs 0.1.13. A new cluster needs a moment to establish that none does.
+    pub(super) async fn require_upgrade(&self, feature: &str) -> Result<(), BatchError> {
+        for _ in 0..UPGRADE_POLLS {
+            if self.parts.files.is_upgraded() {
+                return Ok(());
+            }
+            tokio::time::sleep(UPGRADE_POLL_INTERVAL).await;
+        }
+        let message =
+            format!("{feature} needs version 0.1.14 on every control node; finish the upgrade first");
+        Err(BatchError::new(BatchErrorKind::Unsupported, message))
+    }
+
     /// Checks that the cluster can run a new batch, and returns the warnings.
     async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
         let pipeline = spec.step.as_ref().map(|step| step.pipeline_id);
         self.parts.catalog.check_name(pipeline, spec.group_name(), self.principal.name())?;
-        if spec.retention().is_some() && !self.parts.files.is_upgraded() {
-            let message = "a retention needs version 0.1.14 on every control node; finish the upgrade first";
-            return Err(BatchError::new(BatchErrorKind::Unsupported, message));
+        if spec.retention().is_some() {
+            self.require_upgrade("a retention").await?;
         }
+        self.parts.catalog.check_count(self.principal.name(), spec.group_name())?;
+        self.parts.monitor.check_storage(self.principal.name(), true).await?;
         let mut warnings = self.parts.files.check(spec.data_set.as_deref()).await?;
-        let checked = self.parts.schedulers.check(spec).await;
+        let checked = Box::pin(self.check_fit(spec)).await;
         let Some(Step { name, position, .. }) = &spec.step else { return Ok([warnings, checked?].concat()) };
         // All steps share their storage, so one warning about it is enough.
         warnings.retain(|_| *position == 0);
@@ -261,6 +298,7 @@ impl Session {
         self.may_change(&stored)?;
         self.may_submit(&stored.entry.header.spec)?;
         stored.entry.check_accepts_chunks()?;
+        self.parts.monitor.check_storage(&stored.entry.header.owner, false).await?;
         Ok(stored)
     }
 

@@ -38,6 +38,7 @@ mod placement;
 #[cfg(feature = "process")]
 mod program;
 mod progress;
+pub(crate) mod quota;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod remote;
 pub(crate) mod schedule;

@@ -8,13 +8,14 @@ use crate::shop::{Shop, fragment};
 const MARKUP: &str = "<img src=x onerror=document.title='obeyed'>";
 
 /// The pages in the navigation menu.
-pub(crate) const PAGES: [&str; 12] = [
+pub(crate) const PAGES: [&str; 13] = [
     "Overview",
     "Nodes",
     "Tasks",
     "Jobs",
     "Batches",
     "Schedules",
+    "Usage",
     "Placement",
     "Metrics",
     "Data",

@@ -4,7 +4,7 @@ import { html } from "../vendor/preact.js";
 
 const STATES = {
   good: "ready passing running alive placed active formed connected fits healthy",
-  busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown submitting retried syncing",
+  busy: "launching connecting standby stopping starting pending placing updating joining draining forming suspect unknown submitting retried syncing at-quota",
   bad: "not-connected failed down degraded paused lost gave-up missing silent refused unavailable upstream-failed stalled held missed revoked unreachable failing damaged",
   // All other states, such as `stopped` and `succeeded`, have the kind `rest`.
 };

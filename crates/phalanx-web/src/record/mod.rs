@@ -81,6 +81,7 @@ impl Recorder {
         for schedule in responses.list("schedules", None, "name").await {
             responses.save("schedule", &[("name", &schedule)]).await;
         }
+        responses.save("usage", &[]).await;
         responses.save("batches", &[]).await;
         let batches = responses.saved.get("batches").and_then(Value::as_array).cloned().unwrap_or_default();
         let steps: Vec<&Value> =

@@ -5,10 +5,12 @@ use phalanx_batch::internal::JobTables;
 use phalanx_node::internal::Records;
 use phalanx_supervision::InstanceRecord;
 
+use super::quotas::reservations;
 use super::records::{HISTORY, INSTANCES, JOB_RECORDS, JOBS};
 
 /// A job's record has its stable spec, which restarts and reverts use, and which may be older than its history.
-pub(crate) const TABLES: JobTables = JobTables { specs: [JOBS, HISTORY, JOB_RECORDS], placements };
+pub(crate) const TABLES: JobTables =
+    JobTables { specs: [JOBS, HISTORY, JOB_RECORDS], placements, reservations };
 
 fn placements(records: &Records, job: &str) -> Vec<(NodeId, u64)> {
     let placed = records.children(INSTANCES, job).into_iter().filter_map(|(_, stored)| {

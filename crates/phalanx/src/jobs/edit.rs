@@ -190,6 +190,7 @@ impl Jobs {
             let previous = current(name, stored)?;
             let version = previous.version.saturating_add(1);
             let spec = JobSpec { version, task_version: version, stopped: false, ..previous.clone() };
+            let write = self.admit(Some(&previous), &spec, write)?;
             Ok::<_, JobEditError>((Some(self.put(Some(&previous), &spec, None, write)), spec))
         };
         Ok(self.update(name, prepare).await?.0)
@@ -251,10 +252,18 @@ impl Jobs {
             None => Err(JobChangeError::NotFound(name.clone())),
             Some(StoredJob::Removing(_)) => Ok((None, ())),
             Some(StoredJob::Job(spec)) => {
+                let write = self.note_removal(name, write);
                 Ok((Some(write.put(JOBS, name.as_str(), StoredJob::Removing(spec).encode())), ()))
             }
         };
         self.update(name, prepare).await.map(drop)
+    }
+
+    /// Returns a job's spec from this node's copy, without loading its instances.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn current_spec(&self, name: &JobName) -> Option<JobSpec> {
+        records::find(&self.0.records, name).map(|stored| stored.spec().clone())
     }
 
     /// Returns the last ten versions of a job from this node's copy, newest first. The first is the current one.
@@ -288,6 +297,7 @@ impl Jobs {
             previous.map_or((1, 1), |previous| (previous.version, previous.task_version));
         let mut spec = JobSpec { version, task_version, ..spec };
         if let Some(previous) = previous {
+            spec = spec.with_owner(previous.owner());
             if spec == *previous && !matches!(self.update_of(previous), Some(UpdateState::Paused { .. })) {
                 return Ok((None, spec));
             }
@@ -298,7 +308,18 @@ impl Jobs {
         let before = previous.map_or(&[][..], |previous| &previous.body);
         let write = retain_artifacts(&self.0.records, before, &spec.body, write)
             .map_err(JobChangeError::NotWritten)?;
+        let write = self.admit(previous, &spec, write)?;
         Ok((Some(self.put(previous, &spec, None, write)), spec))
+    }
+
+    fn admit(
+        &self,
+        previous: Option<&JobSpec>,
+        spec: &JobSpec,
+        write: Write,
+    ) -> Result<Write, JobChangeError> {
+        let admitted = super::quotas::admit(&self.0.records, previous, spec, write);
+        admitted.map_err(|error| JobChangeError::NotWritten(error.to_string()))
     }
 
     /// Adds a new version of a job to `write`, and drops the oldest ones. `why` is the reason for a revert.

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 use super::needs::{RaiseState, weight};
 use super::permit::Permit;
 use crate::engine::protocol::{
-    Condition, Finished, Holding, MemoryCapacity, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX, Report, Stopping,
-    Ticket, optional_field, size, worker_fault,
+    Condition, Finished, Holding, MemoryCapacity, OutdatedNeeds, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
+    Report, Stopping, Ticket, optional_field, size, worker_fault,
 };
 use crate::model::{Items, Spec};
+use crate::quota_model::Amount;
 
 /// The amount of work that a runner asks for in advance.
 const PREFETCH: Duration = Duration::from_millis(100);
@@ -304,6 +305,11 @@ impl Lane {
         }
         if let Some(permit) = &self.permit {
             fields.set(&permit.clock(now)).expect("a small field fits");
+        }
+        if !self.is_uniform {
+            let runs = self.running.values().filter(|run| !run.is_stopped && *run.needs != self.spec.needs);
+            let amount = runs.clone().map(|run| Amount::of(&run.needs)).fold(Amount::default(), Amount::plus);
+            fields.set(&OutdatedNeeds { count: runs.count() as u64, amount }).expect("a small field fits");
         }
         let mut stopping = Stopping::default();
         for run in self.running.values().filter(|run| run.is_stopped && !run.is_interrupted) {

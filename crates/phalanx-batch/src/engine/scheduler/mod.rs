@@ -4,6 +4,7 @@
 mod batch;
 mod journal;
 mod pool;
+mod quotas;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use self::batch::Batch;
 pub(super) use self::batch::{Lookup, Now, Placement, WorkerPlacement, is_genuine};
 pub(crate) use self::journal::Checkpoint;
-use super::protocol::{Exchange, MESSAGE_BYTES, Reply, can_decode, size};
+use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, can_decode, optional_field, size};
 use super::ranges::Ranges;
 use crate::catalog::{Commit, Header, Progress};
 use crate::model::{Activity, Items, Spec};
@@ -40,6 +41,12 @@ const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// The limit on unanswered exchanges with one worker. A later one makes the runner answer the earlier ones.
 const IN_FLIGHT_MAX: u32 = 3;
+
+/// The limit on unanswered first exchanges. If thousands began at once, they would time out in the queues.
+const OPENING_MAX: usize = 256;
+
+/// The hold of an exchange without orders grows by this much with each worker, so that idle ones cost little.
+const HOLD_PER_WORKER: Duration = Duration::from_millis(10);
 
 /// The number of workers from which the silence of most is a mass failure, and how long that delays their
 /// loss.
@@ -84,6 +91,8 @@ struct Link {
     in_flight: u32,
     /// Whether an order has changed since the last exchange.
     is_dirty: bool,
+    /// Whether the last reply asked for chunks. Only the next reply restarts a failed transfer.
+    awaits_chunks: bool,
     /// The batches whose orders the runner has not confirmed.
     unconfirmed: BTreeSet<BatchId>,
     batches: BTreeSet<BatchId>,
@@ -109,6 +118,9 @@ pub(super) struct Scheduler {
     /// The batches and links that may have something to do.
     stirred: BTreeSet<BatchId>,
     ready: BTreeSet<NodeId>,
+    /// The workers whose first exchange is unanswered, and those that wait to get theirs.
+    opening: BTreeSet<NodeId>,
+    unopened: BTreeSet<NodeId>,
     /// When the batches' next commits are due.
     commits: BTreeSet<(Instant, BatchId)>,
     next_tick: Option<Instant>,
@@ -143,9 +155,15 @@ impl Scheduler {
         self.stirred.insert(id);
     }
 
+    /// Names the worker that dies together with this scheduler. Call this right after the batch is added.
+    pub(super) fn set_local_worker(&mut self, id: BatchId, me: &NodeId) {
+        self.batches.get_mut(&id).into_iter().for_each(|batch| batch.set_local_worker(me));
+    }
+
     /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.
     pub(super) fn remove(&mut self, id: BatchId) {
         self.exclusive.remove(&id);
+        self.stirred.extend(self.sharers(id));
         for worker in self.batches.remove(&id).iter().flat_map(Batch::workers) {
             self.unlink(worker, id);
         }
@@ -270,6 +288,7 @@ impl Scheduler {
 
     /// Notes the end of an exchange, and returns the link unless it was dropped meanwhile.
     fn complete(&mut self, worker: &NodeId, sequence: u64) -> Option<&mut Link> {
+        self.opening.remove(worker);
         let link = self.links.get_mut(worker)?;
         link.in_flight = link.in_flight.saturating_sub(1);
         link.is_open &= sequence != link.sent;
@@ -302,6 +321,7 @@ impl Scheduler {
             return;
         }
         (link.answered, link.seen) = (sequence, reply.version);
+        link.awaits_chunks = !reply.transfers.is_empty();
         if link.generation.replace(reply.generation).is_some_and(|earlier| earlier != reply.generation) {
             self.for_batches_of(worker, |batch| batch.lose(now, worker, true));
         }
@@ -394,9 +414,14 @@ impl Scheduler {
             }
         }
         while let Some(id) = self.stirred.pop_first() {
-            self.advance(now, id);
+            self.share(now, id);
         }
         while let Some(worker) = self.ready.pop_first() {
+            self.send(now, worker);
+        }
+        while self.opening.len() < OPENING_MAX
+            && let Some(worker) = self.unopened.pop_first()
+        {
             self.send(now, worker);
         }
         self.actions.pop_front()
@@ -438,6 +463,7 @@ impl Scheduler {
     }
 
     fn send(&mut self, now: Instant, worker: NodeId) {
+        let extra_hold = (HOLD_PER_WORKER * self.links.len() as u32).checked_sub(HOLD).map(ExtraHold);
         let Some(link) = self.links.get_mut(&worker) else { return };
         let is_due = match self.silent.get(&worker) {
             Some(silence) => !link.is_open && silence.retry_at <= now,
@@ -446,6 +472,11 @@ impl Scheduler {
         if !is_due {
             return;
         }
+        if link.sent == 0 && self.opening.len() >= OPENING_MAX {
+            self.unopened.insert(worker);
+            return;
+        }
+        self.opening.extend((link.sent == 0).then(|| worker.clone()));
         self.sequence += 1;
         let (sequence, mut orders, mut bytes) = (self.sequence, Vec::new(), 0);
         // The runner answers any order promptly, so the orders that do not fit follow soon.
@@ -457,10 +488,11 @@ impl Scheduler {
         }
         (link.sent, link.is_open, link.is_dirty) = (sequence, true, false);
         link.in_flight += 1;
+        let fields = optional_field(extra_hold.filter(|_| orders.is_empty() && !link.awaits_chunks));
         let (generation, seen, accepts_results) = (link.generation, link.seen, !self.is_backlogged);
         self.actions.push_back(Action::Exchange(
             worker,
-            Exchange { sequence, generation, seen, accepts_results, orders },
+            Exchange { sequence, generation, seen, accepts_results, orders, fields },
         ));
     }
 

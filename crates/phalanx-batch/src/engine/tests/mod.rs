@@ -1,8 +1,10 @@
 //! Tests of the scheduler and runner cores together.
 
 mod allocations;
+mod large_clusters;
 mod locality;
 mod queues;
+mod quotas;
 mod retries;
 mod uneven;
 mod world;
@@ -156,11 +158,14 @@ fn results_need_a_ticket_of_their_own_worker() {
 
 #[test]
 fn an_item_that_kills_its_worker_fails_alone() {
-    for (workers, delay) in [(1, 0), (1, 30), (3, 0), (3, 30)] {
+    for (case, (workers, delay)) in
+        [(1, 0), (1, 30), (3, 0), (3, 30), (1, 0), (1, 30)].into_iter().enumerate()
+    {
         let mut world = World::new(0, workers, 4.0, move |_, start| match start.index {
             5 => Outcome::Crash(ms(delay)),
             _ => succeed(200),
         });
+        world.is_single_node = case >= 4;
         let id = world.submit("ann", 30, |_| {});
         world.finish();
         let failures = &world.batches[&id].progress.totals.failures;

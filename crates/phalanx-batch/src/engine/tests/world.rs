@@ -17,6 +17,7 @@ use crate::engine::ranges::Ranges;
 use crate::engine::runner::{self, Runner, Start};
 use crate::engine::scheduler::{Action, Candidate, Checkpoint, Now, Scheduler};
 use crate::model::{ItemResult, Items, Spec};
+use crate::quota_monitor::Allowance;
 
 const CLASS: ClassId = ClassId { name: std::borrow::Cow::Borrowed("test"), version: 1 };
 
@@ -105,6 +106,8 @@ pub(super) struct World {
     /// The probability that a message is lost, that it is late, and that it is duplicated.
     pub(super) fault_rate: f64,
     pub(super) has_quorum: bool,
+    /// Whether a crash of the first worker also kills the scheduler.
+    pub(super) is_single_node: bool,
     pub(super) has_old_workers: bool,
     /// How long a stopped attempt takes to exit.
     pub(super) stop_time: Duration,
@@ -117,6 +120,7 @@ pub(super) struct World {
     /// Every scheduler so far. A dead one is `None`, and the last one is the newest.
     schedulers: Vec<Option<(Scheduler, Option<Instant>)>>,
     behaviour: Behaviour,
+    allowances: BTreeMap<String, Allowance>,
     /// The time of submission of the next batch.
     pub(super) created_ms: u64,
     open: BTreeSet<CallId>,
@@ -157,6 +161,7 @@ impl World {
             random: fastrand::Rng::with_seed(seed),
             fault_rate: 0.0,
             has_quorum: true,
+            is_single_node: false,
             has_old_workers: false,
             stop_time: Duration::ZERO,
             lists_cut_workers: false,
@@ -166,6 +171,7 @@ impl World {
             tamper: Box::new(|_, _| {}),
             schedulers: vec![Some(Default::default())],
             behaviour: Box::new(behaviour),
+            allowances: BTreeMap::new(),
             created_ms: 0,
             open: BTreeSet::new(),
             events: [((now, 0), Event::List)].into(),
@@ -218,8 +224,19 @@ impl World {
         stored.results[covered..].iter().for_each(|result| checkpoint.tally.apply(result));
         let (epoch, header, state) =
             (stored.epoch, stored.header.clone(), (checkpoint, stored.progress.clone()));
+        let allowances = self.allowances.clone();
         self.with_scheduler(self.schedulers.len() - 1, |core, now| {
-            core.add(now.at, id, epoch, header, state)
+            core.add(now.at, id, epoch, header, state);
+            core.set_local_worker(id, &boot("w0", 1).node);
+            core.handle_allowances(|owner| allowances.get(owner).cloned());
+        });
+    }
+
+    pub(super) fn limit(&mut self, owner: &str, allowance: Allowance) {
+        self.allowances.insert(owner.to_owned(), allowance);
+        let allowances = self.allowances.clone();
+        self.with_scheduler(self.schedulers.len() - 1, |core, _| {
+            core.handle_allowances(|it| allowances.get(it).cloned())
         });
     }
 
@@ -335,7 +352,10 @@ impl World {
                 self.with_worker(worker, |core, now| core.handle_end(now, batch, run, end));
             }
             Event::Crash(worker, generation) if self.workers[worker].boot.generation == generation => {
-                self.restart(worker)
+                self.restart(worker);
+                if self.is_single_node {
+                    self.take_over(true);
+                }
             }
             Event::WakeScheduler(number) => {
                 self.with_scheduler(number, |core, now| core.handle_timeout(now, true))
@@ -396,7 +416,7 @@ impl World {
                     assert!(size(&exchange) < 1 << 20);
                     let call = (number, worker.as_str()[1..].parse().unwrap(), exchange.sequence);
                     self.open.insert(call);
-                    self.after(EXCHANGE_TIMEOUT, Event::Timeout(call));
+                    self.after(EXCHANGE_TIMEOUT + exchange.extra_hold(), Event::Timeout(call));
                     self.send(call.1, || Event::Request(call, exchange.clone()));
                 }
                 Action::Record(id, epoch, commit) => {

@@ -449,6 +449,9 @@ impl Bridge {
         }
         let mut response = response?;
         if let Response::Status(status) = &mut response {
+            // Python logs only the stalled reasons, and a quota is always the first reason.
+            let at_quota = status.activity.iter_mut().filter(|it| it.is_at_quota());
+            at_quota.flat_map(|it| it.waiting.first_mut()).for_each(|reason| reason.is_stalled = true);
             // JSON cannot hold a critical field.
             (status.spec.template, status.spec.fields, status.steps) = Default::default();
         }

@@ -191,7 +191,9 @@ fn wait_reason(batch: &BatchView) -> String {
         "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
         "waiting" => "waiting: earlier steps of the pipeline have not finished".to_owned(),
         "submitting" => "waiting: the batch is still being submitted".to_owned(),
-        _ if batch.waiting.is_empty() || batch.running > Some(0) && !batch.stalled => String::new(),
+        _ if batch.waiting.is_empty() || !batch.at_quota && batch.running > Some(0) && !batch.stalled => {
+            String::new()
+        }
         _ => format!("waiting: {}", batch.waiting.join(" ")),
     }
 }

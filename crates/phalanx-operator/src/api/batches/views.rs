@@ -35,7 +35,8 @@ pub struct BatchView {
     /// One of submitting, running, paused, succeeded, failed and cancelled. A step can also be waiting for earlier
     /// steps, or upstream-failed if one of them failed or was cancelled.
     pub state: String,
-    /// Like `state`, but waiting for a running batch of which no item has started yet, and held if `held` is set.
+    /// Like `state`, but waiting for a running batch of which no item has started yet, and held or at-quota if
+    /// `held` or `at_quota` is set.
     #[serde(default)]
     pub display_state: String,
     /// Whether items can still be added, by a client or by the step in `each`.
@@ -73,6 +74,9 @@ pub struct BatchView {
     /// Whether the batch is held back until there is disk space for its results.
     #[serde(default)]
     pub held: bool,
+    /// Whether items wait for their owner's quota.
+    #[serde(default)]
+    pub at_quota: bool,
     /// The items that could start if a worker had the resources, or null if the scheduler did not respond.
     pub unplaced: Option<u64>,
     /// The five longest of the attempts that run far longer than usual, or null if they are unknown, as in a list.
@@ -262,7 +266,9 @@ impl BatchView {
             totals.peak_memory().map(|(bytes, index)| (bytes, index + 1)).unzip();
         let stragglers = (self.running == Some(0)).then(Vec::new);
         Self {
-            display_state: if self.held && self.state == "running" {
+            display_state: if self.at_quota && self.state == "running" {
+                "at-quota".to_owned()
+            } else if self.held && self.state == "running" {
                 "held".to_owned()
             } else {
                 state_name(shown)
@@ -342,6 +348,7 @@ impl BatchView {
             workers,
             waiting,
             held: activity.is_some_and(|activity| activity.is_held()),
+            at_quota: activity.is_some_and(|activity| activity.is_at_quota()),
             stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
             unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),

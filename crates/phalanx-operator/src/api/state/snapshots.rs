@@ -17,8 +17,8 @@ use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::{ApiError, Code, time};
 
 /// The keys whose current values a restore keeps, so that a revoked credential stays revoked, no
-/// provisioned machine or storage worker is forgotten, a drained worker stays drained, a batch keeps its name, and no tick of a
-/// schedule fires again.
+/// provisioned machine or storage worker is forgotten, a drained worker stays drained, a batch keeps its name, no tick of a
+/// schedule fires again, and no usage is forgotten.
 const KEPT: &[&str] = &[
     "core/passports/",
     "core/revocations/",
@@ -27,6 +27,7 @@ const KEPT: &[&str] = &[
     "core/drains/",
     "core/vault/",
     "batch-name/",
+    "usage\0",
     SCHEDULES,
     STORAGE_WORKERS,
 ];

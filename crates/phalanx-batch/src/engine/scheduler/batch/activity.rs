@@ -13,7 +13,7 @@ use crate::catalog::Phase;
 use crate::engine::ranges::Ranges;
 use crate::engine::supply::no_worker;
 use crate::model::{Activity, WaitReason};
-use crate::options::AwaitedWorkers;
+use crate::options::{AtQuota, AwaitedWorkers, Held};
 
 /// The limit on the workers that one reason names, and on the reasons that workers give.
 const NAMES_MAX: usize = 5;
@@ -77,6 +77,14 @@ impl Batch {
         let mut waiting = self.batch_reasons(now, unplaced);
         waiting.extend(self.worker_reasons(now, may_replace).into_iter().map(stalled));
         let mut fields = Fields::default();
+        if let Some(reason) = self.quota_reason(now) {
+            waiting.insert(0, reason);
+            // The markers always fit.
+            _ = fields.set(&AtQuota);
+            if self.quota.as_ref().is_some_and(|share| share.allowance.excess.is_some()) {
+                _ = fields.set(&Held);
+            }
+        }
         // One number always fits.
         _ = self.seconds_left(now).map(|left| fields.set(&left));
         let awaited = self.posts.iter().filter(|(worker, post)| {

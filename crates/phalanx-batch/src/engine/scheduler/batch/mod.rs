@@ -8,8 +8,10 @@ mod cancellation;
 mod conclusion;
 mod estimate;
 mod health;
+mod local_worker;
 mod locality;
 mod permits;
+mod quota;
 mod retries;
 mod reuse;
 mod tickets;
@@ -38,8 +40,8 @@ use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool, backoff};
 use crate::catalog::{Commit, Header, Phase, Progress};
 use crate::engine::protocol::{
-    Cached, Condition, EarlierWork, Finished, MemoryCapacity, Order, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
-    RUNNING_MAX, RaisedMemory, Report, RunnerClock, Standing, Stopping, Ticket, bounded, failure,
+    Cached, Condition, EarlierWork, Finished, MemoryCapacity, Order, OutdatedNeeds, PAYLOAD_BYTES, PoolCheck,
+    QUEUED_MAX, RUNNING_MAX, RaisedMemory, Report, RunnerClock, Standing, Stopping, Ticket, bounded, failure,
     optional_field, shortened, size, worker_fault,
 };
 use crate::engine::ranges::{Ranges, clip, single};
@@ -81,10 +83,11 @@ struct Post {
     is_eligible: bool,
     /// Whether the worker is known only from a checkpoint, which may predate the batch's current settings.
     is_unmatched: bool,
-    /// Whether the worker's eligibility has changed since it confirmed an order.
+    /// Whether the worker's eligibility or the owner's quota has changed since it confirmed an order.
     needs_spec: bool,
     /// The worker's [`MemoryCapacity`].
     memory: Option<u64>,
+    outdated: OutdatedNeeds,
     /// Whether a recorded checkpoint lists the worker.
     is_enlisted: bool,
     is_silent: bool,
@@ -170,6 +173,7 @@ impl Post {
         self.condition = fields.get().ok().flatten();
         self.cached = fields.get().ok().flatten().unwrap_or(std::mem::take(&mut self.cached));
         self.has_earlier_work = matches!(fields.get(), Ok(Some(EarlierWork)));
+        self.outdated = fields.get().ok().flatten().unwrap_or_default();
         self.memory = fields.get().ok().flatten().map(|MemoryCapacity(bytes)| bytes);
     }
 
@@ -199,9 +203,11 @@ pub(super) struct Batch {
     pool: Pool,
     reuse: Option<Reuse>,
     permits: Option<Permits>,
+    pub(super) quota: Option<quota::QuotaShare>,
     /// The items that have outlasted one allocation. After a takeover, only the limit on losses bounds them.
     outlasted: Ranges,
     run_times: RunTimes,
+    local: local_worker::LocalWorker,
     posts: BTreeMap<NodeId, Post>,
     /// The number of items that workers hold.
     held: u64,
@@ -222,6 +228,8 @@ pub(super) struct Batch {
     unsure: Ranges,
     /// The items without a result that may have started. Only a kill can cancel them.
     maybe_started: Ranges,
+    /// The size of `maybe_started` after the finished items were last removed from it.
+    pruned_len: u64,
     /// The items that are cancelled if their workers return them unstarted.
     withdrawn: Ranges,
     /// The workers that wait for a grant, that reserve resources for one, and that expect none.
@@ -265,6 +273,7 @@ impl Batch {
             epoch,
             reuse: Reuse::new(id, epoch, &header),
             permits: header.spec.has::<KillWhenLost>().then(|| Permits::new(now)),
+            quota: None,
             outlasted: Ranges::default(),
             verifying: BTreeSet::new(),
             is_pooled: header.spec.command().is_some_and(|command| command.pool.is_some()),
@@ -283,6 +292,7 @@ impl Batch {
             pages: Pages::default(),
             pool,
             run_times,
+            local: Default::default(),
             awaited: workers.keys().cloned().collect(),
             posts,
             raises,
@@ -291,6 +301,7 @@ impl Batch {
             is_reopened,
             unsure: Ranges::default(),
             maybe_started: std::iter::once(0..fence).collect(),
+            pruned_len: 0,
             withdrawn: Ranges::default(),
             wanting: BTreeSet::new(),
             reserving: BTreeSet::new(),
@@ -391,10 +402,11 @@ impl Batch {
         if let Some(renewal) = self.permits.as_ref().and_then(|permits| permits.renewal(post)) {
             fields.set(&renewal).expect("a small field fits");
         }
+        let quota = self.quota.as_ref().map(|share| share.allowance.quota).unwrap_or_default();
         Some(Order {
             batch: self.id,
             epoch: self.epoch,
-            introduction: post.introduction(&self.header),
+            introduction: post.introduction(&self.header).map(|(spec, owner)| (quota.apply(spec), owner)),
             has_demand: post.has_demand && is_active,
             revokes: !is_active || !post.is_eligible,
             received: post.received,
@@ -421,6 +433,7 @@ impl Batch {
         mut report: Report,
         accepts_results: bool,
     ) -> bool {
+        self.check_inherited(now, boot);
         let worker = &boot.node;
         let Some(mut post) = self.posts.remove(worker) else { return true };
         let is_confirmed = post.sent_in.is_some_and(|sequence| sequence <= report.applied);
@@ -468,7 +481,11 @@ impl Batch {
         if is_changed {
             self.touch(worker);
         }
-        self.serve(now.at, worker);
+        match self.quota {
+            // The next dispatch serves the worker, once the owner's other batches have had their turn.
+            Some(_) => include(&mut self.wanting, worker, true),
+            None => self.serve(now.at, worker),
+        }
         is_confirmed && self.posts.get(worker).is_some_and(|post| post.sent_in.is_some())
     }
 
@@ -635,6 +652,7 @@ impl Batch {
 
     /// Takes back the items of a worker that is lost or has restarted.
     pub(super) fn lose(&mut self, now: Now, worker: &NodeId, has_restarted: bool) {
+        self.hold_inherited(worker);
         let Some(post) = self.posts.remove(worker) else { return };
         self.note_lost_pool(worker, &post);
         let open = post.held.difference(&self.journal.live.done);
@@ -689,6 +707,12 @@ impl Batch {
 
     /// Returns the number of items that may be granted now.
     fn allowance(&self) -> u64 {
+        let spare = self.quota.as_ref().map_or(u64::MAX, |share| share.ceiling.saturating_sub(self.held));
+        self.own_allowance().min(spare)
+    }
+
+    /// Returns the allowance without regard to the owner's quota.
+    fn own_allowance(&self) -> u64 {
         match self.header.spec.max_running {
             _ if !self.is_active()
                 || self.commit_error.is_some()
@@ -774,6 +798,7 @@ impl Batch {
         let Range { start, end } = self.localize(now, worker, offer)?;
         let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
         let end = self.reuse.as_ref().map_or(end, |reuse| end.min(reuse.frontier));
+        let end = self.record_ahead(worker, start..end);
         if end <= start {
             return None;
         }
@@ -828,7 +853,8 @@ impl Batch {
 
     /// Returns whether the passing of time alone may allow a grant.
     pub(super) fn has_timers(&self) -> bool {
-        let has_waiting = !self.idle.is_empty() || !self.deferred.is_empty();
+        let keeps_quota = self.quota.as_ref().is_some_and(|share| share.offered_at.is_some());
+        let has_waiting = keeps_quota || !self.idle.is_empty() || !self.deferred.is_empty();
         self.is_active() && (!self.pool.retries.is_empty() || (has_waiting && self.pool.len() > 0))
     }
 
@@ -840,6 +866,7 @@ impl Batch {
     }
 
     pub(super) fn begin_commit(&mut self, now: Instant) -> Option<Commit> {
+        self.journal.local = self.local_grants();
         let present = self.posts.iter().filter(|(_, post)| !post.has_left);
         let roll = || present.map(|(worker, post)| (worker.clone(), post.is_eligible)).collect();
         self.journal.begin(now, self.header.items, roll)

@@ -1,0 +1,184 @@
+//! The accounting of resource time: a worker's [`Meter`], and the cluster's [`Books`], which record its statements.
+//!
+//! A meter charges every attempt, whatever becomes of its result or its batch. It repeats a statement until a request has
+//! that statement's receipt, and the books store the receipt together with the charges. So each charge counts once.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use phalanx_base::{Generation, NodeId};
+use serde::{Deserialize, Serialize};
+
+use crate::quota_model::{Amount, USER_BYTES_MAX, USERS_MAX};
+
+/// The name under which further users are counted.
+const OTHER: &str = "(other)";
+
+/// The limits on the receipts, which stay if a worker disappears.
+const RECEIPTS_MAX: usize = 16_384;
+const RECEIPT_DAYS: u64 = 30;
+const DAY_MS: u64 = 86_400_000;
+
+/// The longest time for which jobs are charged at once. A longer gap is an outage or a step of the clock.
+const GAP_MS_MAX: u64 = 300_000;
+
+/// Resource time, in microseconds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Charge {
+    pub(super) core_us: u64,
+    pub(super) gpu_us: u64,
+    pub(super) cpu_us: u64,
+}
+
+impl Charge {
+    pub(super) fn new(reserved: Amount, time: Duration, cpu_us: u64) -> Self {
+        let scaled = |thousandths: u64| (thousandths as f64 * time.as_secs_f64() * 1e3).round() as u64;
+        Self { core_us: scaled(reserved.cores), gpu_us: scaled(reserved.gpus), cpu_us }
+    }
+}
+
+/// The sum of each user's charges.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Charges(pub(super) BTreeMap<String, Charge>);
+
+impl Charges {
+    pub(super) fn add(&mut self, user: &str, charge: Charge) {
+        let fits = user.len() <= USER_BYTES_MAX && (self.0.len() < USERS_MAX || self.0.contains_key(user));
+        let sum = self.0.entry(if fits { user } else { OTHER }.to_owned()).or_default();
+        sum.core_us = sum.core_us.saturating_add(charge.core_us);
+        sum.gpu_us = sum.gpu_us.saturating_add(charge.gpu_us);
+        sum.cpu_us = sum.cpu_us.saturating_add(charge.cpu_us);
+    }
+}
+
+/// Identifies a statement of one worker.
+pub(super) type Receipt = (Generation, u64);
+pub(super) type Statement = (Receipt, Charges);
+
+/// A runner's response to a request for its usage.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Reading {
+    pub(super) statement: Option<Statement>,
+    /// Whether the statement was sent before, so that there may be later charges.
+    pub(super) is_repeated: bool,
+    /// The resources of each user's running attempts.
+    pub(super) reserved: BTreeMap<String, Amount>,
+}
+
+#[derive(Default)]
+pub(super) struct Meter {
+    /// The charges since the last statement.
+    pub(super) open: Charges,
+    unconfirmed: Option<Statement>,
+    statements: u64,
+}
+
+impl Meter {
+    /// Returns the statement that follows the `recorded` one, without the reserved resources.
+    pub(super) fn read(&mut self, generation: Generation, recorded: Option<Receipt>) -> Reading {
+        self.unconfirmed.take_if(|(receipt, _)| Some(*receipt) == recorded);
+        let is_repeated = self.unconfirmed.is_some();
+        if !is_repeated && !self.open.0.is_empty() {
+            self.statements += 1;
+            self.unconfirmed = Some(((generation, self.statements), std::mem::take(&mut self.open)));
+        }
+        Reading { statement: self.unconfirmed.clone(), is_repeated, reserved: BTreeMap::new() }
+    }
+}
+
+/// The record of what has been charged. A write must be conditional on the version whose receipts the workers got.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Books {
+    /// The last receipt of each worker that may not have it yet, with its day, by a hash of the worker's name.
+    receipts: BTreeMap<[u8; 8], (Receipt, u64)>,
+    /// The resources of each user's jobs, and the Unix time up to which they are charged.
+    jobs: BTreeMap<String, Amount>,
+    charged_ms: u64,
+}
+
+fn key(worker: &NodeId) -> [u8; 8] {
+    let hash = blake3::hash(worker.as_str().as_bytes());
+    std::array::from_fn(|at| hash.as_bytes()[at])
+}
+
+impl Books {
+    pub(super) fn receipt(&self, worker: &NodeId) -> Option<Receipt> {
+        self.receipts.get(&key(worker)).map(|it| it.0)
+    }
+
+    /// Records the response of a worker that was sent its [`receipt`](Self::receipt).
+    pub(super) fn record(
+        &mut self,
+        now_ms: u64,
+        worker: &NodeId,
+        statement: Option<Statement>,
+        month: &mut Charges,
+    ) {
+        self.receipts.remove(&key(worker));
+        let Some((receipt, charges)) = statement else { return };
+        if self.receipts.len() >= RECEIPTS_MAX {
+            let oldest = self.receipts.iter().min_by_key(|(_, (_, day))| *day).map(|(key, _)| *key);
+            self.receipts.retain(|key, _| Some(*key) != oldest);
+        }
+        self.receipts.insert(key(worker), (receipt, now_ms / DAY_MS));
+        charges.0.iter().for_each(|(user, charge)| month.add(user, *charge));
+    }
+
+    /// Charges the jobs up to now, and notes their current resources.
+    pub(super) fn advance(&mut self, now_ms: u64, jobs: BTreeMap<String, Amount>, month: &mut Charges) {
+        self.receipts.retain(|_, (_, day)| *day + RECEIPT_DAYS >= now_ms / DAY_MS);
+        let time = Duration::from_millis(now_ms.saturating_sub(self.charged_ms).min(GAP_MS_MAX));
+        self.jobs.iter().for_each(|(user, amount)| month.add(user, Charge::new(*amount, time, 0)));
+        // A control node whose clock is a little behind must not have the same time charged again.
+        let is_behind = (now_ms..now_ms + GAP_MS_MAX).contains(&self.charged_ms);
+        if !is_behind && !jobs.is_empty() {
+            self.charged_ms = now_ms;
+        }
+        self.jobs = jobs;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CORE: Amount = Amount { cores: 1_000, gpus: 500 };
+
+    #[test]
+    fn each_charge_counts_once_although_readers_overlap_and_die() {
+        let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(1));
+        let (mut random, mut meter, mut charged) = (fastrand::Rng::with_seed(0), Meter::default(), 0);
+        // Each version of the books has its revision. A reader starts from any recent one.
+        let (mut versions, mut writes) = (vec![(0, Books::default(), Charges::default())], Vec::new());
+        for is_faulty in (0..2_003).map(|step| step < 2_000) {
+            if is_faulty && random.u8(..4) == 0 {
+                meter.open.add("ann", Charge::new(CORE, Duration::from_secs(1), 1));
+                charged += 1;
+            }
+            let lag = if is_faulty { random.usize(..versions.len().min(3)) } else { 0 };
+            let (revision, mut books, mut month) = versions[versions.len() - 1 - lag].clone();
+            let reading = meter.read(generation, books.receipt(&worker));
+            books.record(0, &worker, reading.statement, &mut month);
+            writes.push((revision + 1, books, month));
+            while !writes.is_empty() && (!is_faulty || random.bool()) {
+                let write = writes.swap_remove(random.usize(..writes.len()));
+                let is_lost = is_faulty && random.bool();
+                versions.extend((write.0 == versions.len() && !is_lost).then_some(write));
+            }
+        }
+        let expected = Charge { core_us: charged * 1_000_000, gpu_us: charged * 500_000, cpu_us: charged };
+        assert_eq!(versions.last().unwrap().2.0["ann"], expected);
+    }
+
+    #[test]
+    fn jobs_are_charged_once_by_nodes_whose_clocks_differ() {
+        let (mut books, mut month) = (Books::default(), Charges::default());
+        for seconds in [1_000, 990, 1_010, 1_000, 1_020] {
+            books.advance(seconds * 1_000, [("ann".to_owned(), CORE)].into(), &mut month);
+        }
+        for seconds in [1_030, 1_100] {
+            books.advance(seconds * 1_000, BTreeMap::new(), &mut month);
+        }
+        assert_eq!(month.0["ann"].core_us, 30_000_000);
+    }
+}

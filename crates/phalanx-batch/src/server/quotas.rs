@@ -1,0 +1,91 @@
+//! Serves the requests about quotas, and refuses the work that a quota would never let run.
+
+use phalanx_base::TimeSpan;
+use phalanx_node::internal::Write;
+
+use super::session::Session;
+use crate::backend::Response;
+use crate::catalog::Group;
+use crate::error::{BatchError, BatchErrorKind};
+use crate::model::{BatchState, Spec};
+use crate::quota_model::{Quota, TABLE, TIMEOUT_MAX, USER_BYTES_MAX, USERS_MAX};
+
+impl Session {
+    pub(super) async fn quotas(&self) -> Result<Response, BatchError> {
+        self.parts.catalog.check_supported().await?;
+        Ok(Response::Quotas(Quota::list(&self.parts.monitor.records)))
+    }
+
+    pub(super) async fn set_quota(&self, user: &str, quota: Option<Quota>) -> Result<Response, BatchError> {
+        if !self.principal.is_admin() {
+            return Err(BatchError::new(BatchErrorKind::Denied, "only an admin may change a quota"));
+        } else if user.is_empty() || user.len() > USER_BYTES_MAX || user.contains(char::is_control) {
+            let message = format!("a user's name has 1 to {USER_BYTES_MAX} bytes, and no control characters");
+            return Err(BatchError::invalid(message));
+        }
+        self.parts.catalog.check_supported().await?;
+        self.require_upgrade("a quota").await?;
+        let write = match quota {
+            Some(quota) => {
+                self.check_new_quota(user, &quota).map(|()| Write::new().put(TABLE, user, quota.encode()))?
+            }
+            None => Write::new().delete(TABLE, user),
+        };
+        self.parts
+            .monitor
+            .records
+            .commit(write)
+            .await
+            .map(|_| Response::Done)
+            .map_err(BatchError::unavailable)
+    }
+
+    fn check_new_quota(&self, user: &str, quota: &Quota) -> Result<(), BatchError> {
+        let (known, actual) =
+            (Quota::list(&self.parts.monitor.records), self.parts.certificates.user_of(user));
+        let problem = if actual != user {
+            format!("{user} is a login of the user {actual}; set the quota of {actual}")
+        } else if quota.timeout.is_some_and(|time| time.is_zero() || time > TIMEOUT_MAX) {
+            "the timeout must be more than zero, and at most 365 days".to_owned()
+        } else if known.len() >= USERS_MAX && !known.contains_key(user) {
+            format!("a cluster may have {USERS_MAX} quotas; remove some, and use the default quota")
+        } else {
+            return Ok(());
+        };
+        Err(BatchError::invalid(problem))
+    }
+
+    /// Checks a new batch against the principal's quota, and then against the workers. Returns the warnings.
+    pub(super) async fn check_fit(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
+        let user = self.principal.name();
+        let quota = self.parts.catalog.quota(user);
+        quota.check_needs(user, "an item", &spec.needs)?;
+        quota.check_settings(user, spec.priority, spec.timeout)?;
+        let mut warnings = self.parts.schedulers.check(&quota.apply(spec.clone())).await?;
+        let limit = quota.timeout.filter(|_| spec.timeout.is_none()).map(TimeSpan);
+        warnings
+            .extend(limit.map(|limit| format!("the quota of {user} gives each item a timeout of {limit}")));
+        Ok(warnings)
+    }
+
+    /// Checks that a retry does not give a user too many unfinished batches.
+    pub(super) fn check_reopening(&self, whole: &Group) -> Result<(), BatchError> {
+        match whole.state().is_finished() && whole.state() != BatchState::Succeeded {
+            true => self.parts.catalog.check_count(&whole.first().header.owner, whole.name()),
+            false => Ok(()),
+        }
+    }
+
+    /// Checks a retry that keeps the settings, which may be older than the quota.
+    pub(super) fn check_retry(&self, whole: &Group) -> Result<(), BatchError> {
+        for (_, stored) in whole.members.iter().filter(|(_, it)| it.entry.state() != BatchState::Succeeded) {
+            let header = &stored.entry.header;
+            self.parts.catalog.quota(&header.owner).check_needs(
+                &header.owner,
+                "an item",
+                &header.spec.needs,
+            )?;
+        }
+        self.check_reopening(whole)
+    }
+}
