@@ -118,7 +118,7 @@ fn all_nodes_detect_a_failure_and_eviction_changes_the_roster_once() {
             .filter(|(_, node, event)| *node == id(observer) && matches!(event, MemberEvent::Updated(_)));
         let times: Vec<_> = updates.map(|(at, ..)| *at - killed).collect();
         assert_eq!(times.len(), 1, "{observer}: {times:?}");
-        assert!(times[0] >= seconds(34) && times[0] <= seconds(39), "{observer}: {times:?}");
+        assert!(times[0] >= seconds(24) && times[0] <= seconds(29), "{observer}: {times:?}");
     }
     assert_eq!(cluster.renewals(), 0);
 }
