@@ -92,7 +92,7 @@ async fn forked_and_spawned_programs_lead_a_group_and_have_only_the_standard_str
     let directory = tempfile::tempdir().unwrap();
     let workers = [("forked", r#"exec "$@""#), ("spawned", r#"exec env EARLY_THREAD=1 "$@""#)]
         .map(|(name, script)| (name, policy_with_wrapper(&directory.path().join(name), script)));
-    let fixture = Fixture::start("launcher-c", directory.path().to_owned(), workers).await;
+    let fixture = Box::pin(Fixture::start("launcher-c", directory.path().to_owned(), workers)).await;
     let script = "read pid _ _ _ group _ </proc/$$/stat; [ $pid = $group ] && ls -1 /proc/self/fd >&2";
     for worker in ["forked", "spawned"] {
         for program in [shell(script), shell(script).terminal(24, 80)] {

@@ -21,7 +21,7 @@ const NAME_BYTES_MAX: usize = 32;
 
 const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
 
-  up [--program PATH] [--allow-programs LIST] [--store-files SIZE] [--no-strict-state] [FLAG]…
+  up [--program PATH] [--allow-programs LIST] [--store-files SIZE] [--no-strict-state] [--shared] [FLAG]…
                               start the lab; each FLAG goes to `phalanx init` on the control nodes
   status                      list the hosts
   down                        remove the lab with all its processes and files
@@ -84,6 +84,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             worker_flags.extend(
                 take_option(&mut flags, "--store-files")?.iter().flat_map(|size| ["--store-files", size]),
             );
+            worker_flags.extend(flags.iter().chain(&command).copied().find(|flag| *flag == "--shared"));
             lab.up(&program, &worker_flags, &[flags, command].concat())?.cancel();
             lab.print_status()?;
         }

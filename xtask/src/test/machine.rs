@@ -40,7 +40,16 @@ const CAPABILITIES: &[Capability] = &[
     Capability {
         is_available: can_mount,
         skip_reason: "cannot mount a file system (run as root)",
-        tests: &[Tests::Binary("disks"), Tests::Within("files::resume::a_full_disk")],
+        tests: &[
+            Tests::Binary("disks"),
+            Tests::Within("files::resume::a_full_disk"),
+            Tests::Within("isolation::item_runs_again"),
+        ],
+    },
+    Capability {
+        is_available: has_landlock,
+        skip_reason: "cannot use Landlock (needs Linux 5.19, and perl to detect it)",
+        tests: &[Tests::Within("isolation::landlock"), Tests::Within("resources::landlock")],
     },
     Capability {
         is_available: can_create_cgroups,
@@ -97,6 +106,11 @@ fn can_translate_addresses() -> bool {
                  && iptables -t nat -A POSTROUTING -j MASQUERADE \
                  && iptables -t nat -A PREROUTING -p udp --dport 7000 -j DNAT --to-destination 10.0.2.15";
     succeeds(Process::new("unshare").args(["--net", "sh", "-c", route]))
+}
+
+/// Returns whether `landlock_create_ruleset` reports version 2 or later.
+fn has_landlock() -> bool {
+    succeeds(Process::new("perl").args(["-e", "exit(syscall(444, 0, 0, 1) < 2)"]))
 }
 
 /// Returns whether a file system can be mounted, by trying it in a temporary mount namespace.

@@ -45,7 +45,7 @@ impl Handlers {
         #[cfg(feature = "process")]
         let (programs, python) = match &allowed.process {
             Some(allowed) => {
-                let programs = process(allowed)?;
+                let programs = process(allowed, settings)?;
                 let python = Box::pin(python(allowed, &programs)).await?;
                 (Some(programs).filter(|_| !allowed.programs.is_empty() || allowed.uv.is_some()), python)
             }
@@ -78,15 +78,26 @@ impl Handlers {
 
     /// Adds the labels that describe the drivers to the configured ones.
     pub(super) fn labels(&self, settings: &Settings) -> Result<phalanx::Labels, Failure> {
+        #[cfg(not(feature = "process"))]
+        let values: [(&str, Option<&str>); 0] = [];
         #[cfg(feature = "process")]
-        if let Some(python) = self.python.as_ref().filter(|it| !it.version().is_empty()) {
-            let label =
-                phalanx_base::Item::new("python").and_then(|it| it.with_value("python", python.version()));
-            let mut labels = settings.labels.clone();
+        let values = [
+            ("python", self.python.as_ref().map(|it| it.version()).filter(|it| !it.is_empty())),
+            (
+                "isolation",
+                settings
+                    .drivers
+                    .isolation
+                    .as_ref()
+                    .map(|_| drivers::process::IsolationLevel::detect().name()),
+            ),
+        ];
+        let mut labels = settings.labels.clone();
+        for (name, value) in values.into_iter().filter_map(|(name, value)| Some((name, value?))) {
+            let label = phalanx_base::Item::new(name).and_then(|it| it.with_value(name, value));
             labels.update(label.map_err(Failure::usage)?).map_err(Failure::usage)?;
-            return Ok(labels);
         }
-        Ok(settings.labels.clone())
+        Ok(labels)
     }
 }
 
@@ -97,7 +108,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
     _allowed.files.as_ref().map(files).transpose()?;
     #[cfg(feature = "process")]
     if let Some(allowed) = &_allowed.process {
-        process_policy(allowed)?.verify().map_err(|error| policy_failure(allowed, &error))?;
+        process_policy(allowed, settings)?.verify().map_err(|error| policy_failure(allowed, &error))?;
     }
     #[cfg(feature = "wasm")]
     _allowed.wasm.as_ref().map(wasm_policy).transpose()?;
@@ -154,8 +165,11 @@ fn files(allowed: &crate::config::FilesSettings) -> Result<drivers::files::FileS
 }
 
 #[cfg(feature = "process")]
-fn process(allowed: &crate::config::ProcessSettings) -> Result<drivers::process::Programs, Failure> {
-    let programs = drivers::process::Programs::new(process_policy(allowed)?);
+fn process(
+    allowed: &crate::config::ProcessSettings,
+    settings: &Settings,
+) -> Result<drivers::process::Programs, Failure> {
+    let programs = drivers::process::Programs::new(process_policy(allowed, settings)?);
     programs.map_err(|error| policy_failure(allowed, &error))
 }
 
@@ -208,8 +222,11 @@ fn policy_failure(
 }
 
 #[cfg(feature = "process")]
-fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::process::Policy, Failure> {
-    use drivers::process::{Limits, Policy, Supervisor};
+fn process_policy(
+    allowed: &crate::config::ProcessSettings,
+    settings: &Settings,
+) -> Result<drivers::process::Policy, Failure> {
+    use drivers::process::{Isolation, IsolationLevel, Limits, Policy, Supervisor};
     let limits = Limits {
         memory_bytes: allowed.memory_bytes_max,
         processes: allowed.processes_max,
@@ -257,6 +274,23 @@ fn process_policy(allowed: &crate::config::ProcessSettings) -> Result<drivers::p
     }
     if let Some(cgroup) = &allowed.cgroup {
         policy = policy.cgroup(cgroup);
+    }
+    if let Some(isolation) = &settings.drivers.isolation {
+        if IsolationLevel::detect() == IsolationLevel::Limits {
+            let problem = "drivers.process.isolation cannot restrict file access: use Linux 5.19 or later, with \
+                 landlock in /sys/kernel/security/lsm, and allow its system calls";
+            if isolation.is_required {
+                return Err(Failure::usage(problem));
+            }
+            tracing::warn!("{problem}");
+        }
+        let mut hidden = [&isolation.hidden[..], std::slice::from_ref(&settings.socket)].concat();
+        // The same user may have a second node, and logins beside its configuration.
+        for (_, node) in crate::installation::own_nodes() {
+            hidden.extend(node.config.parent().filter(|_| !node.is_system).map(Into::into));
+            hidden.extend([node.credential, node.data]);
+        }
+        policy = policy.isolate(Isolation { writable: isolation.writable.clone(), hidden });
     }
     Ok(policy)
 }

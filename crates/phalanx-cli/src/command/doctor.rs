@@ -28,6 +28,9 @@ impl Arguments {
         if facts.should_be_strict() && !is_dev {
             errln!("note: {}", super::state::STRICT_ADVICE);
         }
+        if let Some(advice) = facts.sharing_advice() {
+            errln!("note: {advice}");
+        }
         match findings.iter().filter(|finding| !finding.past).count() {
             0 => Ok(()),
             1 => Err(Failure::new(Exit::Failed, "found 1 problem")),

@@ -75,17 +75,18 @@ pub(crate) struct Workers {
 
 impl Workers {
     async fn run(self) -> Result<(), Failure> {
-        let Self { within, count, reach, out, systemd, temporary, allowance, target, format } = self;
+        let Self { within, count, reach, out, systemd, temporary, mut allowance, target, format } = self;
         let validate = if temporary { join_token_lifetime } else { invitation_lifetime };
         validate(Some(Text(within))).map_err(|error| Failure::usage(format!("--{error}")))?;
         let is_stdout = out.as_deref() == Some(Path::new("-"));
         let file = out.filter(|_| !is_stdout).map(InvitationFile::create).transpose()?;
+        let runs_as_user = temporary && allowance == Allowance::default();
+        allowance.inherit_sharing(&target).await?;
         let request =
             InviteWorkers { within: Some(Text(within)), count, reach: reach.into_iter().map(Text).collect() };
         let InvitationView { invitation, name, until, .. } = target.invoke(request).await?;
         let token = Zeroizing::new(invitation);
         let mut summary = json!({"name": name, "until": until, "count": count});
-        let runs_as_user = temporary && allowance == Allowance::default();
         let line = match file {
             None if is_stdout => return print_unescaped(&format!("{}\n", *token)),
             None => {
@@ -122,6 +123,9 @@ impl Workers {
 pub(crate) struct Operator {
     /// Name of the operator, as it will appear in the audit log
     name: NodeId,
+    /// User who owns this login's work; several logins can be one user [default: as before, or NAME]
+    #[arg(long)]
+    user: Option<NodeId>,
     /// Role of the operator: read, logs, run or admin
     #[arg(long, alias = "may", value_name = "ROLE")]
     role: OperatorRole,
@@ -161,13 +165,20 @@ struct InvitationOptions {
 impl Invite {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Operator(Operator { name, role, classes, options }) => {
+            Self::Operator(Operator { name, user, role, classes, options }) => {
                 // Report invalid classes before creating the file.
                 permissions(role, &classes)?;
                 let recipient = format!("{name}, who runs `phalanx login FILE`");
-                let (name, role) = (Text(name), Text(role));
+                let (name, user, role) = (Text(name), user.map(Text), Text(role));
                 options
-                    .run(&recipient, |within, reach| InviteOperator { name, role, classes, within, reach })
+                    .run(&recipient, |within, reach| InviteOperator {
+                        name,
+                        user,
+                        role,
+                        classes,
+                        within,
+                        reach,
+                    })
                     .await
             }
             Self::Worker(Worker { name, options }) => {

@@ -5,7 +5,9 @@ use std::num::NonZeroU32;
 use clap::Args;
 use phalanx_operator::forms::TimeSpan;
 
+use crate::exit::Failure;
 use crate::output::plural;
+use crate::target::Target;
 
 /// The options that say what a node lets the cluster run
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -19,9 +21,19 @@ pub(crate) struct Allowance {
     /// Allow Python functions and commands, in environments that uv builds, and thus any program
     #[arg(long)]
     pub(crate) allow_python: bool,
+    /// Set the node up for a team: isolate programs from each other, and let only a job's owner change it
+    #[arg(long)]
+    pub(crate) shared: bool,
 }
 
 impl Allowance {
+    /// Adds `--shared` if a node of the cluster isolates programs.
+    pub(crate) async fn inherit_sharing(&mut self, target: &Target) -> Result<(), Failure> {
+        let nodes = target.connect().await?.nodes().await?.nodes;
+        self.shared |= nodes.iter().any(|node| node.labels.item("isolation").is_some());
+        Ok(())
+    }
+
     /// Returns what is allowed, as the object of a sentence.
     pub(crate) fn describe(&self) -> String {
         let programs = match (&self.allow_programs[..], self.allow_uploads) {
@@ -42,6 +54,9 @@ impl Allowance {
     /// Returns `command` with the flags that allow the same.
     pub(crate) fn appended_to(&self, command: &str) -> String {
         let mut line = command.to_owned();
+        if self.shared {
+            line += " --shared";
+        }
         if !self.allow_programs.is_empty() {
             line += &format!(" --allow-programs {}", shell_word(&self.allow_programs.join(",")));
         }
@@ -81,8 +96,9 @@ mod tests {
         assert_eq!(Allowance::default().join_line("T", false), "phalanx init --join T");
         let allow_programs = vec!["gzip".to_owned(), "/opt/it's $HOME".to_owned()];
         assert_eq!(
-            Allowance { allow_programs, allow_uploads: true, allow_python: true }.join_line("T", true),
-            r"sudo phalanx init --systemd --allow-programs 'gzip,/opt/it'\''s $HOME' --allow-uploads --allow-python --join T"
+            Allowance { allow_programs, allow_uploads: true, allow_python: true, shared: true }
+                .join_line("T", true),
+            r"sudo phalanx init --systemd --shared --allow-programs 'gzip,/opt/it'\''s $HOME' --allow-uploads --allow-python --join T"
         );
     }
 }

@@ -154,6 +154,10 @@ impl Arguments {
         for program in &self.allowance.allow_programs {
             keys.set("drivers.process.programs", program);
         }
+        if self.allowance.shared {
+            keys.set("drivers.process.isolation", "auto");
+            keys.set("drivers.process.hidden", std::path::absolute(&self.join_file)?.display());
+        }
         keys.set("drivers.process.run-uploads", self.allowance.allow_uploads);
         keys.set("drivers.process.roots", scratch.items().display());
         keys.set("drivers.process.no-new-privileges", true);

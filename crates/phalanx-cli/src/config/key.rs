@@ -188,6 +188,12 @@ pub(crate) const KEYS: &[Key] = &[
         "Web origins that may use the HTTP API, including this node's own origin behind a proxy",
     ),
     one(
+        "enforce-ownership",
+        "BOOL",
+        None,
+        "Let only its owner or an admin change a job or task, in the whole cluster; false turns that off again",
+    ),
+    one(
         "audit",
         "MODE",
         Some("log"),
@@ -395,6 +401,14 @@ pub(crate) const KEYS: &[Key] = &[
         "Allow the artifacts of jobs, and executing the uploads of batches, and thus any program",
     ),
     one("drivers.process.item-bytes-max", "BYTES", Some("64GiB"), "Disk space that one batch item may use"),
+    one(
+        "drivers.process.isolation",
+        "MODE",
+        Some("off"),
+        "Protect users from each other's programs: off, auto (as far as the kernel can) or required",
+    ),
+    many("drivers.process.writable", "PATH", "Further paths that isolated programs may write, such as /tmp"),
+    many("drivers.process.hidden", "PATH", "Further paths that isolated programs may not read"),
     one("drivers.process.user", "USER", None, "User to run programs as: a name, or UID:GID; requires root"),
     one(
         "drivers.process.no-new-privileges",

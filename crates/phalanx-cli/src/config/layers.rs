@@ -53,7 +53,7 @@ pub(crate) struct Entry {
 pub(crate) struct Layers {
     given: BTreeMap<&'static str, Entry>,
     /// The configuration file that was read last.
-    file: Option<PathBuf>,
+    pub(super) file: Option<PathBuf>,
     /// Warnings about environment variables that override the file, by key.
     overrides: BTreeMap<&'static str, String>,
 }

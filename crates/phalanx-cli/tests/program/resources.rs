@@ -40,3 +40,17 @@ fn configured_resources_are_reserved_and_shown() {
     assert!(run(&["worker-1", "--needs", "cores=48"]).exits_with(1).err.contains("has only cores=2"));
     run(&["--needs", "cores=-1"]).exits_with(2);
 }
+
+#[test]
+fn landlock_confines_tasks_and_join_lines_inherit_it() {
+    let mut env = TestEnv::new();
+    env.variables.push(("PHALANX_DRIVERS_PROCESS_ISOLATION", "required".to_owned()));
+    let cluster = Cluster::start(&env);
+    assert!(cluster.cli(&["node", "describe", "worker-1"]).exits_with(0).out.contains("isolation="));
+    assert!(cluster.cli(&["invite", "workers"]).exits_with(0).out.contains("init --shared"));
+    let run = |script: &str| env.run(&via_control(&["exec", "worker-1"], &["sh", "-c", script]));
+    run("echo kept > file && mktemp").exits_with(0);
+    assert_eq!(run("cat file; ls -A $TMPDIR").exits_with(0).out, "kept\n");
+    let denied = run(&format!("cat {}", env.path("worker.toml").display())).exits_with(1);
+    assert!(denied.err.contains("drivers.process.writable"), "{}", denied.err);
+}

@@ -35,7 +35,8 @@ pub(crate) struct Capture {
     streams: Arc<Streams>,
     partial_files: Collected,
     stdout_file: Option<Bytes>,
-    tail: Vec<u8>,
+    /// The end of standard error.
+    pub(crate) tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
     pub(crate) is_provisional: bool,
     bytes_max: u64,

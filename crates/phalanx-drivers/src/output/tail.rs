@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use super::{LAST_LINE_BYTES_MAX, LAST_LINES, Stream};
 
 /// The last lines of stdout and stderr, in the order in which they were completed.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Tail {
     lines: VecDeque<Vec<u8>>,
     /// The incomplete last line of each stream.

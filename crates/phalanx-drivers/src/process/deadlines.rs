@@ -7,34 +7,20 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{sleep, spawn};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use phalanx_jobs::DISCONNECT_GRACE;
 use rustix::process::Signal;
-use rustix::time::{ClockId, clock_gettime};
 
 use super::protocol::{Deadlines, Expiry, Lease};
 use super::tree::Tree;
-use crate::timeout::{DEFAULT_GRACE, milliseconds};
+use crate::timeout::{DEFAULT_GRACE, boot_time_ms, milliseconds, now_ms};
 
 /// The longest sleep between clock readings, because a sleep does not count time spent in suspend.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 
-fn now_ms() -> u64 {
-    milliseconds(Duration::try_from(clock_gettime(ClockId::Boottime)).unwrap_or_default())
-}
-
 pub(super) fn in_boot_time(lease: phalanx_jobs::internal::Lease) -> Lease {
     Lease { expires_ms: boot_time_ms(lease.expires_at), is_granted: lease.is_granted }
-}
-
-/// Converts an instant of this process to `CLOCK_BOOTTIME`.
-fn boot_time_ms(at: Instant) -> u64 {
-    // Read `CLOCK_BOOTTIME` first, so that a stall between the two readings makes the result earlier, never
-    // later.
-    let (now_ms, now) = (now_ms(), tokio::time::Instant::now().into_std());
-    let (ahead, behind) = (at.saturating_duration_since(now), now.saturating_duration_since(at));
-    now_ms.saturating_add(milliseconds(ahead)).saturating_sub(milliseconds(behind))
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -11,7 +11,11 @@ use super::{items, launch, supervision};
 /// For each program that it runs, a worker starts another instance of its own executable with a special
 /// argument. In such an instance, this function runs the supervisor and never returns. Otherwise it returns
 /// immediately.
+///
+/// The Docker driver starts the watchdogs of containers that have a deadline in the same way.
 pub fn supervise_if_asked() {
+    #[cfg(feature = "docker")]
+    crate::docker::watchdog::watch_if_asked();
     let code = match std::env::args_os().nth(1) {
         Some(argument) if argument == SUPERVISE => {
             let no_new_privileges =

@@ -22,7 +22,7 @@ use super::emitter::EventEmitter;
 use super::exit::{address_space_hint, end_reason};
 use super::flow::serve;
 use super::health_check::{Health, HealthChecker};
-use super::items::artifacts::{Artifacts, TaskFiles};
+use super::items::artifacts::{Artifacts, TaskFiles, task_sandbox};
 use super::items::{Interpreters, ProcessLauncher};
 use super::live::{LiveTask, Tasks};
 use super::log::{Limit, read_page};
@@ -31,7 +31,7 @@ use super::monitor::{NewProgram, TaskSettings, TaskStart};
 use super::parent::ParentCgroup;
 use super::policy::{Permit, Policy, PolicyError};
 use super::protocol::{Deadlines, Ended, Launch, Resources, StartSpec};
-use super::record::Record;
+use super::record::{RESERVATION, Record};
 use super::retention::{CreateDirError, RetentionLimits};
 use super::supervision::OUTPUT_STEP;
 use super::supervisor::{SupervisorHandle, deadlines};
@@ -140,6 +140,7 @@ impl Programs {
         let _permit = self.free.try_acquire();
         self.ports.report(cx, run.health().is_some()).await;
         let _files = self.artifacts.resume(cx, &run).await;
+        let _temporary = self.artifacts.resume_temporary(cx).await;
         readopt::resume(&self.shared, cx, run).await
     }
 
@@ -154,6 +155,7 @@ impl Programs {
             ports::take_options(&self.ports, cx, &mut run)?;
         let too_many = ProcessError::TooMany(self.shared.policy.programs_max);
         let _permit = self.free.try_acquire().map_err(|_| too_many)?;
+        let _temporary = self.artifacts.isolate(cx, &mut run, &options).await?;
         let files = self.artifacts.stage(cx, &mut run, &mut options).await?;
         let (shared, name) = (self.shared.clone(), task_dir::name(cx.id()));
         let kept_task = (run.when_agent_ends == WhenAgentEnds::Keep).then(|| cx.clone());
@@ -162,15 +164,21 @@ impl Programs {
         let task = TaskSettings { stdin_waiting, has_terminal, must_succeed: run.must_succeed };
         let per_second = self.shared.event_rate_limit(&run);
         let record =
-            kept_task.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned()));
+            kept_task.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned(), cx.user()));
         let prepared = cx
             .blocking(move || shared.prepare(name, run, options, record))
             .await
             .map_err(|error| panicked(&error))??;
         let Prepared { registered, mut begin, in_force, live, health, _secret_files } = prepared;
+        if let Some(kept) = kept_task.clone().filter(|cx| !cx.reservation().is_empty()) {
+            let path = self.shared.policy.logs.join(&registered.name).join(RESERVATION);
+            let write = move || std::io::Write::write_all(&mut crate::private::create(&path)?, kept.reservation());
+            cx.blocking(write).await.map_err(|error| panicked(&error))?.map_err(|error| disk(&error))?;
+        }
         let (checks, known) = (HealthChecker::new(&registered, cx, health), live.clone());
         self.shared.report_limits(cx, &in_force).await;
         task_variables::add(cx, &mut begin.launch.environment);
+        begin.sandbox = task_sandbox(&self.shared.policy, cx, &begin.launch.working_directory);
         begin.deadlines = deadlines(cx, time_limit);
         let (directory, is_kept) = (begin.directory.clone(), kept_task.is_some());
         if is_kept {
@@ -226,6 +234,14 @@ impl JobHandler<Process> for Programs {
 
     fn launcher(&self) -> Option<Arc<dyn Launcher>> {
         Some(self.launcher.clone())
+    }
+
+    fn kept_user(&self, task: &TaskId) -> Option<String> {
+        Record::read_user(&self.shared.policy.logs.join(task_dir::name(task)))
+    }
+
+    fn kept_reservation(&self, task: &TaskId) -> Vec<u8> {
+        std::fs::read(self.shared.policy.logs.join(task_dir::name(task)).join(RESERVATION)).unwrap_or_default()
     }
 
     async fn kept(&self) -> Vec<Kept<Process>> {
@@ -355,7 +371,7 @@ impl Shared {
         name: String,
         mut run: Run,
         options: RunOptions,
-        keep: Option<(TaskId, OnDisconnect, Option<Instance>)>,
+        keep: Option<(TaskId, OnDisconnect, Option<Instance>, Option<String>)>,
     ) -> Result<Prepared, ProcessError> {
         let written = SecretStore::new(&self.policy.logs).write(&name, &options.secrets, self.policy.user);
         let mut secret_files = written.map_err(|error| ProcessError::CannotStart(error.to_string()))?;
@@ -368,7 +384,8 @@ impl Shared {
             None => Cgroups::default(),
         };
         let registered = Registered { shared: self.clone(), name, groups };
-        if let Some((task, on_disconnect, instance)) = keep {
+        if let Some((task, on_disconnect, instance, user)) = keep {
+            Record::write_user(&directory, user).map_err(|error| disk(&error))?;
             let run = run.to_kept(options.health).named_ports(&options.ports);
             let groups = registered.groups.directories.clone();
             let record = Record { task, on_disconnect, instance, run, groups };
@@ -443,6 +460,8 @@ impl Shared {
             deadlines: Deadlines::default(),
             user_groups: self.policy.user_groups.clone(),
             mask: Mask::default(),
+            sandbox: None,
+            sampled_limits: Some(self.policy.sampled_limits(permit.limits, groups)),
             directory,
         }
     }
@@ -482,7 +501,7 @@ impl Shared {
         }
         let InForce { limits, processes, cpu_percent, .. } = *in_force;
         let requested = [
-            ("processes", limits.processes, processes),
+            ("processes", limits.processes.filter(|_| self.policy.isolation.is_none()), processes),
             ("cpu-percent", limits.cpu_percent.map(u64::from), cpu_percent),
         ];
         for (name, value, means) in requested {

@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::cgroup::Cgroups;
 use super::class::{Process, ProcessError, Run};
 use super::handler::{Registered, Shared, panicked};
+use super::items::artifacts::task_sandbox;
 use super::protocol::{Ended, Report, Request, StartSpec};
 use super::supervisor::SupervisorHandle;
 use crate::health::{HealthCheck, HealthTracker, Probe, run_probe, timeout_message};
@@ -164,7 +165,10 @@ impl HealthChecker {
         let groups = self.groups.clone();
         let prepared = self.cx.blocking(move || prepare(&shared, run, &directory, &groups)).await;
         let begin = match prepared.map_err(|error| panicked(&error)).flatten() {
-            Ok(begin) => StartSpec { mask, ..begin },
+            Ok(begin) => {
+                let sandbox = task_sandbox(&self.shared.policy, &self.cx, &begin.launch.working_directory);
+                StartSpec { mask, sandbox, ..begin }
+            }
             Err(ProcessError::Disk(why)) => return Err(Inconclusive(why)),
             Err(error) => return Ok(Err(error.to_string())),
         };

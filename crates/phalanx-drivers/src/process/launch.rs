@@ -17,6 +17,7 @@ use rustix::process::{
 use rustix::stdio::{stderr, stdin, stdout};
 use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 
+use super::isolation::Sandbox;
 use super::protocol::{Launch, Resources, read};
 use super::{inheritance, orphans, task_dir, terminal};
 use crate::private;
@@ -30,10 +31,14 @@ pub(super) fn run() -> i32 {
     // The kernel kills the program when the supervisor dies.
     let supervisor = getppid();
     let dies_too = set_parent_process_death_signal(Some(Signal::KILL));
-    let Ok(Some((launch, groups))) = read::<(Launch, Vec<u32>)>(&mut Unbuffered) else { return FAILED };
+    let Ok(Some((launch, groups, sandbox))) = read::<(Launch, Vec<u32>, Option<Sandbox>)>(&mut Unbuffered)
+    else {
+        return FAILED;
+    };
     // Open this first, because the process may switch to another user.
     let Ok(mut report) = private::create(&launch.error_file) else { return FAILED };
-    let error = match dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, &groups, supervisor)) {
+    let prepared = dies_too.map_err(io::Error::from).and_then(|()| prepare(&launch, &groups, supervisor));
+    let error = match prepared.and_then(|()| sandbox.iter().try_for_each(Sandbox::enter)) {
         Ok(()) => exec_program(launch),
         Err(error) => error,
     };

@@ -46,7 +46,8 @@ pub enum Means {
     Cgroup,
     /// A per-process resource limit (rlimit).
     Rlimit,
-    /// The limit is not enforced, because it is unset or this worker cannot enforce it.
+    /// The kernel does not enforce the limit, because it is unset or needs a cgroup. A worker that isolates programs
+    /// still kills one that it finds above its memory or process limit.
     Nothing,
 }
 

@@ -12,6 +12,60 @@
 //!
 //! This driver is not a sandbox. An allowed program can do anything that its user can, restricted only by
 //! [`Policy::run_as`] and the resource limits.
+//!
+//! # Example
+//!
+//! ```no_run
+//! use std::time::Duration;
+//! use phalanx_drivers::process::{
+//!     Limits, Policy, PolicyError, ProcessError, Programs, Run, Supervisor, run, supervise_if_asked,
+//! };
+//! use phalanx_jobs::{CallError, WorkerHandle};
+//!
+//! /// Creates the handler for `.job::<Process>(…)`. Anything that the policy does not allow is denied.
+//! fn main() -> Result<(), PolicyError> {
+//!     supervise_if_asked(); // must be the first call in `main`
+//!     let policy = Policy::new("/var/lib/app/programs", Supervisor::ThisProgram)
+//!         .allow_program("gzip")
+//!         .allow_root("/srv/data")
+//!         .limits(Limits { memory_bytes: Some(1 << 30), ..Limits::default() });
+//!     let _programs = Programs::new(policy)?;
+//!     Ok(())
+//! }
+//!
+//! async fn use_it(worker: WorkerHandle) -> Result<(), CallError<ProcessError>> {
+//!     let program = run(&worker, Run::new("gzip").arguments(["--keep", "report.csv"])).await?;
+//!     let page = program.follow(0, Duration::from_secs(10)).await?; // reads the log from offset 0
+//!     println!("{} pieces of output, {:?}", page.chunks.len(), page.state);
+//!     if let Ok(finished) = program.finished().await {
+//!         println!("{}: {:?}", finished.exit, finished.last_lines);
+//!     }
+//!     Ok(())
+//! }
+//! ```
+//!
+//! # Keep a program running across worker restarts
+//!
+//! A program that is started with `keep()` survives the exit or crash of its worker's process. The policy must
+//! permit this with `allow_keeping`. The program's supervisor waits on a socket in the task's directory until
+//! the worker restarts. The worker then resumes the task under the same id, with its input and output. The exit
+//! status is reported even if the program exited while the worker was down. Disk space for the status is
+//! reserved at the start, so a full disk loses it only if the disk was already full then, or if the file system
+//! is copy-on-write.
+//!
+//! Even with `keep()`, a program does not survive a worker restart in these cases:
+//!
+//! - The worker is killed while the program is still starting, before the task has emitted its `Started` event.
+//! - The task had been asked to stop before the worker exited.
+//! - The helper process that watches the program (its supervisor) dies, or the machine reboots.
+//!
+//! After a restart, the worker resumes sending the program's output as task events. It resends the last part of
+//! the earlier output, which may have been lost in transit, so some output may arrive twice. Each piece of
+//! output carries its byte offset, which readers can use to discard duplicates. Output that exceeds the rate
+//! limit for events is only in the task's log.
+//!
+//! Unlike output, the program's exit status is never sent twice. If the worker dies while sending it, the
+//! status appears only in the log.
 
 mod cgroup;
 mod child;
@@ -26,6 +80,7 @@ mod flow;
 mod handler;
 mod health_check;
 mod inheritance;
+mod isolation;
 mod items;
 mod launch;
 mod limits;
@@ -59,6 +114,8 @@ pub use entry::supervise_if_asked;
 pub use environment::CODE as CODE_VARIABLES;
 pub use flow::{Output, OutputError};
 pub use handler::Programs;
+#[doc(hidden)]
+pub use isolation::{Isolation, IsolationLevel};
 pub use items::{Interpreters, Python};
 pub use policy::{Policy, PolicyError};
 pub use supervisor::Supervisor;

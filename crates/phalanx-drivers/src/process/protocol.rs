@@ -15,6 +15,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::class::{Chunk, Exit, TerminalSize};
+use super::isolation::Sandbox;
+use super::isolation::limiter::SampledLimits;
 use crate::output::Mask;
 
 /// The maximum frame size: the largest set of arguments, plus headroom.
@@ -83,6 +85,8 @@ pub(super) struct StartSpec {
     pub(super) user_groups: Vec<u32>,
     /// The secrets to hide in [`Ended::last_lines`].
     pub(super) mask: Mask,
+    pub(super) sandbox: Option<Sandbox>,
+    pub(super) sampled_limits: Option<SampledLimits>,
 }
 
 /// The deadlines at which a supervisor stops its program without a request from the worker.

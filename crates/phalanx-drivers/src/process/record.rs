@@ -15,6 +15,12 @@ use crate::private;
 /// exists until the task's end is reported.
 const KEPT: &str = "kept";
 
+/// The file that names the user who started the task. It is separate, so that the record keeps its released format.
+const USER: &str = "user";
+
+/// The name of the file with the resources that a kept program has reserved.
+pub(super) const RESERVATION: &str = "reservation";
+
 /// The format version, stored as the first byte, so that a build ignores records in another format.
 const VERSION: u8 = 1;
 
@@ -36,6 +42,15 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// Stores the task's user. This precedes [`write`](Self::write), so that no task resumes without its user.
+    pub(super) fn write_user(directory: &Path, user: Option<String>) -> io::Result<()> {
+        user.map_or(Ok(()), |user| private::create(&directory.join(USER))?.write_all(user.as_bytes()))
+    }
+
+    pub(super) fn read_user(directory: &Path) -> Option<String> {
+        io::read_to_string(File::open(directory.join(USER)).ok()?.take(RECORD_BYTES_MAX)).ok()
+    }
+
     /// Writes the record atomically. It is not synced, because no program survives a machine failure.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let mut bytes = vec![VERSION];

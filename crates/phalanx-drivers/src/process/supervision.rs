@@ -29,6 +29,8 @@ use super::child::Child;
 use super::class::{Chunk, Exit, STDIN_WRITES_MAX, Stream};
 use super::deadlines::Watchdog;
 use super::flow::Outlet;
+use super::isolation::limiter::{Excess, Limiter};
+use super::isolation::{DENIAL_HINT, reports_denial};
 use super::log::{CHUNK_BYTES_MAX, LogWriter};
 use super::protocol::{Ended, Expiry, Report, Request, StartSpec, SupervisorStatus, encode, read};
 use super::requests::{RequestHandler, Stdin, listen};
@@ -110,6 +112,17 @@ impl Sink {
         self.with(|state| _ = state.send(report));
     }
 
+    fn ends_with_denial(&self) -> bool {
+        self.with(|state| state.tail.clone()).into_lines().iter().any(|line| reports_denial(line.as_bytes()))
+    }
+
+    fn forward(&self, outlet: Option<&Outlet>, stream: Stream, bytes: &[u8]) {
+        match outlet {
+            Some(outlet) => outlet.send(stream, bytes, || self.output(stream, bytes)),
+            None => self.output(stream, bytes),
+        }
+    }
+
     fn output(&self, stream: Stream, bytes: &[u8]) {
         self.with(|state| {
             state.counts[stream as usize] += bytes.len() as u64;
@@ -182,6 +195,7 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     // Start the child before any thread, so that it can be forked.
     let Child { pid, input, outputs, terminal } = Child::start(begin.terminal)?;
     let tree = Arc::new(Tree::new(pid));
+    let limiter = Limiter::start(begin.sampled_limits.unwrap_or_default())?;
     let worker = sink.clone();
     let watchdog = Watchdog::start(begin.deadlines, tree.clone(), move || worker.send(&Report::Expired));
     sink.send(&Report::Started { pid: tree.pid(), enforces_deadlines: true });
@@ -211,7 +225,13 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     let expiry = watchdog.expiry();
     let is_clear = sweep();
     pumps.wait();
-    let out_of_memory = cgroup::was_out_of_memory(&begin.cgroups);
+    let excess = limiter.take();
+    let out_of_memory =
+        cgroup::was_out_of_memory(&begin.cgroups) || matches!(excess, Some(Excess::Memory { .. }));
+    let is_denied = begin.sandbox.is_some() && !status.success() && sink.ends_with_denial();
+    if let Some(why) = excess.map(|it| it.to_string()).or(is_denied.then(|| DENIAL_HINT.to_owned())) {
+        sink.forward(outlet.as_deref(), Stream::Stderr, format!("phalanx: {why}\n").as_bytes());
+    }
     if is_clear {
         cgroup::Cgroups { directories: begin.cgroups.clone(), ..Default::default() }.clear();
     }
@@ -253,11 +273,7 @@ impl Pumps {
                     Ok(0) => break,
                     Ok(length) => {
                         busy.fetch_add(1, Ordering::SeqCst);
-                        let bytes = &buffer[..length];
-                        match &outlet {
-                            Some(outlet) => outlet.send(stream, bytes, || sink.output(stream, bytes)),
-                            None => sink.output(stream, bytes),
-                        }
+                        sink.forward(outlet.as_deref(), stream, &buffer[..length]);
                         in_step += length as u64;
                         if in_step >= step_bytes {
                             // The time spent forwarding the output counts toward the step.
@@ -301,7 +317,7 @@ fn feed(
 ) -> io::Result<Option<SyncSender<Bytes>>> {
     let terminal = terminal.map(File::try_clone).transpose()?;
     let is_open = begin.stdin_open || terminal.is_some();
-    let launch = encode(&(&begin.launch, &begin.user_groups))?;
+    let launch = encode(&(&begin.launch, &begin.user_groups, &begin.sandbox))?;
     let (writes, to_write) = sync_channel::<Bytes>(STDIN_WRITES_MAX);
     let (stdin, sink) = (stdin.clone(), sink.clone());
     if !is_open {

@@ -23,6 +23,7 @@ struct Stat {
     own_ticks: u64,
     /// The CPU time of the children that the process has waited for.
     reaped_ticks: u64,
+    threads: u64,
     resident_pages: u64,
 }
 
@@ -39,6 +40,7 @@ impl Stat {
             parent: field(4)?,
             own_ticks: field(14)? + field(15)?,
             reaped_ticks: field(16)? + field(17)?,
+            threads: field(20)?,
             resident_pages: field(24)?,
         })
     }
@@ -72,8 +74,35 @@ fn proportional_size(pid: u64) -> Option<u64> {
     let Ok(text) = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")) else {
         return Stat::read(pid).is_none_or(|stat| stat.resident_pages == 0).then_some(0);
     };
-    let line = text.lines().find_map(|line| line.strip_prefix("Pss:"))?;
+    size_field(&text, "Pss:")
+}
+
+fn size_field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+/// Returns the total threads and resident bytes of processes.
+pub(super) fn footprint(processes: &[u64]) -> (u64, u64) {
+    let stats = processes.iter().filter_map(|pid| Stat::read(*pid));
+    stats.fold((0, 0), |sum, it| (sum.0 + it.threads, sum.1 + it.resident_pages * page_size() as u64))
+}
+
+/// Returns the memory of processes without mapped files, which can be evicted. Counting shared pages only once is
+/// costly, so a result up to `exact_above` may be too high.
+pub(super) fn anonymous_memory(processes: &[u64], exact_above: u64) -> u64 {
+    let size = |pid: u64, file: &str, name: &str| {
+        size_field(&String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/{file}")).ok()?), name)
+    };
+    let sizes: Vec<_> = processes.iter().filter_map(|pid| size(*pid, "status", "RssAnon:")).collect();
+    let (total, largest) = (sizes.iter().sum(), sizes.iter().copied().max().unwrap_or_default());
+    if total <= exact_above {
+        return total;
+    }
+    // A fork or an exit during the scan, and a child between `vfork` and `exec`, make pages count twice.
+    let shares = || processes.iter().filter_map(|pid| size(*pid, "smaps_rollup", "Pss_Anon:")).sum::<u64>();
+    let first = shares();
+    largest.max(if first > exact_above { first.min(shares()) } else { first })
 }
 
 /// Measures the descendants of a supervisor, and lists each with its resident bytes. The CPU time includes the
@@ -123,7 +152,7 @@ mod tests {
     #[test]
     fn process_name_does_not_shift_the_fields() {
         let text = "9 (a) R 1 (b) S 7 9 9 0 -1 4194304 90 0 0 0 11 12 13 14 20 0 1 0 555 8192 33 1844";
-        let stat = Stat { parent: 7, own_ticks: 23, reaped_ticks: 27, resident_pages: 33 };
+        let stat = Stat { parent: 7, own_ticks: 23, reaped_ticks: 27, threads: 1, resident_pages: 33 };
         assert_eq!(Stat::parse(text), Some(stat));
         assert_eq!(Stat::parse("9 (a) S 7"), None);
     }

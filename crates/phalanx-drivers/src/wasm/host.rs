@@ -1,4 +1,4 @@
-//! The host functions, which are all that a guest can access. `docs/reference/drivers.md` documents their
+//! The host functions, which are all that a guest can access. The parent module documents their
 //! grants, parameters and results.
 //!
 //! Data is passed as ranges in the guest's memory. An out-of-bounds range terminates the guest. If the range

@@ -7,6 +7,7 @@ mod batch;
 mod cache;
 mod fixture;
 mod handlers;
+mod isolation;
 mod pools;
 mod processes;
 mod security;

@@ -1,6 +1,6 @@
 //! The data that is collected from a cluster for diagnosis.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx::{MetricFamily, MetricValue, NodeId};
 
@@ -43,6 +43,10 @@ pub struct Facts {
     pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
+    /// The owners of the batches and jobs.
+    pub(crate) users: BTreeSet<String>,
+    /// The nodes that run programs without restricting their file access.
+    pub(crate) unisolated: Vec<String>,
     pub(crate) state: super::state::StateFacts,
 }
 
@@ -78,6 +82,21 @@ impl Facts {
     #[must_use]
     pub fn should_be_strict(&self) -> bool {
         self.state.should_be_strict
+    }
+
+    /// Returns a recommendation if several users run work on nodes that do not isolate it.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_advice(&self) -> Option<String> {
+        (self.users.len() > 1 && !self.unisolated.is_empty()).then(|| {
+            format!(
+                "{} users run work, and their programs can read and delete each other's files on {}. Set \
+                 drivers.process.isolation = \"auto\" there, which needs Linux 5.19 with Landlock, and \
+                 enforce-ownership = true on the control nodes.",
+                self.users.len(),
+                super::name_list(&self.unisolated)
+            )
+        })
     }
 
     /// Returns the control node status of the queried node, or `None` if it is a worker.

@@ -353,6 +353,7 @@ impl Arguments {
                 "programs",
                 given.allow_programs.is_empty() || programs(given) == programs(&kept),
             ),
+            ("--shared", "isolation", !given.shared || kept.shared),
             ("--allow-python", "uv", !given.allow_python || kept.allow_python),
             ("--allow-uploads", "run-uploads", !given.allow_uploads || kept.allow_uploads),
         ];
@@ -402,7 +403,8 @@ impl Arguments {
             );
         }
         if paths.role == Role::Control && process.user.is_none() {
-            errln!("These programs can read the cluster's secret, so trust everyone who may run them.");
+            let which = if allowance.shared { "Hostile" } else { "These" };
+            errln!("{which} programs can read the cluster's secret, so trust everyone who may run them.");
         }
     }
 
@@ -442,6 +444,7 @@ fn allowance_of(settings: &Settings) -> Allowance {
     Allowance {
         allow_programs: process.map(|process| process.programs.clone()).unwrap_or_default(),
         allow_python: process.is_some_and(|process| process.uv.is_some()),
+        shared: settings.drivers.isolation.is_some(),
         allow_uploads: process.is_some_and(|process| process.runs_uploads),
     }
 }

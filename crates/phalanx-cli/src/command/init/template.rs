@@ -81,12 +81,16 @@ impl Template<'_> {
             }
             false => "",
         };
+        let ownership = match self.allowance.shared {
+            true => "# Only its owner or an admin may change a job or a task.\nenforce-ownership = true\n\n",
+            false => "",
+        };
         format!(
             "# Anyone who can read the secret controls the cluster. Back it up, and give it only to control nodes.\n\
              secret-file = {credential}\n\n\
              # Only workers with their own key may join, from a join token or an invitation.\n\
              worker-key = \"refuse\"\n\n\
-             {strict}\
+             {strict}{ownership}\
              # Open this port in the firewall, for UDP and TCP.\n\
              listen = \"{listen}\"\n\
              # The address at which other machines reach this one. By default, the node detects it.\n\
@@ -113,6 +117,14 @@ impl Template<'_> {
             }
             false => "",
         };
+        let isolation = match self.allowance.shared {
+            true => {
+                "# A program writes only to its own directories and to `writable`, and cannot read those of others.\n\
+                 isolation = \"auto\"\n\
+                 # writable = [\"/tmp\", \"/scratch\"]\n"
+            }
+            false => "",
+        };
         format!(
             "[drivers.python]\n\
              # With this key, the cluster may run any Python code here, in environments that uv builds.\n\
@@ -125,7 +137,7 @@ impl Template<'_> {
              run-uploads = {allow_uploads}\n\
              # The directories in which programs may start.\n\
              roots = [{}]\n\
-             no-new-privileges = true\n{user}",
+             no-new-privileges = true\n{isolation}{user}",
             quoted_path(&self.paths.work)
         )
     }

@@ -5,6 +5,7 @@
 //! drivers from them.
 
 mod docker;
+mod isolation;
 mod variable;
 mod wasm;
 
@@ -17,6 +18,7 @@ use phalanx::NodeId;
 use super::settings::Reader;
 use crate::size::Size;
 pub(crate) use docker::Docker;
+use isolation::Isolation;
 use variable::Variable;
 #[cfg(feature = "wasm")]
 pub(crate) use wasm::Grant;
@@ -39,6 +41,7 @@ pub(crate) struct Drivers {
     pub(crate) kv: Option<Kv>,
     pub(crate) files: Option<Files>,
     pub(crate) process: Option<Process>,
+    pub(crate) isolation: Option<Isolation>,
     pub(crate) docker: Option<Docker>,
     pub(crate) wasm: Option<Wasm>,
     pub(crate) port_range: Option<std::ops::RangeInclusive<u16>>,
@@ -167,6 +170,7 @@ impl Drivers {
             kv: kv(reader),
             files: files(reader),
             process: process(reader, data_dir, cores),
+            isolation: isolation::read(reader),
             docker: docker::read(reader, cores),
             wasm: wasm::read(reader, data_dir),
             port_range: reader.one::<docker::PortRange>("drivers.port-range").map(|range| range.0),

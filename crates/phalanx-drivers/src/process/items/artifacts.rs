@@ -1,4 +1,4 @@
-//! Gives each task of a job its own directory with a copy of the job's artifacts.
+//! Gives each task of a job its own directory with a copy of the job's artifacts, and an isolated task its directories.
 
 use std::fs;
 use std::io::{self, Write};
@@ -17,9 +17,13 @@ use crate::items::artifacts::{ArtifactCache, Shipment, describe, expand};
 use crate::items::blocking;
 use crate::options::RunOptions;
 use crate::process::class::{Process, ProcessError, Run, Tell};
+use crate::process::isolation::{Sandbox, home, temporary};
 use crate::process::policy::{ARTIFACTS_PREFIX, Policy};
 use crate::process::record::Record;
 use crate::process::task_dir;
+
+/// The start of the name of the directory, in the first root, that holds the temporary files of isolated tasks.
+const TEMPORARY_PREFIX: &str = ".phalanx-temporary-";
 
 /// The artifacts of a worker's programs.
 #[derive(Debug)]
@@ -57,21 +61,44 @@ impl Drop for TaskFiles {
 
 /// Removes the artifacts of the task with this log directory, unless its program is kept.
 fn remove(base: &Directory, logs: &Path) {
-    if Record::read(logs).is_none()
-        && let Err(error) = base.remove(logs)
-    {
+    if Record::read(logs).is_some() {
+        return;
+    }
+    if let Ok(path) = base.entry(logs.file_name().unwrap_or_default()).canonicalize() {
+        temporary::unlink(&path);
+    }
+    if let Err(error) = base.remove(logs) {
         tracing::warn!(task = ?logs.file_name(), %error, "cannot remove the artifacts of a task");
     }
 }
 
-fn existing_base(policy: &Policy) -> io::Result<Directory> {
-    open_base(&worker_directory(policy, ARTIFACTS_PREFIX)?, policy)
+fn existing_base(policy: &Policy, prefix: &str) -> io::Result<Directory> {
+    open_base(&worker_directory(policy, prefix)?, policy)
+}
+
+/// Returns the sandbox of a task's program and of its health check.
+pub(in crate::process) fn task_sandbox(
+    policy: &Policy,
+    cx: &TaskContext<Process>,
+    working_directory: &Path,
+) -> Option<Sandbox> {
+    let mut sandbox =
+        policy.sandbox(Vec::from_iter(cx.data().map(Path::to_owned)), vec![working_directory.to_owned()])?;
+    let bases = [ARTIFACTS_PREFIX, TEMPORARY_PREFIX].into_iter().flat_map(|it| worker_directory(policy, it));
+    sandbox.writable.extend(bases.map(|base| base.join(task_dir::name(cx.id()))));
+    Some(sandbox)
+}
+
+/// Returns the user who has started a task. A job without an owner counts as a user of its own.
+fn user(cx: &TaskContext<Process>) -> String {
+    cx.user().or_else(|| cx.instance().map(|it| format!("job@{}", it.job()))).unwrap_or_default()
 }
 
 impl Artifacts {
     /// Removes the directories that the worker's previous process has left, except those of kept programs.
     pub(in crate::process) fn new(policy: Policy) -> Self {
-        if let Ok(base) = existing_base(&policy) {
+        for base in [ARTIFACTS_PREFIX, TEMPORARY_PREFIX].into_iter().flat_map(|it| existing_base(&policy, it))
+        {
             let entries = fs::read_dir(base.entry("")).into_iter().flatten().flatten();
             entries.for_each(|entry| remove(&base, &policy.logs.join(entry.file_name())));
         }
@@ -80,13 +107,59 @@ impl Artifacts {
 
     /// Takes over the directory of a kept program, if it has one.
     pub(in crate::process) async fn resume(&self, cx: &TaskContext<Process>, run: &Run) -> Option<TaskFiles> {
-        let (policy, name) = (self.policy.clone(), task_dir::name(cx.id()));
-        let logs = policy.logs.join(&name);
-        let find = move || existing_base(&policy).ok().filter(|base| base.entry(name).exists());
-        let base = Arc::new(cx.blocking(find).await.ok()??);
-        let files = Some(TaskFiles { base, logs, shipment: None, has_health_check: run.health().is_some() });
+        let files = self.find(cx, ARTIFACTS_PREFIX, run.health().is_some()).await;
         TaskFiles::note_started(files.as_ref(), cx).await;
         files
+    }
+
+    pub(in crate::process) async fn resume_temporary(&self, cx: &TaskContext<Process>) -> Option<TaskFiles> {
+        self.find(cx, TEMPORARY_PREFIX, false).await
+    }
+
+    async fn find(
+        &self,
+        cx: &TaskContext<Process>,
+        prefix: &'static str,
+        has_health_check: bool,
+    ) -> Option<TaskFiles> {
+        let (policy, name) = (self.policy.clone(), task_dir::name(cx.id()));
+        let logs = policy.logs.join(&name);
+        let find = move || existing_base(&policy, prefix).ok().filter(|base| base.entry(name).exists());
+        let base = Arc::new(cx.blocking(find).await.ok()??);
+        Some(TaskFiles { base, logs, shipment: None, has_health_check })
+    }
+
+    /// Gives an isolated task its `TMPDIR`, and its user's working directory unless it has another one.
+    pub(in crate::process) async fn isolate(
+        &self,
+        cx: &TaskContext<Process>,
+        run: &mut Run,
+        options: &RunOptions,
+    ) -> Result<Option<TaskFiles>, ProcessError> {
+        let (Some(_), Some(root)) = (&self.policy.isolation, self.policy.roots().first()) else {
+            return Ok(None);
+        };
+        let (policy, name, user) = (self.policy.clone(), task_dir::name(cx.id()), user(cx));
+        let (home, requested) = (home(root, &user), run.folder.clone());
+        if options.artifacts.is_empty() {
+            run.folder.get_or_insert_with(|| home.to_string_lossy().into_owned());
+        }
+        let create = move || {
+            let disk = |error: io::Error| ProcessError::Disk(error.to_string());
+            let path = worker_directory(&policy, TEMPORARY_PREFIX).map_err(disk)?;
+            let base = Arc::new(create_base(&path, &policy).map_err(disk)?);
+            let homes = create_base(home.parent().unwrap_or(&home), &policy).map_err(disk)?;
+            homes.descend(home.file_name().unwrap_or_default().as_ref(), Some(policy.user)).map_err(disk)?;
+            requested.iter().try_for_each(|directory| policy.check_visible(directory, &user))?;
+            let files =
+                TaskFiles { base, logs: policy.logs.join(&name), shipment: None, has_health_check: false };
+            files.base.descend(&Path::new(&name).join(temporary::NAME), Some(policy.user)).map_err(disk)?;
+            Ok::<_, ProcessError>((files, temporary::link(&path.join(name))))
+        };
+        let (files, path) =
+            cx.blocking(create).await.map_err(|error| ProcessError::Disk(error.to_string()))??;
+        run.environment.entry("TMPDIR".to_owned()).or_insert_with(|| path.to_string_lossy().into_owned());
+        Ok(Some(files))
     }
 
     /// Creates the directory of a task that has artifacts, and points `run` and its health check at it.

@@ -19,7 +19,7 @@ mod supervision;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub(super) use self::python::environments;
 pub use self::python::{Interpreters, Python};
 use self::site::Site;
 use self::slot::{Attempt, Outcome, Slot};
-use self::supervision::{Remains, Request, Spawn};
+use self::supervision::{Remains, Request, Restrictions, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
 use super::policy::{Permit, Policy, SEARCH};
@@ -269,7 +269,10 @@ impl ProcessLauncher {
         }
         // No file is created or fetched for an item that the policy refuses.
         let permit = self.permit(template, &invocation, Path::new("")).map_err(not_started)?;
-        let mut slot = start_slot(&self.policy, permit.limits, template, run).await?;
+        let directory = template.command.directory.as_ref();
+        directory.iter().try_for_each(|it| self.policy.check_visible(it, &run.owner)).map_err(not_started)?;
+        let writable = Vec::from_iter(directory.map(|_| permit.directory));
+        let mut slot = start_slot(&self.policy, permit.limits, writable, template, run).await?;
         let files = SecretStore::new(&self.policy.logs).write("", &run.secrets, self.policy.user);
         slot.site.secrets = (run.secrets.clone(), files.map_err(not_started)?);
         Ok(slot)
@@ -298,7 +301,9 @@ impl ProcessLauncher {
             Ok(Outcome::Exited { exit, remains }) if exit.is_success() => {
                 self.collect(&mut slot, remains, &mut capture, template, run).await
             }
-            Ok(Outcome::Exited { exit, .. }) => Err(blame_disk(capture.failure(cause(exit)), &slot.site)),
+            Ok(Outcome::Exited { exit, .. }) => {
+                Err(blame_disk(slot.failure(&capture, cause(exit)), &slot.site))
+            }
             outcome => outcome.map(|_| Vec::new()),
         };
         if let Err(failure @ ItemFailure { lacks_resources: true, cause: Cause::Storage, .. }) = &mut files
@@ -388,7 +393,7 @@ impl ProcessLauncher {
                         earlier_warning = capture.warning.take();
                         continue;
                     }
-                    let mut failure = capture.failure(cause(exit));
+                    let mut failure = slot.failure(&capture, cause(exit));
                     if failure.message.is_empty() {
                         failure.message = "the pooled process exited without writing a result".to_owned();
                     }
@@ -436,17 +441,18 @@ async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> 
     outcome.and_then(|outcome| checked.map(|()| outcome))
 }
 
-/// Starts a slot with the template's uploads. Its cgroup also limits the memory to the item's need.
+/// Starts a slot with the template's uploads. A cgroup or isolation also limits its memory to the item's need.
 async fn start_slot(
     policy: &Arc<Policy>,
     limits: Limits,
+    mut writable: Vec<PathBuf>,
     template: &Template,
     run: &ItemRun,
 ) -> Result<Box<Slot>, ItemFailure> {
     let need = run.needs.get("memory").map(|bytes| bytes as u64).filter(|bytes| *bytes > 0);
     let (shared, own) = (policy.clone(), limits.min(Limits { memory_bytes: need, ..Limits::default() }));
-    let cache = template.files.cache.clone();
-    let mut site = blocking(move || Site::create(&shared, own, cache)).await.map_err(before_start)?;
+    let (cache, user) = (template.files.cache.clone(), run.owner.clone());
+    let mut site = blocking(move || Site::create(&shared, &user, own, cache)).await.map_err(before_start)?;
     if let Some(root) = policy.roots().first().filter(|_| site.is_disk_full()) {
         let message = format!("the worker's disk is full; free space or inodes in {}", root.display());
         return Err(ItemFailure::new(Cause::Shortage, &message));
@@ -454,8 +460,15 @@ async fn start_slot(
     site.uploads = template.uploads(run).await?.len();
     site.share = Box::pin(template.share(run)).await.map_err(before_start)?;
     files::stage_uploads(&site, template, run).await.map_err(before_start)?;
-    let resources = policy.rlimits(limits, &site.groups);
-    let slot = Slot::start(site, policy, resources, template.command.pool.is_some(), &run.reactor).await;
+    let open = || policy.disk_accounts.open(run.owner.clone(), site.directory.clone(), site.shared_paths());
+    site.account = policy.isolation.is_some().then(open);
+    writable.extend([site.path.clone(), site.fifo()]);
+    let restrictions = Restrictions {
+        resources: policy.rlimits(limits, &site.groups),
+        sampled_limits: policy.sampled_limits(own, &site.groups),
+        sandbox: policy.sandbox(environments::readable(policy, &run.owner), writable),
+    };
+    let slot = Slot::start(site, policy, restrictions, template.command.pool.is_some(), &run.reactor).await;
     slot.map(Box::new).map_err(|error| {
         not_started(described(format!("cannot start the item's supervisor process: {error}"), error))
     })
@@ -474,6 +487,9 @@ fn add_default_variables(environment: &mut BTreeMap<String, Vec<u8>>, policy: &P
     }
     environment.entry("PATH".to_owned()).or_insert_with(|| SEARCH.join(":").into());
     policy.activated.iter().for_each(|python| python.activate(environment));
+    if let Some(path) = &site.temporary {
+        environment.entry("TMPDIR".to_owned()).or_insert_with(|| path.as_os_str().as_bytes().to_vec());
+    }
     environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
 }
 

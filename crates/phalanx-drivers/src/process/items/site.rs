@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -16,6 +16,8 @@ use super::supervision::THREADS;
 use crate::items::{Cache, Share, SharedPaths, staging_time, unused_name};
 use crate::process::cgroup::Cgroups;
 use crate::process::class::Limits;
+use crate::process::isolation::disk::{self, DiskAccount};
+use crate::process::isolation::temporary;
 use crate::process::orphans;
 use crate::process::policy::Policy;
 use crate::secrets::SecretFiles;
@@ -23,9 +25,6 @@ use crate::secrets::SecretFiles;
 /// How often, and how far apart, a supervisor is checked for having exited before it is killed.
 const EXIT_CHECKS: u32 = 500;
 const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(10);
-
-/// A disk is full if less than this, and less than a twentieth of its size, is free.
-const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// Returns the directory that holds this worker's slots.
 fn base_path(policy: &Policy) -> io::Result<PathBuf> {
@@ -46,18 +45,35 @@ pub(super) fn open_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
 }
 
 pub(super) fn create_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
+    // Landlock does not restrict `chmod`, so a program can lock the worker out of the directories above its own.
+    if policy.isolation.is_some() && policy.user.is_none() {
+        for directory in path.parent().into_iter().chain([path]) {
+            if let Some(mode) = directory.metadata().ok().map(|it| it.mode()).filter(|it| it & 0o700 != 0o700)
+            {
+                let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700));
+            }
+        }
+    }
     directory::create_base(path, policy.user.is_some(), policy.user)
 }
 
 /// Kills the processes, and removes the files and cgroups, that the worker's previous process has left.
 pub(super) fn clear_leftovers(policy: &Policy) -> io::Result<()> {
-    let path = base_path(policy)?;
-    let base = open_base(&path, policy)?;
+    let own = base_path(policy)?;
+    let paths =
+        fs::read_dir(own.parent().unwrap_or(&own)).into_iter().flatten().flatten().map(|it| it.path());
+    let mut of_users = paths.filter(|path| *path != own && path.with_extension("") == own);
+    of_users.try_for_each(|path| clear_base(&path, policy)).and(clear_base(&own, policy))
+}
+
+fn clear_base(path: &Path, policy: &Policy) -> io::Result<()> {
+    let base = open_base(path, policy)?;
     let names: Vec<_> = fs::read_dir(base.entry(""))?.flatten().map(|entry| entry.file_name()).collect();
     let paths: Vec<_> = names.iter().map(|name| path.join(name)).collect();
     orphans::kill(paths.iter().map(PathBuf::as_path));
     for name in names {
         policy.parent.iter().for_each(|parent| Cgroups::find(parent, &name.to_string_lossy()).clear());
+        temporary::unlink(&path.join(&name));
         base.remove(name.as_ref())?;
     }
     fs::remove_dir(path)
@@ -83,13 +99,20 @@ pub(super) struct Site {
     pub(super) supervisor: Option<Child>,
     /// The secrets of every item that runs here, and their files.
     pub(super) secrets: (Arc<SecretValues>, SecretFiles),
+    /// The `TMPDIR` and the disk usage of an isolated slot.
+    pub(super) temporary: Option<PathBuf>,
+    pub(super) account: Option<Arc<DiskAccount>>,
 }
 
 impl Site {
     /// Creates a directory with `in/` and `out/`, and the cgroups for `limits`. Blocks.
-    pub(super) fn create(policy: &Policy, limits: Limits, cache: Arc<Cache>) -> io::Result<Self> {
+    pub(super) fn create(policy: &Policy, user: &str, limits: Limits, cache: Arc<Cache>) -> io::Result<Self> {
         cache.make_space(0);
-        let path = base_path(policy)?;
+        let mut path = base_path(policy)?;
+        if policy.isolation.is_some() {
+            // With a parent directory for each user, `chmod -R 644 ..` locks nobody else out.
+            path.set_extension(&blake3::hash(user.as_bytes()).to_hex()[..8]);
+        }
         let base = create_base(&path, policy)?;
         // The cgroups have this name too, and workers may share their parent.
         let name = unused_name(&base.entry(""), &format!("slot-{:x}", orphans::mark_of(&path) as u32));
@@ -112,12 +135,18 @@ impl Site {
             groups,
             supervisor: None,
             secrets: Default::default(),
+            temporary: None,
+            account: None,
         };
         site.directory.descend("in".as_ref(), Some(policy.user))?;
         site.sentinels = vec![
             site.base.create(site.canary().file_name().unwrap_or_default().as_ref(), false, None)?,
             site.directory.descend("out".as_ref(), Some(policy.user))?.0,
         ];
+        if policy.isolation.is_some() {
+            site.directory.descend(temporary::NAME.as_ref(), Some(policy.user))?;
+            site.temporary = Some(temporary::link(&site.path));
+        }
         Ok(site)
     }
 
@@ -127,11 +156,7 @@ impl Site {
 
     /// Returns whether the disk lacks space or inodes. Creating a directory may succeed nevertheless.
     pub(super) fn is_disk_full(&self) -> bool {
-        // Some file systems report no sizes, or no inodes.
-        rustix::fs::fstatvfs(&self.base.0).is_ok_and(|disk| {
-            let is_low = disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN;
-            (is_low && disk.f_bavail < disk.f_blocks / 20) || (disk.f_files > 0 && disk.f_favail == 0)
-        })
+        disk::is_full(&self.base)
     }
 
     /// Fails if another program has deleted or moved the directory. The item then runs again.
@@ -170,6 +195,7 @@ impl Drop for Site {
         let _ = std::thread::Builder::new().name("phalanx-cleanup".into()).spawn(move || {
             reap(supervisor, &path);
             groups.clear();
+            temporary::unlink(&path);
             let _ = share.and_then(|share| share.upgrade()).map(|share| share.unlink(&directory));
             if let Err(error) = base.remove(&fifo).and(base.remove(&canary)).and(base.remove(&path)) {
                 tracing::warn!(directory = %path.display(), %error, "cannot remove an item's directory");

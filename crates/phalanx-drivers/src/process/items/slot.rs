@@ -5,6 +5,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
 use std::process::Command;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -23,13 +24,16 @@ use super::memory_kills::MemoryKills;
 use super::meter::Meter;
 use super::pool::{Exchange, stray_output};
 use super::site::{Site, reap};
-use super::supervision::{Remains, Report, Request, Setup};
+use super::supervision::{Remains, Report, Request, Restrictions, Setup};
 use crate::fault::reported;
 use crate::items::{Capture, FIRST_SAMPLE, GRACE, blocking, not_started};
 use crate::output::Stream;
 use crate::process::class::Exit;
+use crate::process::isolation::disk::SMALL_BYTES;
+use crate::process::isolation::limiter::Excess;
+use crate::process::isolation::{DENIAL_HINT, reports_denial};
 use crate::process::policy::Policy;
-use crate::process::protocol::{Resources, encode, take};
+use crate::process::protocol::{encode, take};
 use crate::process::supervisor::SUPERVISE_ITEMS;
 use crate::process::usage::{descendants, sample_item};
 
@@ -41,9 +45,6 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a supervisor may take to report that it has killed an item.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The disk usage up to which an item is not blamed for a full disk.
-const SMALL_BYTES: u64 = 64 << 20;
 
 /// The size of one read of an item's output: the capacity of a pipe.
 const READ_BYTES: usize = 64 << 10;
@@ -96,6 +97,7 @@ pub(super) struct Slot {
     pub(super) idle_activity: Option<Activity>,
     /// Whether the slot must not get another item.
     pub(super) is_spent: bool,
+    pub(super) has_sandbox: bool,
     pub(super) site: Site,
 }
 
@@ -129,7 +131,7 @@ impl Slot {
     pub(super) async fn start(
         mut site: Site,
         policy: &Policy,
-        resources: Resources,
+        restrictions: Restrictions,
         is_pool: bool,
         reactor: &Handle,
     ) -> io::Result<Self> {
@@ -155,7 +157,8 @@ impl Slot {
             is_pool,
             shared: site.shared_paths().0.into_iter().map(Into::into).collect(),
             cgroup_joins: site.groups.procs_files(),
-            resources,
+            restrictions,
+            is_isolated: policy.isolation.is_some(),
             user: policy.user,
             user_groups: policy.user_groups.clone(),
             no_new_privileges: policy.no_new_privileges,
@@ -177,6 +180,7 @@ impl Slot {
             has_files: false,
             idle_activity: None,
             is_spent: false,
+            has_sandbox: setup.restrictions.sandbox.is_some(),
             site,
         };
         slot.control.socket.write_all(&encode(&setup)?).await?;
@@ -230,6 +234,10 @@ impl Slot {
         let (started, mut stop) = (Instant::now(), attempt.run.stop.listen());
         self.meter.start_item();
         self.has_files = false;
+        if let Some(account) = &self.site.account {
+            account.spooled.store(0, Ordering::Relaxed);
+            account.is_disturbed.store(self.site.is_disk_full(), Ordering::SeqCst);
+        }
         // The item of a pooled process is published with its first sample, so that a short one costs nothing.
         if attempt.exchange.is_none() {
             attempt.capture.publish(attempt.run);
@@ -238,6 +246,10 @@ impl Slot {
             biased;
             () = stop.requested() => Err(ItemFailure::new(Cause::Cancelled, "")),
             ended = self.follow(&mut attempt, started) => ended,
+        };
+        let ended = match ended {
+            Err(ItemFailure { cause: Cause::Cancelled, .. }) => ended,
+            ended => self.check_neighbours().await.and(ended),
         };
         let failure = match ended {
             Ok(Outcome::Responded) if Instant::now() < self.checked_at + SHORT => return ended,
@@ -264,6 +276,34 @@ impl Slot {
         let _ = self.drain(Stream::Stdout, &mut attempt).await;
         let _ = self.drain(Stream::Stderr, &mut attempt).await;
         self.check_disturbance(attempt.capture).and(Err(failure))
+    }
+
+    /// Returns the failure of a program that has exited.
+    pub(super) fn failure(&self, capture: &Capture, cause: Cause) -> ItemFailure {
+        let failure = capture.failure(cause);
+        match self.has_sandbox && reports_denial(&capture.tail) {
+            true => ItemFailure::new(cause, &format!("{} ({DENIAL_HINT})", failure.message)),
+            false => failure,
+        }
+    }
+
+    /// Returns whether this slot's user is to blame for a lack of disk space. Without isolation, everyone is.
+    async fn is_to_blame(&self, is_full: bool) -> Result<bool, ItemFailure> {
+        let Some(account) = self.site.account.clone() else { return Ok(true) };
+        blocking(move || Ok(account.assign_blame(is_full))).await
+    }
+
+    /// Fails if another user has filled the disk during the item, which may have ignored a failed write.
+    async fn check_neighbours(&mut self) -> Result<(), ItemFailure> {
+        let Some(account) = &self.site.account else { return Ok(()) };
+        if self.site.is_disk_full() {
+            // A pooled process would keep its files.
+            self.is_spent |= self.is_to_blame(true).await?;
+        }
+        match account.is_disturbed.load(Ordering::SeqCst) {
+            true => Err(ItemFailure::new(Cause::Shortage, "other work has filled the worker's disk")),
+            false => Ok(()),
+        }
     }
 
     /// Fails if the item has lost its directory, or a process for lack of memory.
@@ -317,6 +357,7 @@ impl Slot {
                 continue;
             }
             self.check_disk(attempt.capture.len()).await?;
+            self.check_neighbours().await?;
             // Measuring a large tree must not take more than a small share of the time.
             interval = MEASURE_INTERVAL.max((Instant::now() - before) * 20);
         }
@@ -437,6 +478,9 @@ impl Slot {
                 Ok(0) | Err(_) => return outcome(Err(ErrorKind::UnexpectedEof.into())).map(Some),
                 Ok(length) => attempt.receive(stream, &self.buffer[..length]).await?,
             }
+            if let Some(account) = &self.site.account {
+                account.spooled.store(attempt.capture.len(), Ordering::Relaxed);
+            }
             // Waiting for readiness never yields, so a flood would starve the timer and other tasks.
             tokio::task::consume_budget().await;
         }
@@ -481,10 +525,13 @@ impl Slot {
         };
         let (used, free) = blocking(measure).await?;
         let used = used + spooled;
+        let is_full = self.site.account.is_some() && self.site.is_disk_full();
+        let is_large = (used > SMALL_BYTES && used / 9 > free) || is_full;
         let advice = match used {
             used if used > self.bytes_max => "more than the worker allows (`item-bytes-max`)",
-            used if used > SMALL_BYTES && used / 9 > free => "which nearly fills the worker's disk",
-            _ => return Ok(()),
+            _ if !is_large || !self.is_to_blame(is_full).await? => return Ok(()),
+            _ if is_full => "and the items of its user have filled the worker's disk",
+            _ => "which nearly fills the worker's disk",
         };
         Err(ItemFailure::new(Cause::OutputLimit, &format!("the item's files use {used} bytes, {advice}")))
     }
@@ -513,6 +560,11 @@ impl Attempt<'_> {
 
 fn outcome(report: io::Result<Report>) -> Result<Outcome, ItemFailure> {
     match report {
+        Ok(Report::Exited { remains: Remains { excess: Some(excess), .. }, .. }) => {
+            let cause =
+                if matches!(excess, Excess::Memory { .. }) { Cause::OutOfMemory } else { Cause::Aborted };
+            Err(ItemFailure::new(cause, &excess.to_string()))
+        }
         Ok(Report::Exited { exit, remains }) => Ok(Outcome::Exited { exit, remains }),
         Ok(Report::Failed(why)) => Err(not_started(reported(&why))),
         Ok(Report::Ready | Report::Incomplete) | Err(_) => Err(ItemFailure::new(

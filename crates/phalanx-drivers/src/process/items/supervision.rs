@@ -29,6 +29,8 @@ use super::directory::{Directory, Fingerprint, Owner, Visitor, as_path, fingerpr
 use super::meter::Reaped;
 use crate::items::{SharedPaths, is_incidental, lock};
 use crate::process::class::Exit;
+use crate::process::isolation::limiter::{Excess, Limiter, SampledLimits};
+use crate::process::isolation::{Sandbox, disk, temporary};
 use crate::process::protocol::{Resources, encode, read};
 use crate::process::supervisor::{LIMIT, OWN_PROGRAM};
 use crate::process::tree::{Tree, sweep};
@@ -44,6 +46,17 @@ const BUSY_DELAY: Duration = Duration::from_millis(10);
 /// The number of input files from which `in/` is not searched for changes. Their paths must fit into a request.
 pub(super) const INPUTS_MAX: usize = 64;
 
+/// Makes the kernel kill isolated items before services and the worker if the machine runs out of memory.
+const OOM_SCORE_ADJUSTMENT: &str = "500";
+
+/// The restrictions on the programs of a slot.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Restrictions {
+    pub(super) resources: Resources,
+    pub(super) sampled_limits: SampledLimits,
+    pub(super) sandbox: Option<Sandbox>,
+}
+
 /// The worker's first message. The supervisor responds with [`Report::Ready`] or [`Report::Failed`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Setup {
@@ -54,7 +67,8 @@ pub(super) struct Setup {
     /// The paths that only the worker checks and removes.
     pub(super) shared: Vec<OsString>,
     pub(super) cgroup_joins: Vec<PathBuf>,
-    pub(super) resources: Resources,
+    pub(super) restrictions: Restrictions,
+    pub(super) is_isolated: bool,
     pub(super) user: Owner,
     pub(super) user_groups: Vec<u32>,
     pub(super) no_new_privileges: bool,
@@ -104,12 +118,13 @@ pub(super) enum Report {
 /// The files and processes that a program has left.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Remains {
-    /// Whether `out/` has something to collect.
+    /// Whether `out/` has something to collect, or the worker has to see who has filled the disk.
     pub(super) has_files: bool,
     /// A new or changed file outside `out/`.
     pub(super) leftover: Option<String>,
     pub(super) straggler: Option<Straggler>,
     pub(super) reaped: Option<Reaped>,
+    pub(super) excess: Option<Excess>,
 }
 
 /// A running program, and the fingerprints of its input files at the start.
@@ -121,6 +136,7 @@ struct Workspace {
     /// The real path of `out/`.
     out: PathBuf,
     is_pool: bool,
+    is_isolated: bool,
     mode: u32,
     shared: SharedPaths,
     staged: Mutex<BTreeMap<OsString, Fingerprint>>,
@@ -132,7 +148,15 @@ impl Workspace {
         let shared = SharedPaths(setup.shared.iter().map(PathBuf::from).collect());
         let (directory, out) = (Directory::open(path)?, path.canonicalize()?.join("out"));
         let mode = directory.0.metadata()?.mode();
-        let workspace = Self { mode, directory, out, is_pool, shared, staged: Mutex::default() };
+        let workspace = Self {
+            mode,
+            directory,
+            out,
+            is_pool,
+            is_isolated: setup.is_isolated,
+            shared,
+            staged: Mutex::default(),
+        };
         workspace.record().map(|()| workspace)
     }
 
@@ -214,7 +238,7 @@ impl Workspace {
             Ok(if path.starts_with("out") {
                 !remains.has_files
             } else {
-                !is_ignored && remains.leftover.is_none()
+                (!is_ignored || path == temporary::NAME) && remains.leftover.is_none()
             })
         });
         // If the unreadable entry is below `out/`, collecting reports the error.
@@ -230,7 +254,7 @@ pub(in crate::process) fn run() -> i32 {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned().map(File::from) else { return 1 };
     let mut requests = BufReader::new(&socket);
     let Ok(Some(setup)) = read::<Setup>(&mut requests) else { return 1 };
-    let (workspace, stdin) = match prepare(&setup) {
+    let (workspace, stdin, limiter) = match prepare(&setup) {
         Ok(prepared) => prepared,
         Err(error) => {
             report(&socket, Err(error));
@@ -241,7 +265,7 @@ pub(in crate::process) fn run() -> i32 {
     std::thread::scope(|scope| {
         let (jobs, queue) = sync_channel(1);
         let (socket, workspace) = (&socket, &workspace);
-        let finish = move || finish_items(&queue, socket, workspace, background);
+        let finish = move || finish_items(&queue, socket, workspace, background, &limiter);
         if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, finish) {
             return report(socket, Err(error));
         }
@@ -250,7 +274,7 @@ pub(in crate::process) fn run() -> i32 {
         while let Ok(Some(request)) = read(&mut requests) {
             match request {
                 Request::Start(spawn) => {
-                    match (workspace.inputs(&spawn), start(spawn, &stdin, setup.resources)) {
+                    match (workspace.inputs(&spawn), start(spawn, &stdin, setup.restrictions.resources)) {
                         (input, Ok(tree)) => {
                             _ = jobs.send(Some((current.insert(Arc::new(tree)).clone(), input)))
                         }
@@ -278,12 +302,16 @@ pub(in crate::process) fn run() -> i32 {
     i32::from(!is_alone)
 }
 
-fn prepare(setup: &Setup) -> io::Result<(Workspace, File)> {
+fn prepare(setup: &Setup) -> io::Result<(Workspace, File, Limiter)> {
     orphans::mark(&setup.directory);
     set_child_subreaper(Some(getpid()))?;
     inheritance::reset_signals()?;
     launch::join_cgroups(&setup.cgroup_joins)?;
     launch::limit(&Resources::default())?;
+    if setup.is_isolated {
+        // This fails if the worker's own adjustment is already higher.
+        let _ = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE_ADJUSTMENT);
+    }
     if setup.no_new_privileges {
         rustix::thread::set_no_new_privs(true)?;
     }
@@ -293,7 +321,8 @@ fn prepare(setup: &Setup) -> io::Result<(Workspace, File)> {
     }
     let workspace = Workspace::open(setup)
         .map_err(|error| launch::with_context(&setup.directory.display().to_string(), &error))?;
-    Ok((workspace, File::open(&setup.stdin)?))
+    setup.restrictions.sandbox.iter().try_for_each(Sandbox::enter)?;
+    Ok((workspace, File::open(&setup.stdin)?, Limiter::start(setup.restrictions.sampled_limits)?))
 }
 
 fn report(mut socket: &File, report: io::Result<Report>) {
@@ -308,6 +337,7 @@ fn finish_items(
     socket: &File,
     workspace: &Workspace,
     background: &Background,
+    limiter: &Limiter,
 ) {
     for program in queue {
         let mut is_fresh = false;
@@ -321,6 +351,9 @@ fn finish_items(
                 }
                 let (mut remains, is_unchanged) = workspace.survey(&input);
                 remains.has_files &= !workspace.is_pool;
+                remains.has_files |=
+                    workspace.is_isolated && !is_unchanged && disk::is_full(&workspace.directory);
+                remains.excess = limiter.take();
                 is_fresh = is_unchanged;
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);
                 Ok(Report::Exited { exit, remains: Remains { straggler, reaped: Reaped::read(), ..remains } })

@@ -13,6 +13,9 @@ use super::class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Limits, ProcessError, Run, WhenAgentEnds,
 };
 use super::environment::injects_code;
+use super::isolation::disk::DiskAccounts;
+use super::isolation::limiter::SampledLimits;
+use super::isolation::{Isolation, IsolationLevel, Sandbox, home};
 use super::items::environments::{Entry, Environments};
 use super::log::LOG_BYTES_MIN;
 use super::parent::ParentCgroup;
@@ -81,6 +84,9 @@ pub struct Policy {
     pub(super) environments: Option<Arc<Environments>>,
     /// The Python environment of the batch to which this copy of the policy belongs. Its programs are allowed.
     pub(super) activated: Option<Arc<Entry>>,
+    pub(super) isolation: Option<Isolation>,
+    has_landlock: bool,
+    pub(super) disk_accounts: Arc<DiskAccounts>,
 }
 
 /// An error in a process [`Policy`].
@@ -175,6 +181,9 @@ impl Policy {
             parent: None,
             environments: None,
             activated: None,
+            isolation: None,
+            has_landlock: false,
+            disk_accounts: Arc::default(),
         }
     }
 
@@ -273,6 +282,41 @@ impl Policy {
             shell.environment.retain(|name, _| name != "PYTHONPATH" && name != "PYTHONHOME");
         }
         Arc::new(Self { activated: Some(environment), ..policy })
+    }
+
+    /// Isolates programs from each other and from the worker, as far as the kernel supports that.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn isolate(mut self, mut isolation: Isolation) -> Self {
+        isolation.hidden.push(self.logs.clone());
+        // Supervisors have another working directory.
+        for path in isolation.hidden.iter_mut().chain(&mut isolation.writable) {
+            *path = std::path::absolute(&*path).unwrap_or_default();
+        }
+        self.gpu_variables.insert(GPU_VARIABLES[0].to_owned(), String::new());
+        Self {
+            isolation: Some(isolation),
+            has_landlock: IsolationLevel::detect() != IsolationLevel::Limits,
+            ..self
+        }
+    }
+
+    /// Returns the sandbox of a program that has these paths of its own.
+    pub(super) fn sandbox(&self, mut readable: Vec<PathBuf>, mut writable: Vec<PathBuf>) -> Option<Sandbox> {
+        let isolation = self.isolation.as_ref().filter(|_| self.has_landlock)?;
+        readable.extend(self.roots.iter().cloned().chain([self.supervisor.program().to_owned()]));
+        writable.extend_from_slice(&isolation.writable);
+        let root = self.roots.first().cloned().unwrap_or_default();
+        Some(Sandbox { root, hidden: isolation.hidden.clone(), readable, writable })
+    }
+
+    /// Refuses a caller's working directory that belongs to the worker or to another user. Blocks.
+    pub(super) fn check_visible(&self, directory: &str, user: &str) -> Result<(), ProcessError> {
+        let (Some(isolation), Some(root)) = (&self.isolation, self.roots.first()) else { return Ok(()) };
+        match fs::canonicalize(directory) {
+            Ok(real) if real.starts_with(home(root, user)) || !isolation.hides(&real, &self.roots) => Ok(()),
+            _ => Err(ProcessError::FolderNotAllowed(directory.to_owned())),
+        }
     }
 
     /// Sets how many bytes the directory and the output of one batch item may use. Default: 64 GiB.
@@ -384,13 +428,22 @@ impl Policy {
         parent.map(Some).ok_or_else(|| PolicyError::Cgroup(path.clone()))
     }
 
-    /// Returns the rlimits for those of `limits` that the cgroups do not enforce.
+    /// Returns those of `limits` that the supervisor enforces.
+    pub(super) fn sampled_limits(&self, limits: Limits, groups: &Cgroups) -> SampledLimits {
+        let samples = self.isolation.is_some();
+        SampledLimits {
+            memory_bytes: limits.memory_bytes.filter(|_| samples && !groups.limits_memory),
+            processes: limits.processes.filter(|_| samples && !groups.limits_processes),
+        }
+    }
+
+    /// Returns the rlimits for those of `limits` that neither the cgroups nor the supervisor enforce.
     pub(super) fn rlimits(&self, limits: Limits, groups: &Cgroups) -> Resources {
         let uid = self.user.map_or(rustix::process::getuid().as_raw(), |(user, _)| user);
         // The kernel does not apply the process limit to root.
-        let counts = uid != 0;
+        let counts = uid != 0 && self.isolation.is_none();
         Resources {
-            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory),
+            memory_bytes: limits.memory_bytes.filter(|_| !groups.limits_memory && self.isolation.is_none()),
             processes: limits.processes.filter(|_| !groups.limits_processes && counts),
             cpu_seconds: limits.cpu_seconds,
             open_files: limits.open_files,

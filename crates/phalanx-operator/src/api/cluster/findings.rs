@@ -92,6 +92,8 @@ pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
         let controls = BTreeSet::from_iter(live_controls(status.clone()));
         let nodes = cx.nodes().await?.nodes;
         collect_metrics(&mut facts, &cx.calls().await?, &controls, &nodes).await;
+        facts.unisolated =
+            nodes.iter().filter(|it| lacks_isolation(it)).map(|it| it.node.to_string()).collect();
         // A call to the connected node passes through its owner, and so fails if the links are too slow.
         if facts.silent.contains(&status.node.node) {
             let own = query(&cx, GetStateMetrics {}).await.and_then(|it| serde_json::from_value(it).ok());
@@ -99,6 +101,7 @@ pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
         }
         // A diagnosis must not wait for a quorum.
         let jobs = cx.invoke(ListJobs { stale: true, ..ListJobs::default() }).await?;
+        facts.users.extend(jobs.iter().filter_map(|job| job.ownership.owner.clone()));
         facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
         let view = cx.invoke(GetStatus {}).await?;
         facts.is_on_gossip = view.gossip_backend;
@@ -124,6 +127,12 @@ pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
     facts.status = Some(status);
     facts.notices = cx.notices().await?;
     Ok(facts)
+}
+
+fn lacks_isolation(node: &Node) -> bool {
+    let level = node.labels.item("isolation").and_then(|label| label.value("isolation"));
+    let runs_programs = |class: &String| matches!(class.split_once('/'), Some(("process" | "python", _)));
+    node.classes.iter().any(runs_programs) && level.is_none_or(|level| level == "limits")
 }
 
 /// Tests a write, compares the replicas, and adds the results to `facts`. Returns whether the state is usable.
@@ -156,6 +165,7 @@ async fn check_state(cx: &Context, mut state: ClusterStateView, facts: &mut Fact
 /// Adds the problems of batches, the vault and schedules to `facts`. The error is the subject that could not be checked.
 async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static str> {
     let batches = query(cx, ListBatches::default()).await.ok_or("the batches and schedules")?;
+    facts.users.extend(batches.iter().map(|batch| batch.owner.clone()));
     facts.stalled_batches = stalled_batches(&batches);
     check_files(cx, batches, facts).await;
     let secrets = query(cx, ListSecrets {}).await.ok_or("the vault and the schedules")?;
@@ -207,7 +217,7 @@ async fn query<O: ApiOperation>(cx: &Context, operation: O) -> Option<O::Respons
 }
 
 fn job_facts(job: JobSummary) -> Option<JobFacts> {
-    let JobSummary { name, status, running, desired, class, version, waits } = job;
+    let JobSummary { name, status, running, desired, class, version, waits, .. } = job;
     Some(JobFacts::new(JobLine { name: name.parse().ok()?, version, class, desired, running, status }, waits))
 }
 

@@ -211,7 +211,8 @@ impl Environments {
             entries[1].stamp(&base)
         };
         blocking(create).await.map_err(before_start)?;
-        let mut slot = start_slot(policy, policy.limits, files, run).await?;
+        let writable = [entry, &downloads, &pythons].map(|it| it.path.clone()).into();
+        let mut slot = start_slot(policy, policy.limits, writable, files, run).await?;
         let file = files::create(&slot.site, b"in/requirements.txt", false, policy.user).await;
         let text = recipe.requirements.read(&*run.store).await?;
         files::append(file.map_err(before_start)?, text).await.map_err(before_start)?;
@@ -263,6 +264,12 @@ impl Environments {
     }
 }
 
+/// Returns the paths that a user's slot reads: uv, the activated environment, and the interpreters to which that links.
+pub(in crate::process) fn readable(policy: &Policy, user: &str) -> Vec<PathBuf> {
+    let activated = policy.activated.iter().flat_map(|it| [it.path.clone(), path(policy, "python", &user)]);
+    activated.chain(policy.environments.iter().map(|it| PathBuf::from(&it.uv))).collect()
+}
+
 /// Returns the settings of uv. Those of the agent's own process name indexes, proxies and certificates.
 fn build_variables(
     policy: &Policy,
@@ -274,6 +281,10 @@ fn build_variables(
         name.starts_with("UV_") || name.starts_with("SSL_CERT_") || name.to_uppercase().ends_with("_PROXY")
     };
     let mut variables: BTreeMap<_, _> = own.filter(|(name, _)| is_setting(name)).collect();
+    if policy.isolation.is_some() {
+        // With a common cache, the environments of all users would have hard links to the same files.
+        variables.remove("UV_CACHE_DIR");
+    }
     let mut set = |name: &str, value: Vec<u8>| _ = variables.entry(name.to_owned()).or_insert(value);
     // A worker that runs as its only user shares that user's downloads, which outlive a temporary worker.
     if !policy.inherited().any(|(name, _)| name == "HOME") {

@@ -21,6 +21,7 @@ use super::interpreter::{Interpreter, Response};
 use super::shared_values;
 use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
+use crate::process::isolation::{DENIAL_HINT, reports_denial};
 use crate::process::items::supervision::{Request, Spawn};
 use crate::process::items::{IDLE_TIMEOUT, add_default_variables, lock, start_slot};
 use crate::process::policy::{Permit, Policy};
@@ -236,7 +237,7 @@ impl PythonLauncher {
 
     async fn start(&self, batch: &Batch, key: &Key, run: &ItemRun) -> Result<Interpreter, ItemFailure> {
         let (ref policy, packages) = self.activate(batch, run).await?;
-        let mut slot = start_slot(policy, self.permit.limits, &batch.runtime, run).await?;
+        let mut slot = start_slot(policy, self.permit.limits, Vec::new(), &batch.runtime, run).await?;
         let mut environment = key.environment.clone();
         let files =
             SecretStore::new(&policy.logs).write("", &key.secrets, policy.user).map_err(not_started)?;
@@ -332,6 +333,11 @@ impl PythonLauncher {
         };
         // Another worker would build the same environment.
         let is_unfit = failure.is_some() && interpreter.environment.is_none() && interpreter.lacks_module();
+        if interpreter.slot.has_sandbox
+            && failure.as_ref().is_some_and(|it| reports_denial(it.message.as_bytes()))
+        {
+            capture.write(Stream::Stderr, format!("phalanx: {DENIAL_HINT}\n").as_bytes()).await?;
+        }
         self.put(key, interpreter);
         // An executor has no summary, but shows the output of its calls.
         if let Some(warning) = &capture.warning {

@@ -1,0 +1,58 @@
+//! Keeps one user's mistake from harming the other users of a worker. This is no defense against hostile code.
+
+pub(super) mod disk;
+pub(super) mod limiter;
+mod sandbox;
+pub(super) mod temporary;
+
+use std::path::{Path, PathBuf};
+
+pub use self::sandbox::IsolationLevel;
+pub(super) use self::sandbox::Sandbox;
+
+/// The start of the names of the directories that workers create in their first root.
+const PRIVATE_PREFIX: &str = ".phalanx-";
+
+/// The directory, in the first root, that holds the default working directories of tasks.
+const HOMES: &str = ".phalanx-home";
+
+pub(super) const DENIAL_HINT: &str = "the worker isolates programs: use the working directory or $TMPDIR, or add \
+     the path to drivers.process.writable";
+
+/// Returns whether a program's output reports `EACCES`. The kernel reports Landlock's denials only to root.
+pub(super) fn reports_denial(output: &[u8]) -> bool {
+    const DENIED: &[u8] = b"permission denied";
+    output.windows(DENIED.len()).any(|text| text.eq_ignore_ascii_case(DENIED))
+}
+
+/// The exceptions to the rule that an isolated program reads everything, and writes only its own directories.
+#[derive(Debug, Clone, Default)]
+pub struct Isolation {
+    /// The paths that all programs may write.
+    pub writable: Vec<PathBuf>,
+    /// The paths that no program may read or write.
+    pub hidden: Vec<PathBuf>,
+}
+
+impl Isolation {
+    /// Returns whether callers are refused this real path as a working directory. A root may be inside a hidden path.
+    pub(super) fn hides(&self, directory: &Path, roots: &[PathBuf]) -> bool {
+        let root = roots.iter().filter(|root| directory.starts_with(root)).max();
+        let mut below_root = directory.ancestors().take_while(|it| root.is_none_or(|root| it != root));
+        let hidden: Vec<_> = self.hidden.iter().flat_map(|path| path.canonicalize()).collect();
+        below_root.any(|path| is_private(path) || hidden.iter().any(|it| it == path))
+    }
+}
+
+fn is_private(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PRIVATE_PREFIX.as_bytes()))
+}
+
+/// Returns the default working directory of a user's tasks.
+pub(super) fn home(root: &Path, user: &str) -> PathBuf {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte);
+    match !user.is_empty() && !user.starts_with('.') && user.bytes().all(is_plain) {
+        true => root.join(HOMES).join(user),
+        false => root.join(HOMES).join(format!("+{:.16}", blake3::hash(user.as_bytes()).to_hex().as_str())),
+    }
+}

@@ -1,0 +1,125 @@
+//! One user's mistake harms neither the worker nor the items of another user.
+
+use std::fs;
+use std::path::Path;
+
+use phalanx_drivers::process::{Isolation, IsolationLevel, Limits, Policy};
+use phalanx_jobs::items::{BatchId, Cause, Command, ItemRun};
+
+use crate::batch::{Batch, failure, scripts};
+use crate::fixture::{start, start_in, until};
+
+fn isolate(policy: Policy) -> Policy {
+    policy.isolate(Isolation::default())
+}
+
+fn annas(batch: &Batch, script: &str) -> ItemRun {
+    ItemRun { owner: "anna".to_owned(), batch: BatchId(1), ..batch.item(script) }
+}
+
+/// Starts a launcher whose items may write `open`, except for `open/state`.
+fn start_with_open_directory(top: &Path, command: Command) -> Batch {
+    ["root", "open/state", "open/free"].iter().for_each(|name| fs::create_dir_all(top.join(name)).unwrap());
+    let isolation = Isolation { writable: vec![top.join("open")], hidden: vec![top.join("open/state")] };
+    start_in(top, command, |policy| policy.isolate(isolation))
+}
+
+#[tokio::test]
+async fn landlock_keeps_an_item_from_the_files_of_others() {
+    assert_ne!(IsolationLevel::detect(), IsolationLevel::Limits);
+    let directory = tempfile::tempdir().unwrap();
+    let top = directory.path();
+    let mut batch = start_with_open_directory(top, scripts());
+    ["open/state/key", "logs/log", "public"].iter().for_each(|name| fs::write(top.join(name), "").unwrap());
+    std::os::unix::fs::symlink("state", top.join("open/alias")).unwrap();
+    batch.upload("data", b"private").await;
+    let slot = batch.text(&batch.attempt(annas(&batch, "printf $PWD")).await.output).await;
+    let script = |line: &str| format!("T={} A={slot}; {line}", top.display());
+    batch.output(script("cat $T/public data > $T/open/free/new && mv data out/ && echo > /dev/null")).await;
+    for line in [
+        "cat $A/data",
+        "rm $A/data",
+        "ls ..",
+        "ls /dev/shm",
+        "cat $T/logs/log",
+        "cat $T/open/state/key",
+        "cat $T/open/alias/key",
+        "mv $T/open/state $T/open/free",
+        "echo > $T/public",
+    ] {
+        assert!(failure(&batch.run(script(line)).await).1.contains("drivers.process.writable"), "{line}");
+    }
+    batch.output(script("test ${A%/*} != ${PWD%/*}")).await;
+    failure(&batch.run(script("ln $A/data link")).await);
+    batch.command.directory = Some(slot);
+    assert_eq!(
+        failure(&batch.attempt(ItemRun { batch: BatchId(2), ..batch.item("true") }).await).0,
+        Cause::NotStarted
+    );
+}
+
+#[tokio::test]
+async fn each_item_gets_an_empty_temporary_directory_and_no_gpu() {
+    let (batch, _directory) = start(scripts(), isolate);
+    for script in ["mktemp", "rmdir $TMPDIR", "mktemp -d"] {
+        batch.output(script).await;
+        assert_eq!(batch.output("ls -A ${TMPDIR?}").await, "", "{script}");
+    }
+    assert_eq!(batch.output("echo ${CUDA_VISIBLE_DEVICES?}").await, "\n");
+    assert!(batch.output("cat /proc/self/oom_score_adj").await.trim().parse::<i32>().unwrap() >= 500);
+    let path = batch.output("printf ${TMPDIR%/*}").await;
+    assert!(path.len() < 40, "{path} leaves no space for the name of a socket");
+    drop(batch);
+    until("the link is removed", || fs::symlink_metadata(&path).is_err()).await;
+}
+
+#[tokio::test]
+async fn limits_cover_all_processes_without_a_cgroup() {
+    let limits = Limits { memory_bytes: Some(30 << 20), processes: Some(10), ..Limits::default() };
+    let (batch, _directory) = start(scripts(), |policy| isolate(policy).limits(limits));
+    let hold = "dd if=/dev/zero bs=20M count=1 | sleep 600";
+    assert_eq!(failure(&batch.run(format!("{hold} & {hold}")).await).0, Cause::OutOfMemory);
+    assert!(
+        failure(&batch.run("for i in $(seq 12); do sleep 600 & done; wait").await).1.contains("10 processes")
+    );
+    // Reserved address space does not count.
+    batch.output("dd if=/dev/null bs=200M").await;
+}
+
+struct Mount<'a>(&'a Path);
+
+impl Drop for Mount<'_> {
+    fn drop(&mut self) {
+        let _ = std::process::Command::new("umount").arg("--lazy").arg(self.0).status();
+    }
+}
+
+#[tokio::test]
+async fn item_runs_again_if_another_user_has_filled_its_tmpfs() {
+    let directory = tempfile::tempdir().unwrap();
+    let (root, free) = (directory.path().join("root"), directory.path().join("open/free"));
+    let batch = start_with_open_directory(directory.path(), scripts());
+    let mounted = std::process::Command::new("mount")
+        .args(["-t", "tmpfs", "-o", "size=8m", "none"])
+        .arg(&root)
+        .status();
+    assert!(mounted.unwrap().success());
+    let _mount = Mount(&root);
+    for (name, fill) in
+        [("a", "cat /dev/zero > big"), ("b", "cat /dev/zero > big; sleep 600"), ("c", "cat /dev/zero")]
+    {
+        until("the disk is empty", || rustix::fs::statvfs(&root).is_ok_and(|it| it.f_bavail == it.f_blocks))
+            .await;
+        let marker = free.join(name);
+        let waiting = format!("echo > {0}; while [ -e {0} ]; do sleep 0.01; done", marker.display());
+        let (victim, ()) = tokio::join!(batch.attempt(annas(&batch, &waiting)), async {
+            until("the other item runs", || marker.exists()).await;
+            assert!(
+                matches!(failure(&batch.run(fill).await).0, Cause::Storage | Cause::OutputLimit),
+                "{fill}"
+            );
+            fs::remove_file(&marker).unwrap();
+        });
+        assert_eq!(failure(&victim).0, Cause::Shortage, "{fill}");
+    }
+}
