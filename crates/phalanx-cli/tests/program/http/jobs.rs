@@ -38,7 +38,7 @@ fn job_files_are_applied_shown_and_compared_without_leaking_the_task_definition(
     let shown = admin.get("v1/job/file?name=web").json_with(200);
     assert_eq!(
         shown,
-        json!({"name": "web", "class": "process/1", "file": JOB, "complete": true, "hidden": false})
+        json!({"name": "web", "owner": "anna", "class": "process/1", "file": JOB, "complete": true, "hidden": false})
     );
     assert_eq!(diff(&admin, JOB)["change"], "none");
     assert_eq!(diff(&admin, &JOB.replace("hunter2", "other"))["change"], "replace");
