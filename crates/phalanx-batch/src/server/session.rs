@@ -216,6 +216,9 @@ impl Session {
 
     /// Fails if a control node runs 0.1.13. A new cluster needs a moment to establish that none does.
     pub(super) async fn require_upgrade(&self, feature: &str) -> Result<(), BatchError> {
+        if !self.parts.files.is_upgraded() {
+            self.parts.catalog.create_state().await?;
+        }
         for _ in 0..UPGRADE_POLLS {
             if self.parts.files.is_upgraded() {
                 return Ok(());

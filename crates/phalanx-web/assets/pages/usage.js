@@ -9,7 +9,7 @@ import { escapeText } from "../parts/escape.js";
 import { bytes, number } from "../parts/format.js";
 
 const share = (key, format) => (row) => html`${format(row[key])}${row.quota[key] !== null && html` <small>of ${format(row.quota[key])}</small>`}`;
-const hours = (key) => (row) => number(row[key] / 3600);
+const hours = (key) => (row) => (row[key] / 3600).toFixed(3);
 
 const COLUMNS = [
   { name: "User", cell: ({ user }) => escapeText(user) },
