@@ -81,6 +81,8 @@ fn handler_that_never_returns_is_reported_and_then_left_behind() {
     assert!(blocked(&world).0.to_string().contains("work's events has not returned for task a@"));
     assert!(world.handle_one("a"));
     assert_eq!(blocked(&world), (handler(&other), 10), "the other handler should be reported next");
+    // A handler that outlasts the timeout is a fault, after which its events may be repeated.
+    world.history.faulty = true;
     world.advance(GIVING_STEP_MAX);
     assert!(world.handle_one("b") && !world.handle_one("b"), "only the stuck batch should be repeated");
     assert_eq!(counts(&progress(&world)), [1, 1, 0, 0, 0]);
