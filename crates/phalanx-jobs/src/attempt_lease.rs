@@ -2,7 +2,7 @@
 //! that has [`OnDisconnect::StopAfter`](crate::wire::OnDisconnect::StopAfter).
 //!
 //! A grant names the time on the worker's own clock from which the lease counts, so a grant that is delayed
-//! does not last longer. The module `jobs::leases` of the `phalanx` crate has the safety argument.
+//! does not last longer. The module `leases` of `phalanx-orchestrator` has the safety argument.
 
 use std::time::Duration;
 
