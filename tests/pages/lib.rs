@@ -13,10 +13,6 @@ mod batches {}
 #[doc = include_str!("../../docs/guides/data.md")]
 mod data {}
 
-#[cfg(all(doctest, target_os = "linux"))]
-#[doc = include_str!("../../docs/reference/drivers.md")]
-mod drivers {}
-
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/tutorials/library.md")]
 mod library {}
