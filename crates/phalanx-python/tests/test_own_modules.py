@@ -113,6 +113,55 @@ def test_calls_get_the_current_data_files(tmp_path: Path) -> None:
     assert "value of own.AT_IMPORT, because" in log and "upload it again" in log
 
 
+@pytest.mark.parametrize(
+    "edit",
+    [
+        "call(); own.DATA.write_text('2')",
+        "call(); own.DATA.unlink()",
+        "phalanx.Executor().submit(int).result(); own.DATA.write_text('2')",
+        "pathlib.Path('other.py').write_text('A = 1'); importlib.reload(own.other)",
+    ],
+)
+def test_edit_causes_a_warning_about_filled_caches(tmp_path: Path, edit: str) -> None:
+    source = """
+        import functools, pathlib, other
+        DATA = pathlib.Path(__file__).with_name("data")
+        @functools.cache
+        def load(): return DATA.read_text()
+        @functools.cache
+        def empty(): pass
+        class Model:
+            @functools.cached_property
+            def text(self): return load()
+        MODEL = Model()
+    """
+    (tmp_path / "own").mkdir()
+    for name, text in {"own/__init__.py": textwrap.dedent(source), "own/data": "1", "other.py": ""}.items():
+        (tmp_path / name).write_text(text)
+    script = f"""
+        import importlib, pathlib, phalanx, own
+        pool, text = phalanx.Executor(), own.MODEL.text
+        def call(): pool.submit(own.empty).result()
+        {edit}
+        call()
+    """
+    assert "cached results of own.Model.text, own.load, because" in run(tmp_path, script).stderr
+
+
+def test_value_that_was_put_before_a_reload_causes_a_warning(tmp_path: Path) -> None:
+    (tmp_path / "own.py").write_text("class Model: rate = 1")
+    script = """
+        import importlib, pathlib, sys, phalanx, own
+        pool, model = phalanx.Executor(), own.Model()
+        old = pool.put(pool.put(model))
+        pathlib.Path("own.py").write_text("class Model: rate = 22")
+        importlib.reload(own)
+        for value in pool.put(model), pool.put(own.Model()), old, old:
+            print(pool.submit(getattr, value, "rate").result(), file=sys.stderr)
+    """
+    assert re.fullmatch("1\n22\n.* the reload of own, .*\n22\n22\n", run(tmp_path, script).stderr)
+
+
 def test_calls_follow_autoreload(tmp_path: Path) -> None:
     (tmp_path / "own.py").write_text("def work():\n    return 1\n")
     script = """

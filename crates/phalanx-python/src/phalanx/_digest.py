@@ -18,13 +18,15 @@ import os
 import pickle
 import sys
 import zlib
-from collections.abc import Collection, Container, Iterable, MutableMapping
+from collections.abc import Collection, Container, Iterable, Iterator, MutableMapping
 from contextlib import suppress
 from pathlib import PurePath
 from types import BuiltinFunctionType, CodeType, FunctionType, MappingProxyType, MethodType, ModuleType
 from typing import Any
 
 from ._wire import SCALARS
+
+_CACHE: Any = type(functools.cache(len))
 
 
 def variables(owner: object) -> Any:
@@ -97,10 +99,22 @@ class Digest:
         """The mutable objects of which the value consists."""
         self.namespaces: list[Any] = []
         """The dictionaries of their attributes."""
+        self.wrappers: list[Any] = []
+        """The library objects that wrap a function, such as those of `functools.cache`."""
         self.size = 0
         """The effort of comparing `objects`, as a number of references."""
         self._add([value], is_in_library=False)
         self.text = f"{self._hash.hexdigest()[:16]} {self._bytecode:x}"
+
+    def filled_caches(self) -> Iterator[str]:
+        """Yields the names of the caller's cached functions and properties that hold a result."""
+        filled = [it for it in self.wrappers if type(it) is _CACHE and it.cache_info().currsize]
+        for owner in (it for it in self.objects if type(it).__module__ in self._scope.own):
+            members = (vars(kind).get(name) for kind in type(owner).__mro__ for name in [*variables(owner)])
+            filled += [it.func for it in members if type(it) is functools.cached_property]
+        for function in filled:
+            if getattr(function, "__module__", None) in self._scope.own:
+                yield f"{function.__module__}.{getattr(function, '__qualname__', self._name)}"
 
     def _add(self, stack: list[Any], is_in_library: bool) -> None:
         while stack:
@@ -193,6 +207,7 @@ class Digest:
         kind, attributes = type(value), variables(value)
         is_own = kind.__module__ in self._scope.own
         if not is_own and "__wrapped__" in attributes:
+            self.wrappers.append(value)
             return [attributes["__wrapped__"]]
         # SciPy's distributions refer to this generator, of which each interpreter has its own.
         if value is getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None):

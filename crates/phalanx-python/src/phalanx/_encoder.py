@@ -17,7 +17,7 @@ from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
 
-from . import _imports, _script, _wire
+from . import _imports, _script, _snapshots, _wire
 from ._dependencies import Dependency
 from ._errors import SerializationError
 from ._script import Reduction
@@ -95,6 +95,22 @@ class _TracingPickler(_Pickler):
         elif isinstance(obj, type) and obj.__module__ == "__main__":
             self._uses[obj] = None
         return super().reducer_override(obj)
+
+
+class _PutPickler(_TracingPickler):
+    """Also collects the imports of the caller's modules to which the pickle refers by name."""
+
+    def __init__(self, snapshots: set[_snapshots.Snapshot], *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._snapshots = snapshots
+
+    def reducer_override(self, obj: Any) -> Any:
+        reduced = super().reducer_override(obj)
+        if type(obj) is SharedValue:
+            self._snapshots |= obj._snapshots
+        elif reduced is NotImplemented and issubclass(type(obj), (type, FunctionType)):
+            self._snapshots |= _snapshots.defining(getattr(obj, "__mro__", [obj]))
+        return reduced
 
 
 def _script_state(uses: Sequence[type | str]) -> object:
@@ -194,11 +210,13 @@ class Encoder:
 
     def put(self, value: object) -> SharedValue:
         uses: dict[type | str, None] = {}
-        capture = self._capture(_dump(value, None, [value], {}, partial(_TracingPickler, uses)), True)
+        snapshots: set[_snapshots.Snapshot] = set()
+        capture = self._capture(_dump(value, None, [value], {}, partial(_PutPickler, snapshots, uses)), True)
         for dependency in capture.dependencies.values():
             uses.update(dict.fromkeys(dependency.wait()._uses))
+            snapshots |= dependency.wait()._snapshots
         shared = self._sharing.freeze(capture.resolve())
-        shared._uses = [*uses]
+        shared._uses, shared._snapshots = [*uses], snapshots
         return shared
 
     def function(self, function: Callable[..., Any]) -> Message:

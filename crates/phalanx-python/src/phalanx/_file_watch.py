@@ -32,6 +32,10 @@ class FileWatch:
         self.was_late = False
         """Whether a call may have missed the latest edit, because it has skipped its check."""
 
+    def last_edit(self) -> float:
+        """Omits the directories, which an import changes when it creates `__pycache__`."""
+        return max((at for path, (at, _) in self._versions.items() if not os.path.isdir(path)), default=0)
+
     def may_have_changed(self, is_thorough: bool) -> bool:
         if not (is_thorough or self._is_recent) and len(self._versions) > _PATHS_MAX:
             self._has_skipped = True

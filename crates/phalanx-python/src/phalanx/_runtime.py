@@ -86,6 +86,8 @@ class Runtime:
         self._warned: set[str] = set()
         self._sizes: tuple[int, int] | None = None
         self._contents: object = None
+        # The snapshots and the files of the latest archive.
+        self._built: tuple[set[_snapshots.Snapshot], dict[str, dict[str, bytes]]] = set(), {}
         self._needs_build = True
         self._archive = Archive()
 
@@ -170,6 +172,21 @@ class Runtime:
         for watch in self._globals:
             if names := watch.check(is_thorough):
                 self._warn(warning(watch.snapshot.spec.name, names, "it has changed since the import"))
+
+    def _warn_of_caches(self) -> None:
+        """A cache does not record what it has read, so any edit since its module's import may outdate it."""
+        snapshots, (before, modules) = {it.snapshot for it in self._globals}, self._built
+        self._built = snapshots, dict(self._modules)
+        edits = [0, *(it.last_edit() for it in self._files.values()), *(it.edited_at for it in snapshots)]
+        suspects = {it for it in snapshots if it.imported_at < max(edits)}
+        if any(self._modules.get(name) != files for name, files in modules.items()):
+            # A removed file has no timestamp.
+            suspects |= snapshots & before
+        if names := ", ".join(sorted({name for it in suspects for name in it.filled_caches()})):
+            self._warn(
+                f"calls may not get this process's cached results of {names}, because your modules' files "
+                "have changed: clear each cache after an edit, or pass its result as an argument"
+            )
 
     def _expected_globals(self) -> bytes:
         """Returns the input of a worker's `ImportCheck`."""
@@ -260,6 +277,7 @@ class Runtime:
         )
         if contents == self._contents:
             return
+        self._warn_of_caches()
         uploads, buffer = self.environment.uploads(), io.BytesIO()
         main = _MAIN.format(
             token=self._token,

@@ -6,6 +6,7 @@ A blob is a copy. A buffer is replaced only if all its bytes equal those of the 
 from __future__ import annotations
 
 import functools
+import logging
 import pickle
 import threading
 import zlib
@@ -19,6 +20,7 @@ from ._values import REFERENCE_BYTES
 if TYPE_CHECKING:
     from ._bridge import Bridge
     from ._dependencies import Dependency
+    from ._snapshots import Snapshot
 
 BUFFER_BYTES_MIN = 1 << 20
 """The size from which a buffer or a string is shared."""
@@ -62,6 +64,8 @@ class SharedValue:
         self._blobs = blobs
         # The script's classes in the value, and the names of the globals that the value's code uses.
         self._uses: Sequence[type | str] = ()
+        # The imports of the caller's modules to whose classes and functions the value refers by name.
+        self._snapshots: set[Snapshot] = set()
 
     def __repr__(self) -> str:
         return f"<SharedValue of {len(self._buffer) + sum(len(it.data) for it in self._blobs)} bytes>"
@@ -74,6 +78,15 @@ class SharedValue:
 
     def __reduce__(self) -> NoReturn:
         raise TypeError("only a phalanx executor can pickle the result of put()")
+
+
+@functools.lru_cache(64)
+def _warn_of_reload(snapshot: Snapshot) -> None:
+    logging.getLogger("phalanx").warning(
+        "phalanx: a value of put() or of a future is older than the reload of %s, so calls run its new code, "
+        "while this process's object has the old one: create the value again",
+        snapshot.spec.name,
+    )
 
 
 class Capture(_wire.Large):
@@ -94,6 +107,9 @@ class Capture(_wire.Large):
     def fill(self, position: int, value: SharedValue) -> None:
         self.pickled[1][position] = memoryview(value._buffer)
         self.blobs += value._blobs
+        for snapshot in value._snapshots:
+            if snapshot.is_superseded():
+                _warn_of_reload(snapshot)
 
     def detach(self) -> Capture:
         """Copies the parts that still refer to the caller's memory."""

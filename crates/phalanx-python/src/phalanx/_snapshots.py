@@ -9,8 +9,9 @@ from __future__ import annotations
 import gc
 import os
 import sys
+import time
 import zlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from itertools import chain
@@ -43,8 +44,12 @@ class Snapshot:
         self.digests: dict[str, str] | None = None
         # Another loader, such as that of pytest, may rewrite the code.
         self.is_reproducible = type(self.spec.loader) in (SourceFileLoader, _import_hook.Loader)
-        if self.spec.name in _snapshots:
+        self.imported_at = time.time()
+        self.edited_at: float = 0
+        """The time of the latest reload that has changed the source."""
+        if before := _snapshots.get(self.spec.name):
             reloads.append(self.spec.name)
+            self.edited_at = before.edited_at if before.source == self.source else self.imported_at
         _snapshots[self.spec.name] = self
 
     def is_edited(self) -> bool:
@@ -54,6 +59,20 @@ class Snapshot:
 
     def record(self) -> None:
         self.digests = self.globals.digests()
+
+    def is_superseded(self) -> bool:
+        """Returns whether the module has been imported again from another source."""
+        current = _snapshots[self.spec.name]
+        return current.spec is not self.spec and current.source != self.source
+
+    def filled_caches(self) -> set[str]:
+        digests = (Digest(self.globals, *it) for it in self.globals.values().items())
+        return {name for it in digests for name in it.filled_caches()}
+
+
+def defining(definitions: Iterable[type | FunctionType]) -> set[Snapshot]:
+    """Returns the current snapshots of the caller's modules that define these classes and functions."""
+    return {snapshot for it in definitions if (snapshot := _snapshots.get(str(it.__module__)))}
 
 
 class _References:
