@@ -72,9 +72,9 @@ pub struct UsageReport {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct UserUsage {
-    /// The cores that items and jobs have reserved now.
+    /// The cores of running items and of jobs, including pending and failed instances.
     pub cores: f64,
-    /// The GPUs that items and jobs have reserved now.
+    /// The GPUs of running items and of jobs, including pending and failed instances.
     pub gpus: f64,
     /// The number of unfinished batches and pipelines.
     pub batches: u32,

@@ -77,6 +77,11 @@ impl QuotaMonitor {
         self.sum_jobs(|job| job.live)
     }
 
+    /// Returns the quota that each user's jobs hold, which includes their pending and failed instances.
+    pub(crate) fn held_by_jobs(&self) -> BTreeMap<String, Amount> {
+        self.sum_jobs(|job| job.expected)
+    }
+
     fn sum_jobs(&self, count: fn(&JobReservation) -> u32) -> BTreeMap<String, Amount> {
         let mut users = BTreeMap::<String, Amount>::new();
         for job in (self.reservations)(&self.records) {
@@ -121,7 +126,7 @@ impl QuotaMonitor {
     pub(crate) fn read_records(&self) -> bool {
         let quotas = Quota::list(&self.records);
         let has_quotas = !quotas.is_empty();
-        let jobs = if has_quotas { self.sum_jobs(|job| job.expected) } else { BTreeMap::new() };
+        let jobs = if has_quotas { self.held_by_jobs() } else { BTreeMap::new() };
         self.measurements.send_if_modified(|it| {
             let is_changed = it.quotas != quotas || it.jobs != jobs;
             (it.quotas, it.jobs) = (quotas, jobs);

@@ -84,11 +84,12 @@ impl Catalog {
         let replace = |group: Group| match group.state() {
             BatchState::Submitting if group.first().header.owner == owner => Ok(group),
             state => Err(BatchError::conflict(format!(
-                "a batch named {name} exists, and is owned by {}; choose another name, or {}",
+                "a batch named {name} exists, and is owned by {}; choose another name{}",
                 group.first().header.owner,
                 match state.is_finished() || state == BatchState::Submitting {
-                    true => format!("remove it with `phalanx batch rm {name}`"),
-                    false => format!("follow it with `phalanx batch wait {name}`"),
+                    _ if group.first().header.owner != owner => String::new(),
+                    true => format!(", or remove it with `phalanx batch rm {name}`"),
+                    false => format!(", or follow it with `phalanx batch wait {name}`"),
                 }
             ))),
         };

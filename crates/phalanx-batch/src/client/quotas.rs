@@ -28,11 +28,13 @@ impl Batches {
     }
 
     /// Sets a user's quota, which replaces the default one for them. Running items and jobs are not stopped.
+    /// Returns warnings, such as that the cluster does not know the user.
     ///
     /// # Errors
     /// Fails unless the caller is an admin, and every control node runs version 0.1.14 or later.
-    pub async fn set_quota(&self, user: &str, quota: Quota) -> Result<(), BatchError> {
-        self.call(Request::SetQuota(user.to_owned(), Some(quota))).await.map(drop)
+    pub async fn set_quota(&self, user: &str, quota: Quota) -> Result<Vec<String>, BatchError> {
+        let response = self.call(Request::SetQuota(user.to_owned(), Some(quota))).await?;
+        if let Response::Warnings(warnings) = response { Ok(warnings) } else { Err(unexpected()) }
     }
 
     /// Removes a user's quota, if they have one, so that the default one applies.

@@ -151,8 +151,9 @@ impl Accountant {
         let (mut charges, _) = self.read::<Charges>(&month).await?;
         let (before, now_ms, mut calls) = (books.clone(), self.catalog.unix_ms(), Vec::new());
         let (workers, missing) = (listed.nodes.len() as u32, listed.silent.into_iter().collect());
-        let mut survey = Survey { workers, reserved: self.monitor.jobs(), missing, ..Survey::default() };
-        books.advance(now_ms, survey.reserved.clone(), &mut charges);
+        let mut survey =
+            Survey { workers, reserved: self.monitor.held_by_jobs(), missing, ..Survey::default() };
+        books.advance(now_ms, self.monitor.jobs(), &mut charges);
         for node in listed.nodes {
             if reads_fields(&node.classes) {
                 let request = encode(&Call::Usage(books.receipt(&node.node)));
@@ -213,7 +214,7 @@ impl Accountant {
             // Without a quorum, no node's latest usage can be recorded.
             let listed = self.service.nodes().await;
             let missing = listed.nodes.into_iter().map(|it| it.node).chain(listed.silent).collect();
-            Survey { reserved: self.monitor.jobs(), missing, ..Survey::default() }
+            Survey { reserved: self.monitor.held_by_jobs(), missing, ..Survey::default() }
         };
         let (Charges(charges), _) = self.read(&month).await?;
         let (stored, silent) = self.catalog.storage(|_: &str| true).await;

@@ -172,6 +172,10 @@ fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
             "the workers have version {} of the class {name}, not {}",
             other.version, spec.class.version
         ),
+        None if &**name == "python" => format!(
+            "no worker has the class {name}; set up a worker with `phalanx init --allow-python`, or set \
+             drivers.python.uv on an existing one"
+        ),
         None => format!("no worker has the class {name}; register it on a worker, or enable its driver"),
     }
 }
@@ -232,4 +236,15 @@ async fn ask(
         unanswered -= 1;
     }
     Err((refusal, unanswered > 0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn missing_python_driver_names_its_flag() {
+        let spec = Spec::new("calls".to_owned(), ClassId { name: "python".into(), version: 1 });
+        assert!(missing_class(&spec, &[]).contains("--allow-python"));
+    }
 }

@@ -31,13 +31,23 @@ impl Session {
             }
             None => Write::new().delete(TABLE, user),
         };
-        self.parts
-            .monitor
-            .records
-            .commit(write)
-            .await
-            .map(|_| Response::Done)
-            .map_err(BatchError::unavailable)
+        self.parts.monitor.records.commit(write).await.map_err(BatchError::unavailable)?;
+        let warning = (quota.is_some() && !self.is_known_user(user)).then(|| {
+            format!(
+                "the user {user} has no login, token, invitation or batch; if the name is wrong, run `phalanx quota \
+                 rm {user}`"
+            )
+        });
+        Ok(Response::Warnings(Vec::from_iter(warning)))
+    }
+
+    fn is_known_user(&self, user: &str) -> bool {
+        let certificates = &self.parts.certificates;
+        [Quota::DEFAULT_USER, self.principal.name()].contains(&user)
+            || !certificates.logins_of(user).is_empty()
+            || certificates.list().iter().any(|it| it.name.as_str() == user)
+            || certificates.credentials().iter().any(|it| it.name.as_str() == user)
+            || !self.parts.catalog.groups(|entry| entry.header.owner == user).is_empty()
     }
 
     fn check_new_quota(&self, user: &str, quota: &Quota) -> Result<(), BatchError> {

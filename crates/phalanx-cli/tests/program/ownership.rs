@@ -120,6 +120,8 @@ fn revoking_a_user_covers_all_logins_and_names_the_active_work() {
             .exits_with(0);
     }
     team.run("laptop", "batch run --name daily --every 24h -- sleep 0").exits_with(0);
+    let clash = team.run("ben", "batch run --name desk --range 0..0 -- sleep");
+    assert!(clash.err.ends_with("owned by anna; choose another name\n"), "{clash:?}");
     team.assert_refused("batch cancel --owner anna");
     team.assert_refused("schedule pause daily");
     team.run("desk", "schedule resume daily").exits_with(0);
@@ -137,6 +139,17 @@ fn revoking_a_user_covers_all_logins_and_names_the_active_work() {
     }
     team.admin("batch rm --owner anna").exits_with(3);
     assert_eq!(team.admin("batch ls --owner ben -o json").json()[0]["state"], "running");
+}
+
+#[test]
+fn quota_of_an_unknown_user_causes_a_warning() {
+    let team = Team::new("");
+    team.admin("invite operator cara --role run --out cara.invitation").exits_with(0);
+    let mut users = vec!["default", "anna", "ana", "ben", "Ben", "cara"];
+    users.retain(|user| {
+        team.admin(&format!("quota set {user} --cores 1")).exits_with(0).err.contains("quota rm")
+    });
+    assert_eq!(users, ["ana", "Ben"]);
 }
 
 #[test]

@@ -91,6 +91,31 @@ fn jobs_and_items_share_a_quota() {
 }
 
 #[test]
+fn every_view_shows_that_a_pending_job_holds_the_quota() {
+    let env = &TestEnv::new();
+    let _cluster = Cluster::start(env);
+    let job = "name = 'a'\ncount = 1\nwhere = 'absent'\n[needs]\ncores = 1\n[process]\nprogram = 'sleep'";
+    fs::write(env.path("a.toml"), job).unwrap();
+    must(env, "job apply a.toml");
+    must(env, "quota set default --cores 1");
+    must(env, "batch run --name items --range 1..1 --detach -- true");
+    waits(env, "items", "phalanx job stop");
+    let used = usage(env);
+    assert!(used["cores"] == 1.0 && used["core_seconds"] == 0.0, "{used}");
+    let findings = run(env, "doctor -o json").out;
+    assert!(findings.contains("phalanx quota set") && !findings.contains("repair workers"), "{findings}");
+    must(env, "job stop a");
+    must(env, "batch wait items");
+}
+
+#[test]
+fn malformed_limit_is_explained() {
+    let env = &TestEnv::new();
+    refuses(env, "quota set default --cores 500m", "whole number");
+    refuses(env, "quota set default --storage 100", "needs a unit");
+}
+
+#[test]
 fn storage_quota_refuses_uploads_and_holds_items_until_space_is_freed() {
     let env = &TestEnv::new();
     let _cluster = Cluster::start(env);

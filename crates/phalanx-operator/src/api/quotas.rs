@@ -22,11 +22,41 @@ pub(super) const OPERATIONS: &[Entry] = &[
 #[derive(Debug, Clone, Copy)]
 pub struct Limit<T>(pub Option<T>);
 
-impl<T: FromStr<Err: fmt::Display>> FromStr for Limit<T> {
+/// The value of a [`Limit`].
+trait LimitValue: FromStr<Err: fmt::Display> {
+    fn read(text: &str) -> Result<Self, String> {
+        text.parse::<Self>().map_err(|error| error.to_string())
+    }
+}
+
+impl LimitValue for TimeSpan {}
+
+impl LimitValue for u32 {
+    fn read(text: &str) -> Result<Self, String> {
+        text.parse().map_err(|_| "expected a whole number without a unit, such as 4".to_owned())
+    }
+}
+
+impl LimitValue for i32 {
+    fn read(text: &str) -> Result<Self, String> {
+        text.parse().map_err(|_| "expected a whole number, such as 0 or -1".to_owned())
+    }
+}
+
+impl LimitValue for Size {
+    fn read(text: &str) -> Result<Self, String> {
+        match text.trim().parse::<f64>() {
+            Ok(number) if number.is_normal() => Err("the size needs a unit, such as 100GiB".to_owned()),
+            _ => text.parse::<Self>().map_err(|error| error.to_string()),
+        }
+    }
+}
+
+impl<T: LimitValue> FromStr for Limit<T> {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let value = (text != "unlimited").then(|| text.parse::<T>()).transpose();
+        let value = (text != "unlimited").then(|| T::read(text)).transpose();
         value.map(Self).map_err(|error| format!("{error}; to remove the limit, write `unlimited`"))
     }
 }
@@ -65,9 +95,9 @@ impl From<(String, Quota)> for QuotaView {
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct UserUsageView {
     pub user: String,
-    /// The cores that items and jobs have reserved now.
+    /// The cores of running items and of jobs, including pending and failed instances.
     pub cores: f64,
-    /// The GPUs that items and jobs have reserved now.
+    /// The GPUs of running items and of jobs, including pending and failed instances.
     pub gpus: f64,
     /// The number of unfinished batches and pipelines.
     pub batches: u32,
@@ -176,7 +206,9 @@ impl ApiOperation for SetQuota {
         quota.priority = changed(self.priority, quota.priority);
         quota.timeout = changed(self.timeout, quota.timeout.map(TimeSpan)).map(|time| time.0);
         quota.batches = changed(self.batches, quota.batches);
-        cx.batches().set_quota(&self.user, quota).await?;
+        for warning in cx.batches().set_quota(&self.user, quota).await? {
+            cx.warn(warning);
+        }
         Ok((self.user, quota).into())
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx::{MetricFamily, MetricValue, NodeId};
 
+use crate::api::batches::BatchView;
 use crate::{ControlStatus, JobLine, MissingNode, NodeNotice, Part, Status};
 
 /// The data about a cluster that [`examine`](crate::examine) checks. Anything that is absent is assumed to be
@@ -27,8 +28,8 @@ pub struct Facts {
     pub orphaned_sets: Vec<phalanx::SetName>,
     /// The job of each running task whose job no longer exists, by the task's full name.
     pub(crate) orphaned_tasks: BTreeMap<String, String>,
-    /// The batches that have items left but run none, with the reason, by name.
-    pub(crate) stalled_batches: BTreeMap<String, String>,
+    /// The batches that have items left but run none, by name.
+    pub(crate) stalled_batches: BTreeMap<String, BatchView>,
     /// The batches whose sampled files are lost, on no reachable node, or under-replicated.
     pub(crate) lost_files: Vec<String>,
     pub(crate) unavailable_files: Vec<String>,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Facts, Finding, JobFacts, name_list};
+use crate::api::batches::BatchView;
 
 /// Reports workers that disconnected without leaving gracefully.
 pub(super) fn missing_workers(facts: &Facts) -> Vec<Finding> {
@@ -85,12 +86,20 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
 
 /// Reports each batch that cannot make progress.
 pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
-    let finding = |(name, why): (&String, &String)| {
-        let description = format!("Batch {name} makes no progress. {why}");
-        let remedy = format!(
-            "Run `phalanx batch describe {name}` to see what its items need. Add or repair workers, or cancel the \
-             batch."
-        );
+    let finding = |(name, batch): (&String, &BatchView)| {
+        let description = format!("Batch {name} makes no progress. {}", batch.waiting.join(" "));
+        let remedy = if batch.at_quota {
+            format!(
+                "Run `phalanx usage` to see the quota of {}. Free some of it, have an admin raise it with `phalanx \
+                 quota set`, or cancel the batch.",
+                batch.owner
+            )
+        } else {
+            format!(
+                "Run `phalanx batch describe {name}` to see what its items need. Add or repair workers, or cancel \
+                 the batch."
+            )
+        };
         Finding::new("batch-stalled", vec![name.clone()], description, &remedy)
     };
     facts.stalled_batches.iter().map(finding).collect()

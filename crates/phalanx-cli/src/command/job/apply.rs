@@ -26,7 +26,7 @@ pub(super) struct Wait {
 #[command(after_help = "\
 The job file is TOML, with these keys:
   top level: name, count (a number or \"per-node\"), where, near, prefer, spread, rank, by, tasks-max, \
-used-max, stop-grace, timeout, stopped, ports, artifacts, shutdown-delay
+used-max, stop-grace, timeout, stopped, shared, ports, artifacts, shutdown-delay
   [needs]: cores, memory, gpu, or a custom resource
   [restart]: when, pause-initial, pause-max, restarts-max, window
   [on-lost]: stop-after or replace-after

@@ -377,9 +377,9 @@ impl BatchView {
     }
 }
 
-/// Returns the batches and steps that have items left but neither run nor finish any, with the reasons. The wait
+/// Returns the batches and steps that have items left but neither run nor finish any, by name. The wait
 /// for resources counts only if no batch runs items, because then it may not end by itself.
-pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String, String> {
+pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String, BatchView> {
     let is_busy = |batch: &BatchView| batch.running.is_some_and(|running| running > 0);
     let is_any_busy = batches.iter().any(is_busy);
     let is_starved =
@@ -392,7 +392,7 @@ pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String,
             && (is_idle || batch.held)
             && (batch.stalled || is_starved(batch))
     });
-    stalled.map(|batch| (batch.name.clone(), batch.waiting.join(" "))).collect()
+    stalled.map(|batch| (batch.name.clone(), batch.clone())).collect()
 }
 
 impl From<&FailureGroup> for FailureView {

@@ -117,12 +117,17 @@ impl Batch {
         let (need, available) = (self.need(), quota.limit().minus(*jobs));
         let is_stalled = available.fits(need) == 0;
         let is_gpus = if is_stalled { need.gpus > available.gpus } else { share.lacks_gpus };
+        let is_held_by_jobs = is_stalled && quota.limit().fits(need) > 0;
         let [limit, jobs, need] = [quota.limit(), *jobs, need].map(|amount| amount.text(is_gpus));
         let text = match excess {
             Some(excess) => format!("No item starts, because {excess}."),
+            None if is_held_by_jobs => format!(
+                "An item needs {need}, but the quota of {user} is {limit}, and their jobs hold {jobs}, even while \
+                 pending or failed; find them with `phalanx job ls`, and stop one with `phalanx job stop`."
+            ),
             None if is_stalled => format!(
-                "An item needs {need}, but the quota of {user} is {limit}, and their jobs hold {jobs}; lower the need \
-                 with `phalanx batch set`, or ask an admin to raise the quota."
+                "An item needs {need}, but the quota of {user} is {limit}; lower the need with `phalanx batch set`, \
+                 or ask an admin to raise the quota."
             ),
             None if *is_unknown => {
                 format!("Items wait until all batches that share the quota of {user} have a scheduler.")
