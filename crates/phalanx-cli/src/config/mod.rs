@@ -213,6 +213,14 @@ mod tests {
     }
 
     #[test]
+    fn missing_isolation_paths_produce_warnings() {
+        let text = "cluster = 'a'\n[drivers.process]\nprograms = ['sh']\nroots = ['/']\nlogs = '/l'\n\
+            isolation = 'auto'\nhidden = ['/et*', '/etc']\nwritable = ['/scrach']";
+        let warnings = load(text.as_bytes()).unwrap().drivers.warnings(false).concat();
+        assert_eq!(warnings.matches("does not exist").count(), 2, "{warnings}");
+    }
+
+    #[test]
     fn relative_data_directory_produces_a_warning() {
         let warnings =
             |path| load(format!("cluster = 'a'\ndata-dir = '{path}'").as_bytes()).unwrap().warnings;

@@ -51,6 +51,7 @@ fn landlock_confines_tasks_and_join_lines_inherit_it() {
     let run = |script: &str| env.run(&via_control(&["exec", "worker-1"], &["sh", "-c", script]));
     run("echo kept > file && mktemp").exits_with(0);
     assert_eq!(run("cat file; ls -A $TMPDIR").exits_with(0).out, "kept\n");
+    run("test -f ~/file && mkdir ~/.cache && printenv PATH").exits_with(0);
     let denied = run(&format!("cat {}", env.path("worker.toml").display())).exits_with(1);
     assert!(denied.err.contains("drivers.process.writable"), "{}", denied.err);
 }

@@ -59,9 +59,31 @@ async fn landlock_keeps_an_item_from_the_files_of_others() {
 }
 
 #[tokio::test]
+async fn landlock_allows_tmpfile_unless_that_exposes_a_root() {
+    let flags = (rustix::fs::OFlags::TMPFILE | rustix::fs::OFlags::RDWR).bits();
+    let script = format!("perl -e 'sysopen(F, q(/tmp), {flags}) && truncate(F, 0) or print 0 + $!'");
+    let is_built_in_tmp = Path::new(env!("CARGO_TARGET_TMPDIR")).starts_with("/tmp");
+    for (parent, is_denied) in [("/var/tmp", is_built_in_tmp), ("/tmp", true)] {
+        let directory = tempfile::tempdir_in(parent).unwrap();
+        let batch = start_with_open_directory(directory.path(), scripts());
+        assert_eq!(batch.output(script.clone()).await == "13", is_denied, "{parent}");
+        failure(&batch.run("mktemp -p /tmp").await);
+    }
+}
+
+#[tokio::test]
+async fn slot_is_removed_after_its_item_has_locked_the_parent() {
+    let (batch, _directory) = start(scripts(), isolate);
+    let parent = batch.output("chmod 644 ..; printf ${PWD%/*}").await;
+    drop(batch);
+    let is_unlocked = || rustix::fs::stat(&parent).unwrap().st_mode & 0o700 == 0o700;
+    until("the slot is removed", || is_unlocked() && fs::read_dir(&parent).unwrap().count() == 0).await;
+}
+
+#[tokio::test]
 async fn each_item_gets_an_empty_temporary_directory_and_no_gpu() {
     let (batch, _directory) = start(scripts(), isolate);
-    for script in ["mktemp", "rmdir $TMPDIR", "mktemp -d"] {
+    for script in ["mktemp", "rmdir $TMPDIR", "mktemp -d", "rm -rf .[!.]*; mktemp"] {
         batch.output(script).await;
         assert_eq!(batch.output("ls -A ${TMPDIR?}").await, "", "{script}");
     }
@@ -105,9 +127,12 @@ async fn item_runs_again_if_another_user_has_filled_its_tmpfs() {
         .status();
     assert!(mounted.unwrap().success());
     let _mount = Mount(&root);
-    for (name, fill) in
-        [("a", "cat /dev/zero > big"), ("b", "cat /dev/zero > big; sleep 600"), ("c", "cat /dev/zero")]
-    {
+    for (name, fill) in [
+        ("a", "cat /dev/zero > big"),
+        ("b", "cat /dev/zero > big; sleep 600"),
+        ("c", "cat /dev/zero"),
+        ("d", "cat /dev/zero > $TMPDIR/big"),
+    ] {
         until("the disk is empty", || rustix::fs::statvfs(&root).is_ok_and(|it| it.f_bavail == it.f_blocks))
             .await;
         let marker = free.join(name);
@@ -122,4 +147,13 @@ async fn item_runs_again_if_another_user_has_filled_its_tmpfs() {
         });
         assert_eq!(failure(&victim).0, Cause::Shortage, "{fill}");
     }
+    until("the disk is empty", || rustix::fs::statvfs(&root).is_ok_and(|it| it.f_bavail == it.f_blocks))
+        .await;
+    let home = root.join(".phalanx-home/cara");
+    fs::create_dir_all(&home).unwrap();
+    fs::write(home.join("log"), vec![1; 6 << 20]).unwrap();
+    let end = batch.run("cat /dev/zero > big").await;
+    let (cause, message) = failure(&end);
+    assert_eq!(cause, Cause::Shortage);
+    assert!(message.contains("user cara takes 6 MiB") && message.ends_with("home/cara"), "{message}");
 }

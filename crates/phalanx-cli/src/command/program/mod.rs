@@ -31,7 +31,7 @@ pub(crate) struct ProgramOptions {
     #[arg(long, value_name = "NAME=VALUE", value_parser = variable)]
     env: Vec<(String, String)>,
     /// Working directory: an absolute path under one of the worker's configured roots [default: the first
-    /// root]
+    /// root, or with isolation your own directory in it]
     #[arg(long, value_name = "PATH")]
     dir: Option<String>,
     /// Memory limit, such as 512MiB

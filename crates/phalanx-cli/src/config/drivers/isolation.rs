@@ -25,6 +25,7 @@ pub(crate) struct Isolation {
     pub(crate) is_required: bool,
     pub(crate) writable: Vec<PathBuf>,
     pub(crate) hidden: Vec<PathBuf>,
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(PartialEq)]
@@ -57,10 +58,22 @@ pub(super) fn read(reader: &mut Reader<'_>) -> Option<Isolation> {
         }
         return None;
     }
+    let warnings = missing("writable", &writable).chain(missing("hidden", &hidden)).collect();
     // The readers of these keys report their errors.
     let mut quiet = Reader { layers: reader.layers, errors: Vec::new() };
     hidden.extend(PRIVATE_KEYS.into_iter().filter_map(|key| quiet.one::<PathBuf>(key)));
     // Hiding a file below /etc would keep running programs from reading a replaced /etc/resolv.conf.
     hidden.extend(reader.layers.file.clone().filter(|file| !file.starts_with("/etc")));
-    Some(Isolation { is_required: mode == Mode::Required, writable, hidden })
+    Some(Isolation { is_required: mode == Mode::Required, writable, hidden, warnings })
+}
+
+/// Returns a warning for each path that does not exist.
+fn missing(key: &str, paths: &[PathBuf]) -> impl Iterator<Item = String> {
+    paths.iter().filter(|path| matches!(path.try_exists(), Ok(false))).map(move |path| {
+        format!(
+            "drivers.process.{key}: {} does not exist, so the entry has no effect; create it, or correct the \
+             path (wildcards are not expanded)",
+            path.display()
+        )
+    })
 }

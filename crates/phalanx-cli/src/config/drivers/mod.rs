@@ -160,7 +160,8 @@ impl Drivers {
     /// whether the node has the cluster's secret.
     pub(crate) fn warnings(&self, holds_secret: bool) -> Vec<String> {
         let process = self.process.iter().flat_map(|process| process.warnings(holds_secret));
-        process.chain(self.kv.iter().filter_map(Kv::warning)).collect()
+        let isolation = self.isolation.iter().flat_map(|isolation| isolation.warnings.clone());
+        process.chain(isolation).chain(self.kv.iter().filter_map(Kv::warning)).collect()
     }
 
     /// Reads the settings of all drivers.

@@ -16,8 +16,8 @@ const PRIVATE_PREFIX: &str = ".phalanx-";
 /// The directory, in the first root, that holds the default working directories of tasks.
 const HOMES: &str = ".phalanx-home";
 
-pub(super) const DENIAL_HINT: &str = "the worker isolates programs: use the working directory or $TMPDIR, or add \
-     the path to drivers.process.writable";
+pub(super) const DENIAL_HINT: &str = "the worker isolates programs: they write only to the working directory, $TMPDIR \
+     and drivers.process.writable, and cannot read hidden paths or new entries beside them";
 
 /// Returns whether a program's output reports `EACCES`. The kernel reports Landlock's denials only to root.
 pub(super) fn reports_denial(output: &[u8]) -> bool {

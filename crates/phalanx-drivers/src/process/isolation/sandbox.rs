@@ -28,6 +28,9 @@ const USE_FILES: Rights = make_bitflags!(AccessFs::{ReadFile | WriteFile | Trunc
 /// secret files, keep them private.
 const SHARED_MEMORY: &str = "/dev/shm";
 
+/// C's `tmpfile` ignores `TMPDIR`, and opens an unnamed file here. That needs no right to create or remove entries.
+const SYSTEM_TEMPORARY: &str = "/tmp";
+
 /// How much of the isolation a kernel supports. Each level includes the earlier ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IsolationLevel {
@@ -86,6 +89,15 @@ impl Sandbox {
         self.restrict().map_err(|error| io::Error::new(error.kind(), format!("cannot isolate it: {error}")))
     }
 
+    /// Returns whether a rule for `directory` would also cover a hidden path or a root.
+    fn protects_any_in(&self, directory: &str) -> bool {
+        let Ok(top) = fs::metadata(directory) else { return true };
+        let paths = self.hidden.iter().chain(&self.readable);
+        paths
+            .map(|path| path.canonicalize().unwrap_or_else(|_| path.clone()))
+            .any(|path| path.ancestors().flat_map(fs::metadata).any(|it| inode(&it) == inode(&top)))
+    }
+
     fn restrict(&self) -> io::Result<()> {
         let all = AccessFs::from_all(ABI::V3) | AccessFs::ResolveUnix;
         let ruleset = Ruleset::default().handle_access(all).and_then(|it| it.scope(Scope::Signal)?.create());
@@ -98,6 +110,9 @@ impl Sandbox {
         // CUDA names its threads through this file system.
         rules.allow("/proc", USE_FILES)?;
         rules.allow(SHARED_MEMORY, USE_FILES | AccessFs::MakeReg | AccessFs::RemoveFile)?;
+        if !self.protects_any_in(SYSTEM_TEMPORARY) {
+            rules.allow(SYSTEM_TEMPORARY, USE_FILES)?;
+        }
         self.writable.iter().try_for_each(|path| rules.allow(path, all))?;
         self.readable.iter().try_for_each(|path| rules.allow(path, READ))?;
         rules.hidden.extend(if_reachable(fs::canonicalize(SHARED_MEMORY))?);

@@ -17,8 +17,9 @@ use crate::items::artifacts::{ArtifactCache, Shipment, describe, expand};
 use crate::items::blocking;
 use crate::options::RunOptions;
 use crate::process::class::{Process, ProcessError, Run, Tell};
+use crate::process::isolation::disk::{DiskAccount, adjust_reserve};
 use crate::process::isolation::{Sandbox, home, temporary};
-use crate::process::policy::{ARTIFACTS_PREFIX, Policy};
+use crate::process::policy::{ARTIFACTS_PREFIX, Policy, SEARCH};
 use crate::process::record::Record;
 use crate::process::task_dir;
 
@@ -39,9 +40,21 @@ pub(in crate::process) struct TaskFiles {
     logs: PathBuf,
     shipment: Option<Shipment>,
     has_health_check: bool,
+    _account: Option<Arc<DiskAccount>>,
 }
 
 impl TaskFiles {
+    /// Takes charge of the directory at `path`, which is an entry of `base`.
+    fn new(policy: &Policy, base: Directory, path: &Path, user: String, has_health_check: bool) -> Self {
+        Self {
+            base: Arc::new(base),
+            logs: policy.logs.join(path.file_name().unwrap_or_default()),
+            shipment: None,
+            has_health_check,
+            _account: policy.disk_account(user, vec![path.to_owned()], Default::default()),
+        }
+    }
+
     /// Reports a started program without a health check as healthy. An update must not count its download as uptime.
     pub(in crate::process) async fn note_started(files: Option<&Self>, cx: &TaskContext<Process>) {
         if files.is_some_and(|files| !files.has_health_check) {
@@ -86,12 +99,17 @@ pub(in crate::process) fn task_sandbox(
         policy.sandbox(Vec::from_iter(cx.data().map(Path::to_owned)), vec![working_directory.to_owned()])?;
     let bases = [ARTIFACTS_PREFIX, TEMPORARY_PREFIX].into_iter().flat_map(|it| worker_directory(policy, it));
     sandbox.writable.extend(bases.map(|base| base.join(task_dir::name(cx.id()))));
+    sandbox.writable.push(home(&sandbox.root, &user(policy, cx)));
     Some(sandbox)
 }
 
 /// Returns the user who has started a task. A job without an owner counts as a user of its own.
-fn user(cx: &TaskContext<Process>) -> String {
-    cx.user().or_else(|| cx.instance().map(|it| format!("job@{}", it.job()))).unwrap_or_default()
+fn user(policy: &Policy, cx: &TaskContext<Process>) -> String {
+    let kept = || cx.is_kept().then(|| Record::read_user(&policy.logs.join(task_dir::name(cx.id()))))?;
+    cx.user()
+        .or_else(kept)
+        .or_else(|| cx.instance().map(|it| format!("job@{}", it.job())))
+        .unwrap_or_default()
 }
 
 impl Artifacts {
@@ -123,13 +141,16 @@ impl Artifacts {
         has_health_check: bool,
     ) -> Option<TaskFiles> {
         let (policy, name) = (self.policy.clone(), task_dir::name(cx.id()));
-        let logs = policy.logs.join(&name);
-        let find = move || existing_base(&policy, prefix).ok().filter(|base| base.entry(name).exists());
-        let base = Arc::new(cx.blocking(find).await.ok()??);
-        Some(TaskFiles { base, logs, shipment: None, has_health_check })
+        let user = user(&policy, cx);
+        let find = move || {
+            let path = worker_directory(&policy, prefix).ok()?;
+            let base = open_base(&path, &policy).ok().filter(|base| base.entry(&name).exists())?;
+            Some(TaskFiles::new(&policy, base, &path.join(name), user, has_health_check))
+        };
+        cx.blocking(find).await.ok()?
     }
 
-    /// Gives an isolated task its `TMPDIR`, and its user's working directory unless it has another one.
+    /// Gives an isolated task `TMPDIR`, `PATH`, and its user's `HOME`, which is also the default working directory.
     pub(in crate::process) async fn isolate(
         &self,
         cx: &TaskContext<Process>,
@@ -139,20 +160,28 @@ impl Artifacts {
         let (Some(_), Some(root)) = (&self.policy.isolation, self.policy.roots().first()) else {
             return Ok(None);
         };
-        let (policy, name, user) = (self.policy.clone(), task_dir::name(cx.id()), user(cx));
+        let (policy, name, user) = (self.policy.clone(), task_dir::name(cx.id()), user(&self.policy, cx));
         let (home, requested) = (home(root, &user), run.folder.clone());
         if options.artifacts.is_empty() {
             run.folder.get_or_insert_with(|| home.to_string_lossy().into_owned());
         }
+        for (name, value) in [("HOME", home.to_string_lossy().into_owned()), ("PATH", SEARCH.join(":"))] {
+            if policy.inherited().all(|(inherited, _)| inherited != name) {
+                run.environment.entry(name.to_owned()).or_insert(value);
+            }
+        }
+        // A job that restarts would use up the reserve.
+        let may_draw = cx.instance().is_none();
         let create = move || {
             let disk = |error: io::Error| ProcessError::Disk(error.to_string());
             let path = worker_directory(&policy, TEMPORARY_PREFIX).map_err(disk)?;
-            let base = Arc::new(create_base(&path, &policy).map_err(disk)?);
             let homes = create_base(home.parent().unwrap_or(&home), &policy).map_err(disk)?;
+            // Some file systems cannot reserve space.
+            let _ = adjust_reserve(&homes, may_draw);
+            let base = create_base(&path, &policy).map_err(disk)?;
             homes.descend(home.file_name().unwrap_or_default().as_ref(), Some(policy.user)).map_err(disk)?;
             requested.iter().try_for_each(|directory| policy.check_visible(directory, &user))?;
-            let files =
-                TaskFiles { base, logs: policy.logs.join(&name), shipment: None, has_health_check: false };
+            let files = TaskFiles::new(&policy, base, &path.join(&name), user, false);
             files.base.descend(&Path::new(&name).join(temporary::NAME), Some(policy.user)).map_err(disk)?;
             Ok::<_, ProcessError>((files, temporary::link(&path.join(name))))
         };
@@ -209,10 +238,15 @@ impl Artifacts {
             Ok((create_base(&path, &policy)?, path))
         };
         let (base, path) = blocking(create).await.map_err(failed)?;
-        let (base, logs) = (Arc::new(base), self.policy.logs.join(&name));
         let spools = base.entry("");
         let shipment = self.cache.fetch(cx, &options.artifacts, &spools, self.policy.item_bytes_max).await?;
-        let mut files = TaskFiles { base, logs, shipment: None, has_health_check: options.health.is_some() };
+        let mut files = TaskFiles::new(
+            &self.policy,
+            base,
+            &path.join(&name),
+            user(&self.policy, cx),
+            options.health.is_some(),
+        );
         unpack(files.base.clone(), name.clone(), &shipment, self.policy.user).await.map_err(failed)?;
         files.shipment = Some(shipment);
         Ok((files, path.join(name)))

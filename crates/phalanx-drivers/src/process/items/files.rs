@@ -18,7 +18,6 @@ use crate::items::{
     Collected, Invocation, Output, Outputs, Scope, Source, Spool, Template, blocking, disk_failure,
     is_incidental, not_a_file, read_inputs, staging_time,
 };
-use crate::process::isolation::temporary;
 
 /// The number of outputs that are opened by the thread that lists them, which saves a change of threads for each.
 const EAGER_FILES_MAX: usize = 8;
@@ -70,17 +69,10 @@ pub(super) async fn restore_uploads(
     run: &ItemRun,
 ) -> Result<(), ItemFailure> {
     let (directory, uploads) = (site.directory.clone(), template.known_uploads());
-    let temporary = site.temporary.as_ref().map(|_| TreeEntry::Directory(temporary::NAME.into()));
     let find_missing = move || {
         let (mut present, input) = (BTreeSet::new(), TreeEntry::Directory("in".into()));
         directory.walk(&mut |_, path, _| Ok(present.insert(path.as_os_str().as_bytes().to_vec())))?;
-        Ok(uploads
-            .iter()
-            .chain([&input])
-            .chain(&temporary)
-            .filter(|it| !present.contains(&**it.path()))
-            .cloned()
-            .collect())
+        Ok(uploads.iter().chain([&input]).filter(|it| !present.contains(&**it.path())).cloned().collect())
     };
     let missing: Vec<_> = blocking(find_missing).await?;
     write_uploads(site, template.source(run, Scope::Uploads), &missing).await

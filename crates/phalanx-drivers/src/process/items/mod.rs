@@ -44,6 +44,7 @@ use self::slot::{Attempt, Outcome, Slot};
 use self::supervision::{Remains, Request, Restrictions, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::class::{Exit, Limits, ProcessError, Run};
+use super::isolation::temporary;
 use super::policy::{Permit, Policy, SEARCH};
 use crate::fault::{Fault, described, reported};
 use crate::items::{
@@ -454,15 +455,19 @@ async fn start_slot(
     let (cache, user) = (template.files.cache.clone(), run.owner.clone());
     let mut site = blocking(move || Site::create(&shared, &user, own, cache)).await.map_err(before_start)?;
     if let Some(root) = policy.roots().first().filter(|_| site.is_disk_full()) {
-        let message = format!("the worker's disk is full; free space or inodes in {}", root.display());
+        let (accounts, path) = (policy.disk_accounts.clone(), root.clone());
+        let message = match blocking(move || Ok(accounts.largest_user(&path))).await? {
+            Some(largest) => format!("the worker's disk is full: {largest}"),
+            None => format!("the worker's disk is full; free space or inodes in {}", root.display()),
+        };
         return Err(ItemFailure::new(Cause::Shortage, &message));
     }
     site.uploads = template.uploads(run).await?.len();
     site.share = Box::pin(template.share(run)).await.map_err(before_start)?;
     files::stage_uploads(&site, template, run).await.map_err(before_start)?;
-    let open = || policy.disk_accounts.open(run.owner.clone(), site.directory.clone(), site.shared_paths());
-    site.account = policy.isolation.is_some().then(open);
-    writable.extend([site.path.clone(), site.fifo()]);
+    let directories = [site.path.clone(), temporary::beside(&site.path)];
+    site.account = policy.disk_account(run.owner.clone(), directories.to_vec(), site.shared_paths());
+    writable.extend(directories.into_iter().chain([site.fifo()]));
     let restrictions = Restrictions {
         resources: policy.rlimits(limits, &site.groups),
         sampled_limits: policy.sampled_limits(own, &site.groups),

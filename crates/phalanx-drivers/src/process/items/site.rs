@@ -39,20 +39,31 @@ pub(super) fn worker_directory(policy: &Policy, prefix: &str) -> io::Result<Path
     Ok(policy.roots().first().ok_or(ErrorKind::NotFound)?.join(name))
 }
 
+/// Landlock does not restrict `chmod`, so a program can lock the worker out of the directories above its own.
+fn needs_unlocking(policy: &Policy) -> bool {
+    policy.isolation.is_some() && policy.user.is_none()
+}
+
+/// Restores the owner's access to `base` and to the root that contains it.
+fn unlock(base: &Path) {
+    for directory in base.parent().into_iter().chain([base]) {
+        if let Some(mode) = directory.metadata().ok().map(|it| it.mode()).filter(|it| it & 0o700 != 0o700) {
+            let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700));
+        }
+    }
+}
+
 pub(super) fn open_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
+    if needs_unlocking(policy) {
+        unlock(path);
+    }
     // The items' user can usually write to the root.
     directory::open_base(path, policy.user.is_some())
 }
 
 pub(super) fn create_base(path: &Path, policy: &Policy) -> io::Result<Directory> {
-    // Landlock does not restrict `chmod`, so a program can lock the worker out of the directories above its own.
-    if policy.isolation.is_some() && policy.user.is_none() {
-        for directory in path.parent().into_iter().chain([path]) {
-            if let Some(mode) = directory.metadata().ok().map(|it| it.mode()).filter(|it| it & 0o700 != 0o700)
-            {
-                let _ = fs::set_permissions(directory, fs::Permissions::from_mode(mode | 0o700));
-            }
-        }
+    if needs_unlocking(policy) {
+        unlock(path);
     }
     directory::create_base(path, policy.user.is_some(), policy.user)
 }
@@ -93,6 +104,7 @@ pub(super) struct Site {
     /// The modification time of the newest uploads, and the number of all.
     pub(super) staged_at: SystemTime,
     pub(super) uploads: usize,
+    needs_unlocking: bool,
     /// The canary and `out/`.
     sentinels: Vec<fs::File>,
     pub(super) groups: Cgroups,
@@ -127,6 +139,7 @@ impl Site {
             share: None,
             staged_at: staging_time(),
             uploads: 0,
+            needs_unlocking: needs_unlocking(policy),
             sentinels: Vec::new(),
             path: path.join(name),
             directory,
@@ -144,8 +157,10 @@ impl Site {
             site.directory.descend("out".as_ref(), Some(policy.user))?.0,
         ];
         if policy.isolation.is_some() {
-            site.directory.descend(temporary::NAME.as_ref(), Some(policy.user))?;
-            site.temporary = Some(temporary::link(&site.path));
+            let parent = temporary::beside(&site.path);
+            let relative = Path::new(parent.file_name().unwrap_or_default()).join(temporary::NAME);
+            site.base.descend(&relative, Some(policy.user))?;
+            site.temporary = Some(temporary::link(&parent));
         }
         Ok(site)
     }
@@ -164,9 +179,17 @@ impl Site {
         if self.directory.is_at(&self.path) {
             return Ok(());
         }
+        self.unlock();
+        if self.directory.is_at(&self.path) {
+            return Ok(());
+        }
         let path = self.path.display();
         let message = format!("the item's directory {path} was deleted: exclude it from cleanup jobs");
         Err(ItemFailure::new(Cause::WorkerLost, &message))
+    }
+
+    fn unlock(&self) {
+        self.path.parent().into_iter().filter(|_| self.needs_unlocking).for_each(unlock);
     }
 
     /// Returns whether `out/` or the canary was deleted, even if it was created again.
@@ -187,6 +210,7 @@ impl Site {
 
 impl Drop for Site {
     fn drop(&mut self) {
+        self.unlock();
         let (supervisor, groups) = (self.supervisor.take(), std::mem::take(&mut self.groups));
         let (base, path, fifo, canary) = (self.base.clone(), self.path.clone(), self.fifo(), self.canary());
         let (share, directory) = (self.share.as_ref().map(Arc::downgrade), self.directory.clone());
@@ -195,9 +219,11 @@ impl Drop for Site {
         let _ = std::thread::Builder::new().name("phalanx-cleanup".into()).spawn(move || {
             reap(supervisor, &path);
             groups.clear();
-            temporary::unlink(&path);
+            let temporary = temporary::beside(&path);
+            temporary::unlink(&temporary);
             let _ = share.and_then(|share| share.upgrade()).map(|share| share.unlink(&directory));
-            if let Err(error) = base.remove(&fifo).and(base.remove(&canary)).and(base.remove(&path)) {
+            let removed = [&fifo, &canary, &temporary, &path].map(|entry| base.remove(entry));
+            if let Some(error) = removed.into_iter().find_map(Result::err) {
                 tracing::warn!(directory = %path.display(), %error, "cannot remove an item's directory");
             }
         });

@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::activity::{Activity, activity};
-use super::directory::give;
+use super::directory::{Directory, give};
 use super::memory_kills::MemoryKills;
 use super::meter::Meter;
 use super::pool::{Exchange, stray_output};
@@ -31,7 +31,7 @@ use crate::output::Stream;
 use crate::process::class::Exit;
 use crate::process::isolation::disk::SMALL_BYTES;
 use crate::process::isolation::limiter::Excess;
-use crate::process::isolation::{DENIAL_HINT, reports_denial};
+use crate::process::isolation::{DENIAL_HINT, reports_denial, temporary};
 use crate::process::policy::Policy;
 use crate::process::protocol::{encode, take};
 use crate::process::supervisor::SUPERVISE_ITEMS;
@@ -295,13 +295,16 @@ impl Slot {
 
     /// Fails if another user has filled the disk during the item, which may have ignored a failed write.
     async fn check_neighbours(&mut self) -> Result<(), ItemFailure> {
-        let Some(account) = &self.site.account else { return Ok(()) };
+        let Some(account) = self.site.account.clone() else { return Ok(()) };
         if self.site.is_disk_full() {
             // A pooled process would keep its files.
             self.is_spent |= self.is_to_blame(true).await?;
         }
         match account.is_disturbed.load(Ordering::SeqCst) {
-            true => Err(ItemFailure::new(Cause::Shortage, "other work has filled the worker's disk")),
+            true => Err(ItemFailure::new(
+                Cause::Shortage,
+                &blocking(move || Ok(account.explain_shortage())).await?,
+            )),
             false => Ok(()),
         }
     }
@@ -517,9 +520,10 @@ impl Slot {
     /// Fails if the item uses more than its limit, or more than nine tenths of the space that it could get.
     async fn check_disk(&self, spooled: u64) -> Result<(), ItemFailure> {
         let (directory, cache) = (self.site.directory.clone(), self.site.cache.clone());
-        let shared = self.site.shared_paths();
+        let (shared, temporary) = (self.site.shared_paths(), temporary::beside(&self.site.path));
         let measure = move || {
-            let used = directory.usage(|path| !shared.cover(path));
+            let used = directory.usage(|path| !shared.cover(path))
+                + Directory::open(&temporary).map_or(0, |it| it.usage(|_| true));
             cache.make_space(if used + spooled > SMALL_BYTES { (used + spooled) / 9 } else { 0 });
             directory.free_bytes().map(|free| (used, free))
         };
@@ -530,7 +534,7 @@ impl Slot {
         let advice = match used {
             used if used > self.bytes_max => "more than the worker allows (`item-bytes-max`)",
             _ if !is_large || !self.is_to_blame(is_full).await? => return Ok(()),
-            _ if is_full => "and the items of its user have filled the worker's disk",
+            _ if is_full => "and the items and tasks of its user have filled the worker's disk",
             _ => "which nearly fills the worker's disk",
         };
         Err(ItemFailure::new(Cause::OutputLimit, &format!("the item's files use {used} bytes, {advice}")))

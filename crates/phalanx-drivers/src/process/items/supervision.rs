@@ -136,7 +136,8 @@ struct Workspace {
     /// The real path of `out/`.
     out: PathBuf,
     is_pool: bool,
-    is_isolated: bool,
+    /// The parent of an isolated slot's `TMPDIR`.
+    temporary: Option<Directory>,
     mode: u32,
     shared: SharedPaths,
     staged: Mutex<BTreeMap<OsString, Fingerprint>>,
@@ -153,7 +154,7 @@ impl Workspace {
             directory,
             out,
             is_pool,
-            is_isolated: setup.is_isolated,
+            temporary: setup.is_isolated.then(|| Directory::open(&temporary::beside(path))).transpose()?,
             shared,
             staged: Mutex::default(),
         };
@@ -188,6 +189,7 @@ impl Workspace {
             }
             if is_intact { Ok(true) } else { parent.remove(path).map(|()| false) }
         })?;
+        self.temporary.iter().try_for_each(temporary::reset)?;
         if self.is_complete(intact) {
             Self::ready()
         } else if self.directory.0.metadata()?.mode() == self.mode {
@@ -238,12 +240,15 @@ impl Workspace {
             Ok(if path.starts_with("out") {
                 !remains.has_files
             } else {
-                (!is_ignored || path == temporary::NAME) && remains.leftover.is_none()
+                !is_ignored && remains.leftover.is_none()
             })
         });
         // If the unreadable entry is below `out/`, collecting reports the error.
         remains.has_files |= walked.is_err();
-        (remains, intact == entries && self.is_complete(intact))
+        (
+            remains,
+            intact == entries && self.is_complete(intact) && self.temporary.iter().all(temporary::is_fresh),
+        )
     }
 }
 
@@ -299,6 +304,7 @@ pub(in crate::process) fn run() -> i32 {
     let _ = workspace.walk(&mut |parent, path, _| {
         if workspace.shared.any_within(path) { Ok(true) } else { parent.remove(path).map(|()| false) }
     });
+    let _ = workspace.temporary.map(|parent| parent.remove(temporary::NAME.as_ref()));
     i32::from(!is_alone)
 }
 
@@ -352,7 +358,7 @@ fn finish_items(
                 let (mut remains, is_unchanged) = workspace.survey(&input);
                 remains.has_files &= !workspace.is_pool;
                 remains.has_files |=
-                    workspace.is_isolated && !is_unchanged && disk::is_full(&workspace.directory);
+                    workspace.temporary.is_some() && !is_unchanged && disk::is_full(&workspace.directory);
                 remains.excess = limiter.take();
                 is_fresh = is_unchanged;
                 let exit = status.signal().map_or(Exit::Code(status.code().unwrap_or(-1)), Exit::Signal);

@@ -13,7 +13,7 @@ use super::class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Limits, ProcessError, Run, WhenAgentEnds,
 };
 use super::environment::injects_code;
-use super::isolation::disk::DiskAccounts;
+use super::isolation::disk::{DiskAccount, DiskAccounts};
 use super::isolation::limiter::SampledLimits;
 use super::isolation::{Isolation, IsolationLevel, Sandbox, home};
 use super::items::environments::{Entry, Environments};
@@ -21,7 +21,7 @@ use super::log::LOG_BYTES_MIN;
 use super::parent::ParentCgroup;
 use super::protocol::Resources;
 use super::supervisor::Supervisor;
-use crate::items::ITEM_BYTES_MAX;
+use crate::items::{ITEM_BYTES_MAX, SharedPaths};
 use crate::private;
 
 /// The directories searched for programs that are allowed by bare name.
@@ -308,6 +308,17 @@ impl Policy {
         writable.extend_from_slice(&isolation.writable);
         let root = self.roots.first().cloned().unwrap_or_default();
         Some(Sandbox { root, hidden: isolation.hidden.clone(), readable, writable })
+    }
+
+    /// Charges directories to a user, if programs are isolated.
+    pub(super) fn disk_account(
+        &self,
+        user: String,
+        directories: Vec<PathBuf>,
+        shared: SharedPaths,
+    ) -> Option<Arc<DiskAccount>> {
+        let root = self.isolation.as_ref().and(self.roots.first())?;
+        Some(self.disk_accounts.open(root.clone(), user, directories, shared))
     }
 
     /// Refuses a caller's working directory that belongs to the worker or to another user. Blocks.
