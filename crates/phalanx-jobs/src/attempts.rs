@@ -38,9 +38,9 @@ pub struct CallOptions {
     /// to another control node. The timeout starts when the disruption is first seen. A call does not wait if
     /// the worker was already disconnected, or if the only process that could respond has exited.
     ///
-    /// The default is 8 s. The failover of thousands of workers takes longer, so a timeout of exactly 8 s restarts
+    /// The default is 8 s. The failover of thousands of workers takes longer, so the default timeout restarts
     /// whenever another worker of the failed control node gets a new owner. The call then waits at most until its
-    /// deadline. Any other value is a fixed limit.
+    /// deadline. Any other value is a fixed limit. For a fixed 8 s, use [`with_retry_timeout`](Self::with_retry_timeout).
     #[doc(alias = "retry_timeout")]
     pub patience: Duration,
     /// Whether the call is safe to run twice. An idempotent call is also retried after the worker restarts.
@@ -48,10 +48,12 @@ pub struct CallOptions {
 }
 
 impl CallOptions {
-    /// Sets the [retry timeout](Self::patience).
+    /// Sets a fixed [retry timeout](Self::patience). 8 s is stored as 8.001 s, to distinguish it from the default.
     #[must_use]
     pub fn with_retry_timeout(self, time: Duration) -> Self {
-        Self { patience: time, ..self }
+        // A gateway receives whole milliseconds.
+        let is_default = time.as_millis() == DEFAULT_RETRY_TIMEOUT.as_millis();
+        Self { patience: time + Duration::from_millis(is_default.into()), ..self }
     }
 }
 
@@ -400,8 +402,9 @@ mod tests {
     #[test]
     fn only_default_retry_timeout_restarts_while_failover_progresses() {
         let (start, seconds) = (Instant::now(), Duration::from_secs);
-        let wait = |patience, first: Outcome, stalls_after| {
-            let options = CallOptions { patience: seconds(patience), ..CallOptions::default() };
+        let wait = |limit: Option<u64>, first: Outcome, stalls_after| {
+            let options =
+                limit.map(seconds).into_iter().fold(CallOptions::default(), CallOptions::with_retry_timeout);
             let (mut attempts, mut now, mut outcome) = (Attempts::new(start, &options, false), start, first);
             loop {
                 attempts.note_progress(now.min(start + seconds(stalls_after)));
@@ -412,14 +415,14 @@ mod tests {
             }
         };
         let after = |time| (time, Next::Finish(refused(Reason::NotFound)));
-        assert_eq!(wait(8, refused(Reason::NotHosted), 12), after(20));
-        assert_eq!(wait(8, refused(Reason::NotHosted), 60), after(30));
+        assert_eq!(wait(None, refused(Reason::NotHosted), 12), after(20));
+        assert_eq!(wait(None, refused(Reason::NotHosted), 60), after(30));
         // The failed node has already restarted or left the ring.
-        assert_eq!(wait(8, refused(Reason::NotFound), 12), after(20));
+        assert_eq!(wait(None, refused(Reason::NotFound), 12), after(20));
         let in_doubt = Next::Finish(Outcome::Unknown(Reason::NotFound));
-        assert_eq!(wait(8, Outcome::Unknown(Reason::LinkLost), 12), (20, in_doubt));
-        for patience in [0, 3, 9] {
-            assert_eq!(wait(patience, refused(Reason::NotHosted), 60).0, patience);
+        assert_eq!(wait(None, Outcome::Unknown(Reason::LinkLost), 12), (20, in_doubt));
+        for patience in [0, 3, 8, 9] {
+            assert_eq!(wait(Some(patience), refused(Reason::NotHosted), 60).0, patience);
         }
     }
 

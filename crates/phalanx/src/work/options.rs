@@ -17,8 +17,7 @@ pub(super) struct Options {
 impl Options {
     /// Returns the options for calls to a task's worker.
     pub(super) fn call_options(&self) -> CallOptions {
-        let defaults = CallOptions::default();
-        CallOptions { patience: self.patience.unwrap_or(defaults.patience), ..defaults }
+        self.patience.map(|time| CallOptions::default().with_retry_timeout(time)).unwrap_or_default()
     }
 }
 
