@@ -14,6 +14,7 @@ use phalanx_jobs::items::Cause;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::batch::Interruptions;
 use crate::catalog::{Commit, Header, Progress, Retried};
 use crate::engine::bitmap::Bitmap;
 use crate::engine::protocol::{encode, size};
@@ -153,12 +154,17 @@ pub(crate) struct Checkpoint {
     /// Encoded after the bitmap, if there are any.
     #[serde(skip)]
     local: LocalGrants,
+    /// Encoded with `local`.
+    #[serde(skip)]
+    interruptions: Interruptions,
 }
 
 impl Checkpoint {
     pub(crate) fn encode(&mut self) -> Bytes {
-        let Some(local) = self.local.as_ref().map(encode) else { return self.encode_tally(false) };
-        [self.encode_tally(true), local].concat().into()
+        if self.local.is_none() && self.interruptions.is_empty() {
+            return self.encode_tally(false);
+        }
+        [self.encode_tally(true), encode(&(&self.local, &self.interruptions))].concat().into()
     }
 
     fn encode_tally(&mut self, needs_bitmap: bool) -> Bytes {
@@ -178,7 +184,7 @@ impl Checkpoint {
             (this.tally.failed, rest) = postcard::take_from_bytes(rest).ok()?;
         }
         if !rest.is_empty() {
-            this.local = Some(postcard::from_bytes(rest).ok()?);
+            (this.local, this.interruptions) = postcard::from_bytes(rest).ok()?;
         }
         for index in std::mem::take(&mut this.tally.failed_ranges).iter().flatten() {
             this.tally.failed.0.set(index, true);
@@ -212,6 +218,7 @@ pub(super) struct Journal {
     /// The local grants for the next checkpoint, and those of the last confirmed one.
     pub(super) local: LocalGrants,
     confirmed_local: LocalGrants,
+    pub(super) interruptions: Interruptions,
     /// The size of the queue.
     pub(super) bytes: usize,
     /// The number of cancellations in the queue, and in the commit in flight.
@@ -241,6 +248,10 @@ impl Journal {
             needs_checkpoint: is_reopened || progress.pages > 0,
             local: stored.local.clone().filter(|_| !is_reopened),
             confirmed_local: None,
+            interruptions: match is_reopened {
+                true => Interruptions::default(),
+                false => stored.interruptions.clone().without(&stored.tally.done),
+            },
             bytes: 0,
             cancellations: (0, 0),
             samples: [(now, stored.tally.done.len())].into(),
@@ -261,6 +272,9 @@ impl Journal {
 
     pub(super) fn push(&mut self, result: ItemResult) {
         self.live.apply(&result);
+        if result.is_final {
+            self.interruptions.finish(result.index);
+        }
         self.cancellations.0 += usize::from(result.is_cancelled());
         self.enqueue(size(&result), Queued::Result(result));
     }
@@ -344,6 +358,7 @@ impl Journal {
         let checkpoint = is_due.then(|| {
             self.stored.workers = roll();
             self.stored.local.clone_from(&self.local);
+            self.stored.interruptions.clone_from(&self.interruptions);
             self.stored.window =
                 self.outstanding().saturating_mul(2) + 4 * self.stored.workers.len() as u64 + 8;
             self.limit = self.limit.min(self.stored.limit());

@@ -31,7 +31,7 @@ pub(super) struct Pool {
     pub(super) fresh: Ranges,
     /// The other items, by the end of their backoff.
     pub(super) retries: BTreeSet<(Instant, u64)>,
-    due_at: BTreeMap<u64, Instant>,
+    pub(super) due_at: BTreeMap<u64, Instant>,
     /// The end of the retry delay of each item that is about to return after a failure.
     pub(super) delays: BTreeMap<u64, Instant>,
 }

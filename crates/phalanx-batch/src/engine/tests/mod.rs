@@ -284,6 +284,43 @@ fn a_graceful_shutdown_costs_no_attempt() {
     assert_eq!(world.batches[&id].results.len(), 12);
 }
 
+fn restart_only_node(world: &mut World) {
+    world.with_worker(0, |core, _| core.handle_mode(Mode::Leaving));
+    world.run_for(ms(300));
+    world.restart(0);
+    world.take_over(true);
+}
+
+#[test]
+fn an_item_that_stops_its_node_does_not_block_the_others() {
+    // A late stop cannot be distinguished from an operator's.
+    for (delay, failed) in [(100, 1), (15_000, 0)] {
+        let mut world = World::new(0, 1, 4.0, |_, _| succeed(20_000));
+        let id = world.submit("ann", 16, |_| {});
+        for _ in 0..600 {
+            world.run_for(ms(1_000));
+            if world.starts.iter().any(|it| it.index == 5 && it.at + ms(delay) <= world.now) {
+                world.starts.clear();
+                restart_only_node(&mut world);
+            }
+        }
+        let totals = &world.batches[&id].progress.totals;
+        assert_eq!((totals.succeeded, totals.failed), (15, failed));
+    }
+}
+
+#[test]
+fn repeated_graceful_restarts_fail_no_item() {
+    let mut world = World::new(0, 1, 4.0, |_, _| succeed(60_000));
+    let id = world.submit("ann", 4, |_| {});
+    for _ in 0..40 {
+        world.run_for(ms(20_000));
+        restart_only_node(&mut world);
+    }
+    world.finish();
+    assert_eq!(world.batches[&id].progress.totals.succeeded, 4);
+}
+
 #[test]
 fn an_ended_batch_stops_and_ignores_its_old_scheduler() {
     let mut world = World::new(0, 1, 2.0, |_, _| succeed(60_000));

@@ -36,7 +36,12 @@ impl Batch {
         }
         let Some(file) = self.large_input(offer.start) else { return Some(offer) };
         let (post, end) = (self.posts.get(worker)?, (offer.start + LOOKAHEAD).min(self.journal.limit));
-        let mut next = self.pool.fresh.within(offer.start..end.max(offer.start)).flatten();
+        let mut next = self
+            .pool
+            .fresh
+            .within(offer.start..end.max(offer.start))
+            .flatten()
+            .filter(|it| *it == offer.start || !self.is_postponed(*it));
         if let Some(index) = next.find(|index| self.large_input(*index).is_some_and(|it| post.cached.has(it)))
         {
             return Some(single(index));

@@ -8,6 +8,7 @@ mod cancellation;
 mod conclusion;
 mod estimate;
 mod health;
+mod interruptions;
 mod local_worker;
 mod locality;
 mod permits;
@@ -31,6 +32,7 @@ pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use self::conclusion::Unchecked;
 use self::estimate::RunTimes;
 use self::health::Outcomes;
+pub(super) use self::interruptions::Interruptions;
 use self::permits::Permits;
 pub(in crate::engine) use self::reuse::Lookup;
 use self::reuse::Reuse;
@@ -449,6 +451,8 @@ impl Batch {
         let in_flight: u64 = post.in_flight().map(|it| it.indexes.end - it.indexes.start).sum();
         post.wanted =
             u64::from(report.wanted).min((QUEUED_MAX + RUNNING_MAX) as u64).saturating_sub(in_flight);
+        let interrupted =
+            (report.is_leaving && !post.has_left).then(|| post.starts(now.at, report.interrupted.clone()));
         if post.has_left != report.is_leaving {
             (post.has_left, post.is_enlisted, self.journal.needs_checkpoint) =
                 (report.is_leaving, false, true);
@@ -461,6 +465,7 @@ impl Batch {
         let (received, had_rivals) = (post.received, !self.rivals.is_empty());
         let has_foreign_results = self.reconcile(now, worker, &mut post, report);
         self.cancel_returned(now, worker);
+        self.note_interruption(now, worker, interrupted.unwrap_or_default());
         if post.received != received {
             self.journal.push_receipt((worker.clone(), boot.generation, post.received));
             if planted!("result-dropped-early") {
@@ -760,11 +765,14 @@ impl Batch {
         let retries = &self.journal.live.retries;
         let has_suspect =
             || post.held.iter().flat_map(|held| retries.range(held)).any(|(at, _)| self.is_suspect(*at));
-        let retry = self.due_retries(now).find(|(due, index)| {
-            let is_better_elsewhere = self.is_better_elsewhere(*index, now - *due, (worker, post));
-            !(is_better_elsewhere || (self.is_suspect(*index) && has_suspect()))
-        });
-        retry.map(|(_, index)| single(index)).or_else(|| self.next_fresh())
+        let fits = |due: Instant, index: u64| {
+            let is_better_elsewhere = self.is_better_elsewhere(index, now - due, (worker, post));
+            !(is_better_elsewhere || (self.is_suspect(index) && has_suspect()))
+        };
+        let retry =
+            self.due_retries(now).find(|(due, index)| !self.is_postponed(*index) && fits(*due, *index));
+        let regular = retry.map(|(_, index)| single(index)).or_else(|| self.next_regular());
+        regular.or_else(|| self.next_postponed(now, post.held.len(), fits).map(single))
     }
 
     /// Grants the items that a worker has requested, and sets whether its order announces further ones.

@@ -100,7 +100,7 @@ impl Reuse {
 impl Batch {
     pub(in crate::engine::scheduler) fn next_lookup(&mut self) -> Option<Box<Lookup>> {
         let Reuse { frontier, misses, .. } = self.reuse.as_ref().filter(|it| !it.is_looking_up)?;
-        let has_supply = self.next_fresh().is_some_and(|next| next.start + LOOKUP_ITEMS < *frontier);
+        let has_supply = self.next_regular().is_some_and(|next| next.start + LOOKUP_ITEMS < *frontier);
         if !self.is_active()
             || self.journal.bytes > BACKLOG_BYTES
             || (has_supply && misses.len() >= MISSES_MAX)
