@@ -67,12 +67,15 @@ impl ApiOperation for DrainNode {
     async fn run(self, cx: &Context) -> Result<DrainProgress, ApiError> {
         let deadline = bounded("deadline", self.deadline)?.unwrap_or(DEADLINE);
         let force = self.force.then_some(bounded("grace", self.grace)?.unwrap_or(JobSpec::STOP_GRACE));
-        let control = self.persist.then(|| cx.control().cloned()).transpose()?;
+        // The record of an earlier drain must be replaced too, or that drain would resume.
+        let persists =
+            || self.persist || cx.control().is_ok_and(|it| it.worker_drains().get(&self.name).is_some());
+        let control = persists().then(|| cx.control().cloned()).transpose()?;
         if let Some(control) = &control {
             // Without a quorum, fail before the worker is changed.
             control.records().catch_up().await?;
         }
-        let name = self.name.0.clone();
+        let (name, control) = (self.name.0.clone(), control.filter(|_| persists()));
         let warning = super::storage::retirement_warning(cx, &name);
         let drain = move |mut worker: Leaving| async move {
             let Some(control) = control else { return worker.drain(deadline, force).await };
@@ -120,13 +123,33 @@ pub(super) async fn remove_record(cx: &Context, worker: &WorkerHandle) -> Result
 pub(super) async fn cancel_everywhere(cx: &Context, worker: &WorkerHandle) -> Result<(), ApiError> {
     let Ok(control) = cx.control() else { return Ok(()) };
     let (name, is_drained) = (worker.id(), DrainKind::of(&worker.labels().await?).is_some());
-    for node in control.drain_cancellations().cancel(name).await.iter().filter(|_| is_drained) {
+    for node in control.drain_cancellations().cancel(name, false).await.iter().filter(|_| is_drained) {
         cx.warn(format!(
             "the control node {node} has not confirmed the cancellation; if it runs the drain of {name}, repeat \
              this command there"
         ));
     }
     Ok(())
+}
+
+/// Ends the drains of a worker on the other control nodes. This precedes the new drain, so that two concurrent
+/// requests do not cancel each other.
+async fn replace_elsewhere(cx: &Context, name: &NodeId) {
+    let Ok(control) = cx.control() else { return };
+    // A first drain does not wait for unreachable control nodes.
+    if control.worker(name).labels().await.is_ok_and(|labels| DrainKind::of(&labels).is_none()) {
+        return;
+    }
+    for node in control.drain_cancellations().cancel(name, true).await {
+        cx.warn(format!(
+            "the control node {node} has not confirmed the new drain; if it runs an earlier drain of {name}, that \
+             deadline still applies: repeat this command there"
+        ));
+    }
+}
+
+fn taken_over(worker: &NodeId, runner: &NodeId) -> ApiError {
+    ApiError::failed(format!("the control node {runner} has taken over the drain of {worker}"))
 }
 
 fn cancelled(worker: &NodeId, is_stop: bool) -> ApiError {
@@ -154,9 +177,7 @@ async fn run_recorded(
     let outcome = tokio::select! {
         biased;
         outcome = drain => outcome,
-        runner = replaced => {
-            return Err(ApiError::failed(format!("the control node {runner} has taken over the drain of {worker}")));
-        }
+        runner = replaced => return Err(taken_over(worker, &runner)),
     };
     let ended = drains.change(worker, |record| {
         let mut record = record?;
@@ -228,11 +249,14 @@ fn spawn(
     work: impl Future<Output = Result<(), ApiError>> + Send + 'static,
 ) -> Result<(), ApiError> {
     let ((worker, is_stop), work) = (key.clone(), Box::pin(work));
-    let cancellation = cx.control().ok().map(|control| control.drain_cancellations().cancelled(&worker));
+    let cancellation =
+        cx.control().ok().map(|control| control.drain_cancellations().cancelled(&worker, is_stop));
     cx.state.drains.spawn(key, progress.subscribe(), async move {
         let outcome = tokio::select! {
             biased;
-            Some(()) = OptionFuture::from(cancellation) => Err(cancelled(&worker, is_stop)),
+            Some(successor) = OptionFuture::from(cancellation) => {
+                Err(successor.map_or_else(|| cancelled(&worker, is_stop), |runner| taken_over(&worker, &runner)))
+            }
             outcome = work => outcome.inspect_err(|error| tracing::warn!(%worker, %error, "a drain or stop has failed")),
         };
         progress.send_modify(|progress| progress.outcome = Some((Instant::now(), outcome)));
@@ -353,6 +377,9 @@ async fn start<Work: Future<Output = Result<(), ApiError>> + Send + 'static>(
 ) -> Result<DrainProgress, ApiError> {
     let (node, (sender, mut progress)) = (key.0.clone(), watch::channel(Progress::default()));
     let work = work(Leaving::new(cx.detached().with_notices(drains::record(sender.clone())), &node).await?);
+    if let (_, false) = key {
+        replace_elsewhere(cx, &node).await;
+    }
     spawn(cx, key, sender, work)?;
     // An error means that the work was cancelled or replaced before its first report.
     drop(progress.wait_for(|progress| progress.count > 0 || progress.outcome.is_some()).await);
@@ -382,7 +409,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_drain_ends_wherever_and_whenever_its_worker_is_made_ready() {
+    async fn a_drain_ends_wherever_and_whenever_it_is_cancelled_or_replaced() {
         let secret = Secret::random();
         let builder = |name| {
             Control::builder("media", &secret)
@@ -413,6 +440,16 @@ mod tests {
         other.invoke(ReadyNode { name: name() }).await.unwrap();
         worker.drain().await.unwrap();
         assert_eq!(outcome().await.unwrap_err().message, cancelled(first.id(), false).message);
+
+        // A drain through another node replaces the first one, and its record.
+        for persist in [false, true] {
+            runner.invoke(DrainNode { persist, ..drain() }).await.unwrap();
+            second.records().catch_up().await.unwrap();
+            other.invoke(DrainNode { force: false, ..drain() }).await.unwrap();
+            assert_eq!(outcome().await.unwrap_err().message, taken_over(first.id(), second.id()).message);
+        }
+        assert_eq!(second.worker_drains().get(first.id()).unwrap().force_grace_ms, None);
+        other.invoke(ReadyNode { name: name() }).await.unwrap();
         worker.kill_task(task.id()).await.unwrap();
         worker.take_tasks().await.unwrap();
 
