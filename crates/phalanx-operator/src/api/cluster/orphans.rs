@@ -84,7 +84,9 @@ mod tests {
     use test_kit::until;
 
     use super::*;
+    use crate::api::Text;
     use crate::api::cluster::{ListFindings, gather};
+    use crate::api::jobs::{JobGoal, WaitForJob};
     use crate::{Door, Visitor};
 
     job_class! { struct Idle = "idle", version 1 { task: () => () } }
@@ -142,6 +144,10 @@ mod tests {
         };
         assert!(!remove(OperatorRole::Run, "gone").await && !remove(OperatorRole::Admin, "own").await);
         assert!(remove(OperatorRole::Admin, "gone").await);
+        cx.invoke(WaitForJob { name: Text("gone".parse().unwrap()), goal: JobGoal::Gone, timeout: None })
+            .await
+            .unwrap();
+        assert_eq!(control.tasks().await.tasks.len(), 2);
         orphan.output().await.unwrap();
         // A task that is younger than the removal belongs to a later job, whose records were lost.
         let (_younger, marker) = (start("gone", "#1").await, start("marker", "#0").await);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::ready;
 use futures_util::{StreamExt, stream};
 use phalanx::{
-    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, RestartWhen,
+    CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, NodeId, RestartWhen,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -300,9 +300,41 @@ async fn until_gone(cx: &Context, name: &JobName, limit: Duration) -> Result<(),
             blocker = removal_blocker(&details);
             sleep(POLL_INTERVAL).await;
         }
+        if blocker.is_empty() {
+            // A lost job has no record, so only the workers know of its tasks.
+            blocker = "its tasks may still be running".to_owned();
+            let mut workers: Vec<_> = cx.nodes().await?.nodes.into_iter().map(|node| node.node).collect();
+            workers = with_tasks(cx, name, workers, false).await?;
+            while let Some(worker) = workers.first()
+                && cx.find_job(name).await?.is_none()
+            {
+                blocker = format!("one of its tasks may still be running on {worker}");
+                sleep(POLL_INTERVAL).await;
+                workers = with_tasks(cx, name, workers, true).await?;
+            }
+        }
         Ok(())
     };
     timeout(limit, watching).await.unwrap_or_else(|_| Err(ApiError::failed(format!("{name}: {blocker}"))))
+}
+
+/// Returns those of `workers` that run a task of a job. One that does not respond counts if it `had_tasks`.
+async fn with_tasks(
+    cx: &Context,
+    job: &JobName,
+    workers: Vec<NodeId>,
+    had_tasks: bool,
+) -> Result<Vec<NodeId>, ApiError> {
+    let calls = &cx.calls().await?;
+    let queries = stream::iter(workers).map(|node| async move {
+        let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
+        let has_tasks = calls.worker(&node).with(options).tasks().await.map_or(had_tasks, |tasks| {
+            let mut instances = tasks.into_iter().filter_map(|task| task.instance);
+            instances.any(|it| it.job() == job.as_str() && Jobs::is_supervised(&it, &node))
+        });
+        has_tasks.then_some(node)
+    });
+    Ok(queries.buffer_unordered(ASKED_AT_ONCE_MAX).filter_map(ready).collect().await)
 }
 
 /// Explains why a removed job has not disappeared yet.
