@@ -4,6 +4,7 @@
 use std::future::Future;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
+use std::time::Duration;
 
 use phalanx_base::{Generation, NodeId, TraceParent};
 use serde::Serialize;
@@ -114,6 +115,12 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
     /// Returns the value that [`TaskContext::user`] had for a [kept](Self::kept) task before the restart.
     #[doc(hidden)]
     fn kept_user(&self, _task: &TaskId) -> Option<String> {
+        None
+    }
+
+    /// Returns how long ago a [kept](Self::kept) task was first started.
+    #[doc(hidden)]
+    fn kept_age(&self, _task: &TaskId) -> Option<Duration> {
         None
     }
 

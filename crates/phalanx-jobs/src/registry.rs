@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use async_channel::{Receiver, Sender, TrySendError};
 use bytes::Bytes;
@@ -166,6 +167,7 @@ pub(crate) struct TaskParts {
 /// A task that kept running across a restart of its worker. Its input is stored encoded, so that this type
 /// works for any job class.
 pub(crate) struct AnyKept {
+    pub(crate) age: Option<Duration>,
     pub(crate) user: Option<String>,
     pub(crate) id: TaskId,
     pub(crate) class: ClassId,
@@ -332,9 +334,9 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                     |reason| tracing::error!(class = C::NAME, task = %id, %reason, "cannot encode the input of a kept task; the task is lost"),
                 );
                 let class = codec::class_id::<C>();
-                let user = handler.kept_user(&id);
+                let (user, age) = (handler.kept_user(&id), handler.kept_age(&id));
                 let reservation = catch_unwind(AssertUnwindSafe(|| handler.kept_reservation(&id))).unwrap_or_default();
-                Some(AnyKept { user, id, class, on_disconnect, instance, body: body.ok()?, reservation })
+                Some(AnyKept { age, user, id, class, on_disconnect, instance, body: body.ok()?, reservation })
             };
             kept_tasks.into_iter().filter_map(erase).collect()
         }

@@ -115,6 +115,13 @@ async fn kept_programs_survive_worker_restart_and_others_are_killed() {
     }
     readers[0].write("before\n").await.unwrap();
     wait_for_output(&fixture, &readers[0], "got before\n").await;
+    let run_time = async || {
+        fixture.worker("again-w").task_details(writers[0].task().id()).await.unwrap().unwrap().running_ms
+    };
+    // The programs appear to have started in 1970.
+    let mut backdate = Command::new("find");
+    backdate.arg(&real).args(["-name", "kept", "-exec", "touch", "-t", "197001020000", "{}", "+"]);
+    assert!(backdate.status().unwrap().success());
 
     worker.kill();
     until("the programs that are not kept are gone", async || processes(&killed_marker).is_empty()).await;
@@ -146,6 +153,7 @@ async fn kept_programs_survive_worker_restart_and_others_are_killed() {
         program.close_stdin().await.unwrap();
         assert_eq!(finished(program).await, Exit::Code(number));
     }
+    assert!(run_time().await > 86_400_000, "the run time includes the time before the restart");
     for (program, number) in writers.iter().zip(20..) {
         program.signal(10).await.unwrap();
         assert_eq!(finished(program).await, Exit::Code(number));

@@ -163,8 +163,9 @@ impl Programs {
         let has_terminal = run.terminal.is_some();
         let task = TaskSettings { stdin_waiting, has_terminal, must_succeed: run.must_succeed };
         let per_second = self.shared.event_rate_limit(&run);
-        let record =
-            kept_task.as_ref().map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned(), cx.user()));
+        let record = kept_task
+            .as_ref()
+            .map(|cx| (cx.id().clone(), cx.on_disconnect(), cx.instance().cloned(), cx.user()));
         let prepared = cx
             .blocking(move || shared.prepare(name, run, options, record))
             .await
@@ -172,7 +173,8 @@ impl Programs {
         let Prepared { registered, mut begin, in_force, live, health, _secret_files } = prepared;
         if let Some(kept) = kept_task.clone().filter(|cx| !cx.reservation().is_empty()) {
             let path = self.shared.policy.logs.join(&registered.name).join(RESERVATION);
-            let write = move || std::io::Write::write_all(&mut crate::private::create(&path)?, kept.reservation());
+            let write =
+                move || std::io::Write::write_all(&mut crate::private::create(&path)?, kept.reservation());
             cx.blocking(write).await.map_err(|error| panicked(&error))?.map_err(|error| disk(&error))?;
         }
         let (checks, known) = (HealthChecker::new(&registered, cx, health), live.clone());
@@ -240,8 +242,13 @@ impl JobHandler<Process> for Programs {
         Record::read_user(&self.shared.policy.logs.join(task_dir::name(task)))
     }
 
+    fn kept_age(&self, task: &TaskId) -> Option<Duration> {
+        Record::age(&self.shared.policy.logs.join(task_dir::name(task)))
+    }
+
     fn kept_reservation(&self, task: &TaskId) -> Vec<u8> {
-        std::fs::read(self.shared.policy.logs.join(task_dir::name(task)).join(RESERVATION)).unwrap_or_default()
+        std::fs::read(self.shared.policy.logs.join(task_dir::name(task)).join(RESERVATION))
+            .unwrap_or_default()
     }
 
     async fn kept(&self) -> Vec<Kept<Process>> {

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use phalanx_jobs::wire::{Instance, OnDisconnect, TaskId};
 use serde::{Deserialize, Serialize};
@@ -49,6 +50,12 @@ impl Record {
 
     pub(super) fn read_user(directory: &Path) -> Option<String> {
         io::read_to_string(File::open(directory.join(USER)).ok()?.take(RECORD_BYTES_MAX)).ok()
+    }
+
+    /// Returns the time since the program's start, which is the only time that the record is written.
+    #[allow(clippy::disallowed_methods, reason = "file times come from the real clock")]
+    pub(super) fn age(directory: &Path) -> Option<Duration> {
+        fs::metadata(directory.join(KEPT)).ok()?.modified().ok()?.elapsed().ok()
     }
 
     /// Writes the record atomically. It is not synced, because no program survives a machine failure.

@@ -577,6 +577,12 @@ impl TaskTable {
         }
     }
 
+    pub(crate) fn backdate(&mut self, task: &TaskId, age: Duration) {
+        if let Some(since) = self.running.get_mut(task).map(|running| &mut running.metadata.since) {
+            *since = since.checked_sub(age).unwrap_or(*since);
+        }
+    }
+
     pub(crate) fn user(&self, task: &TaskId) -> Option<String> {
         self.metadata(task)?.user.clone()
     }

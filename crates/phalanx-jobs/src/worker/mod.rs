@@ -509,6 +509,11 @@ impl WorkerCore {
         true
     }
 
+    /// Adds the time before the worker's restart to a kept task's run time.
+    pub(crate) fn backdate_task(&mut self, task: &TaskId, age: Duration) {
+        self.tasks.backdate(task, age);
+    }
+
     /// Records whether a task's work continues after the worker's process ends.
     pub fn handle_outlives(&mut self, task: &TaskId, outlives: bool) {
         self.tasks.set_outlives(task, outlives);

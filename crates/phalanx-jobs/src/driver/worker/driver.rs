@@ -441,6 +441,7 @@ impl Driver {
             };
             if self.core.handle_kept(now(), task.clone(), start) {
                 self.core.set_task_user(&task, kept.user);
+                self.core.backdate_task(&task, kept.age.unwrap_or_default());
                 tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
                 self.core.restore_reservation(&task, kept.instance.clone(), &kept.reservation);
                 let (instance, body, extensions) = (kept.instance, kept.body, Extensions::default());
