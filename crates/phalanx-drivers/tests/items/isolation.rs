@@ -156,4 +156,19 @@ async fn item_runs_again_if_another_user_has_filled_its_tmpfs() {
     let (cause, message) = failure(&end);
     assert_eq!(cause, Cause::Shortage);
     assert!(message.contains("user cara takes 6 MiB") && message.ends_with("home/cara"), "{message}");
+
+    // A large home directory does not make its user responsible for another user's item.
+    fs::rename(&home, home.with_file_name("anna")).unwrap();
+    until("the item's file is gone", || {
+        rustix::fs::statvfs(&root).is_ok_and(|it| it.f_bavail > it.f_blocks / 10)
+    })
+    .await;
+    let marker = free.join("e");
+    let waiting = format!("echo > {0}; while [ -e {0} ]; do sleep 0.01; done", marker.display());
+    let (victim, ()) = tokio::join!(batch.attempt(annas(&batch, &waiting)), async {
+        until("the other item runs", || marker.exists()).await;
+        failure(&batch.run("cat /dev/zero > big").await);
+        fs::remove_file(&marker).unwrap();
+    });
+    assert_eq!(failure(&victim).0, Cause::Shortage);
 }

@@ -84,9 +84,13 @@ impl DiskAccounts {
 
     /// Measures all accounts, and the home directories, which outlive their tasks. Blocks.
     pub(in crate::process) fn largest_user(&self, root: &Path) -> Option<LargestUser> {
+        self.largest_with(root, fs::read_dir(root.join(HOMES)).ok())
+    }
+
+    fn largest_with(&self, root: &Path, homes: Option<fs::ReadDir>) -> Option<LargestUser> {
         // A home directory identifies its user, but its name may be a hash.
         let mut users = BTreeMap::<PathBuf, (String, Vec<(u64, PathBuf)>)>::new();
-        for entry in fs::read_dir(root.join(HOMES)).into_iter().flatten().flatten() {
+        for entry in homes.into_iter().flatten().flatten() {
             let sizes = vec![(measure(&entry.path(), &SharedPaths::default()), entry.path())];
             users.insert(entry.path(), (entry.file_name().to_string_lossy().into_owned(), sizes));
         }
@@ -127,14 +131,16 @@ impl DiskAccount {
         )
     }
 
-    /// Returns whether this account's user takes the most space. If the disk `is_full`, marks the slots of all users
-    /// but the largest as disturbed. Blocks.
+    /// Returns whether this account's user takes the most space, both with and without the home directories, whose
+    /// files may be old. If the disk `is_full`, marks the slots of all users who are not to blame as disturbed. Blocks.
     pub(in crate::process) fn assign_blame(&self, is_full: bool) -> bool {
         let Some(largest) = self.all.largest_user(&self.root) else { return false };
-        for account in self.all.live().iter().filter(|it| is_full && it.user != largest.name) {
+        let is_active = self.all.largest_with(&self.root, None).is_some_and(|it| it.name == largest.name);
+        let is_to_blame = |account: &Self| is_active && account.user == largest.name;
+        for account in self.all.live().iter().filter(|it| is_full && !is_to_blame(it)) {
             account.is_disturbed.store(true, Ordering::SeqCst);
         }
-        largest.name == self.user
+        is_to_blame(self)
     }
 }
 
