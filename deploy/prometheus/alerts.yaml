@@ -344,7 +344,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.job }}: {{ $value }} batch(es) have items left, but run none."
-          remedy: "Run `phalanx doctor` to see the batches and the cause. Add or repair workers, or cancel the batches."
+          remedy: "Run `phalanx doctor` to see the batches, the cause and its remedy."
 
       - alert: PhalanxBatchItemsFailed
         expr: increase(phalanx_batch_results_total{result="failed"}[10m]) > 0
