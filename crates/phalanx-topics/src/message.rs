@@ -40,7 +40,9 @@ pub struct Properties {
 }
 
 impl Properties {
-    fn size(&self) -> usize {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn size(&self) -> usize {
         let user =
             self.user.iter().map(|(name, value)| size_of::<(String, String)>() + name.len() + value.len());
         self.content_type.as_ref().map_or(0, String::len)

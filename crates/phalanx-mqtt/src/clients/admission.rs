@@ -321,6 +321,7 @@ impl Clients {
             idle_timeout: (keep_alive > 0).then(|| Duration::from_millis(u64::from(keep_alive) * 1_500)),
             since_unix_ms: now.unix_ms,
             opened_at: now.at,
+            in_doubt_until: now.at,
             last_received_at: now.at,
             window: usize::from(connect.receive_maximum.min(self.settings.window)),
             packet_bytes_max: connect.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),

@@ -67,6 +67,8 @@ pub(super) struct Connection {
     pub(super) idle_timeout: Option<Duration>,
     pub(super) since_unix_ms: u64,
     pub(super) opened_at: Instant,
+    /// Until when input may be a retransmission from a time at which the node was cut off.
+    pub(super) in_doubt_until: Instant,
     pub(super) last_received_at: Instant,
     /// The maximum number of QoS 1 and 2 messages in flight to the client.
     pub(super) window: usize,

@@ -11,6 +11,7 @@ mod migration;
 mod output;
 mod pause;
 mod publish;
+mod quarantine;
 mod refusals;
 mod registry;
 mod replies;
@@ -112,6 +113,7 @@ pub struct Clients {
     counters: ClientsStatus,
     migrations: Migrations,
     pauses: pause::PauseDetector,
+    quarantine: quarantine::Quarantine,
     /// The durable sessions, on a node that has access to the cluster state.
     durable: Option<Box<durable::Durable>>,
     /// Whether the node cannot write the retained messages to its disk.
@@ -150,6 +152,7 @@ impl Clients {
             counters: ClientsStatus::default(),
             migrations: Migrations::default(),
             pauses: pause::PauseDetector::default(),
+            quarantine: quarantine::Quarantine::default(),
             durable: None,
             is_store_failing: false,
             wills: wills::Wills::default(),
@@ -181,7 +184,7 @@ impl Clients {
         }
         client.grace_until = None;
         if let Some(link) = &mut client.connection {
-            link.last_received_at = now.at;
+            self.quarantine.note_input(now, link);
         }
     }
 
@@ -195,9 +198,15 @@ impl Clients {
         client.refresh_permissions(&self.access);
         client.grace_until = None;
         let Some(link) = &mut client.connection else { return };
-        link.last_received_at = now.at;
+        self.quarantine.note_input(now, link);
         if self.pauses.is_stale(now, link, &packet) {
             return self.close(now, exchange, subscriber, Reason::SERVER_BUSY);
+        }
+        if self.quarantine.must_hold(now, link, &packet) {
+            if !self.quarantine.hold(now, connection, packet) {
+                self.close(now, exchange, subscriber, Reason::SERVER_BUSY);
+            }
+            return;
         }
         if link.out.len() > settings::REPLIES_BYTES_MAX {
             return self.close(now, exchange, subscriber, Reason::QUOTA_EXCEEDED);

@@ -14,10 +14,10 @@ use crate::codec::Packet;
 const TICK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The delay of a tick that counts as a pause.
-const DELAY_MIN: Duration = Duration::from_millis(2_500);
+pub(super) const DELAY_MIN: Duration = Duration::from_millis(2_500);
 
 /// The longest time after a pause for which old packets are expected, which is TCP's longest backoff.
-const BACKOFF_MAX: Duration = Duration::from_secs(120);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(120);
 
 #[derive(Debug, Default)]
 pub(super) struct PauseDetector {

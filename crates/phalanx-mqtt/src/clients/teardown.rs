@@ -38,6 +38,7 @@ impl Clients {
             self.next_shutdown_batch(),
             self.durable_timeout(),
             self.wills.poll_timeout(),
+            self.quarantine.poll_timeout(),
         ];
         others
             .into_iter()
@@ -50,6 +51,7 @@ impl Clients {
     pub fn handle_timeout(&mut self, now: Now, exchange: &mut Exchange) {
         self.resume_scan_at = None;
         self.refusals.handle_timeout(now);
+        self.release_quarantined(now, exchange);
         self.publish_sys(now, exchange);
         self.shut_down_batch(now, exchange);
         self.expire_inbound(now, exchange);

@@ -10,6 +10,7 @@ use phalanx_topics::{Answer, Filter, Qos};
 use crate::cluster::Cluster;
 use crate::kit::{Node, ack, boot, message, numbered, persistent, transient, wanted};
 use crate::packets::ServerPacket;
+use crate::world::World;
 
 fn retain(publish: Publish) -> Publish {
     Publish { retain: true, ..publish }
@@ -152,6 +153,62 @@ fn node_that_was_frozen_does_not_retain_an_unread_message() {
         let new = join(&mut cluster, 0, "p");
         cluster.nodes[0].publish(new, retain(message("x", "new")));
         assert_eq!(retained(&cluster.nodes[0]).unwrap().payload, "new");
+    }
+}
+
+fn retained_text(node: &Node, topic: &str) -> String {
+    let message = node.exchange.next_retained(node.now, &Filter::new(topic).unwrap(), None);
+    message.map(|it| String::from_utf8_lossy(&it.payload).into_owned()).unwrap_or_default()
+}
+
+#[test]
+fn node_that_was_cut_off_does_not_retain_a_retransmitted_message() {
+    for has_seen_peers in [false, true] {
+        let mut cluster = Cluster::new(3, 1);
+        let [old, loyal] = ["p", "loyal"].map(|id| join(&mut cluster, 0, id));
+        cluster.partition(0);
+        let new = join(&mut cluster, 1, "p");
+        cluster.advance(Duration::from_secs(5));
+        cluster.nodes[1].publish(new, retain(message("x", "new")));
+        assert_eq!(retained_text(&cluster.nodes[1], "x"), "new");
+        cluster.advance(Duration::from_secs(1));
+        if has_seen_peers {
+            cluster.heal();
+        }
+        cluster.nodes[0].publish(old, message("y", "first of the backlog"));
+        cluster.nodes[0].publish(old, retain(message("x", "old")));
+        cluster.nodes[0].lose(old);
+        cluster.nodes[0].publish(loyal, retain(message("y", "current")));
+        cluster.heal();
+        cluster.run(1_000);
+        for node in &cluster.nodes {
+            assert_eq!(["x", "y"].map(|topic| retained_text(node, topic)), ["new", "current"]);
+        }
+        assert!(!cluster.nodes[0].closed.contains(&loyal));
+    }
+}
+
+#[test]
+fn expired_lease_drops_only_the_retained_messages_of_clients_that_have_left() {
+    // The durations of the outage and of the time after it, in milliseconds.
+    for (outage, after, expected) in [(2_200, 1_000, "old"), (3_000, 1_000, ""), (3_000, 12_000, "old")] {
+        let mut world = World::new(1);
+        world.mode.lease = Some(world.node(0).now.at + Duration::from_secs(2));
+        let [gone, loyal] = ["gone", "loyal"].map(|id| world.join(0, transient(id)).0);
+        world.tick(outage);
+        world.mode.lease = Some(world.node(0).now.at + Duration::from_secs(60));
+        world.settle();
+        world.tick(after);
+        let node = world.node(0);
+        node.publish(gone, retain(message("x", "old")));
+        node.lose(gone);
+        node.publish(loyal, retain(numbered("y", "current", Qos::AtLeastOnce, 1)));
+        node.publish(loyal, numbered("z", "next", Qos::AtLeastOnce, 2));
+        world.tick(1_000);
+        world.settle();
+        let node = world.node(0);
+        assert_eq!(["x", "y"].map(|topic| retained_text(node, topic)), [expected, "current"]);
+        assert_eq!(node.seen(loyal), [ServerPacket::PubAck(1, 0), ServerPacket::PubAck(2, 0)]);
     }
 }
 

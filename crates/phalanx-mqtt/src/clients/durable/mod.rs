@@ -264,6 +264,7 @@ impl Clients {
         }
         let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
         durable.mode = mode;
+        self.quarantine.note_lease(now, mode.lease);
         durable.groups.apply(now, &entries, is_backlog);
         let applied = durable.ledger.apply(now, &self.settings, entries, is_backlog);
         durable.schedule_trim(now);

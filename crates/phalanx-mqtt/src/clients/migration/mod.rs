@@ -186,6 +186,7 @@ impl Clients {
             return;
         }
         self.migrations.seen = seen;
+        self.quarantine.note_majority(now, has_majority);
         self.update_durable_peers(now, live, has_majority);
         self.migrations.me = Some(me.clone());
         let before = std::mem::replace(&mut self.migrations.peers, peers);
