@@ -248,11 +248,21 @@ impl Jobs {
     /// # Errors
     /// Returns [`JobChangeError`] if the change is rejected.
     pub async fn remove(&self, name: &JobName) -> Result<(), JobChangeError> {
+        match self.mark_removed(name, true).await {
+            // A full cluster state has no space for the record, but a removal must work in order to free space.
+            Err(JobEditError::State(StateError::QuotaExceeded { .. })) => {
+                Ok(self.mark_removed(name, false).await?)
+            }
+            result => Ok(result?),
+        }
+    }
+
+    async fn mark_removed(&self, name: &JobName, is_recorded: bool) -> Result<(), JobEditError> {
         let prepare = |stored, write: Write| match stored {
-            None => Err(JobChangeError::NotFound(name.clone())),
+            None => Err(JobEditError::from(JobChangeError::NotFound(name.clone()))),
             Some(StoredJob::Removing(_)) => Ok((None, ())),
             Some(StoredJob::Job(spec)) => {
-                let write = self.note_removal(name, write);
+                let write = if is_recorded { self.note_removal(name, write) } else { write };
                 Ok((Some(write.put(JOBS, name.as_str(), StoredJob::Removing(spec).encode())), ()))
             }
         };
