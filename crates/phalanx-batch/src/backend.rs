@@ -19,7 +19,7 @@ use crate::revision::Amendment;
 use crate::schedule_model::{ScheduleRequest, ScheduleRun, ScheduleStatus};
 use crate::storage_model::{StorageRequest, StorageResponse};
 
-/// The longest time for which a request waits for a batch.
+/// The longest time for which a long-polling request waits for a batch's status or results to change.
 pub const WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The limit on the indexes of one [`Request::CancelItems`].
@@ -184,7 +184,7 @@ pub enum Request {
     },
     /// Returns the first `Stopped` attempts among these indexes, or none if there are no more.
     Stopped(BatchId, Range<u64>),
-    /// Reopens the failures of single items. Returns `Done`.
+    /// Retries the given failed items. Returns `Done`.
     RetryItems {
         /// The batch.
         id: BatchId,
@@ -236,7 +236,7 @@ pub enum Change {
     Resume,
     /// Stops the running items, and starts no further ones.
     Cancel,
-    /// Reopens the failures of this round, and continues a batch that was cancelled or aborted.
+    /// Retries the items that failed in this round, and continues a batch that was cancelled or aborted.
     Retry(u32),
     /// Deletes a batch that is finished or `Submitting`, or has a lease.
     Remove,

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use serde::{Deserialize, Serialize};
 
-/// A batch, pipeline, template or artifact, as the owner of chunks. Backups store this type.
+/// A *holder*: the batch, pipeline, schedule template or artifact to which stored chunks belong. Backups
+/// store this type.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileHolder {
     /// The ID under which the chunks are stored.
@@ -43,7 +44,8 @@ pub enum BackupRequest {
     List(FileHolder, Option<ChunkHash>),
     /// Returns a listed `Chunk`, or `Done` if a deletion from before the hold has removed it.
     Get(FileHolder, ChunkHash),
-    /// Adds to a holder the chunks that these other holders have. Returns the `Hashes` that it still lacks.
+    /// Lets a [`FileHolder`] share the chunks that others already store. The fields are its ID, the IDs of the others,
+    /// and the wanted chunks. Returns the `Hashes` of the chunks that are still missing.
     Link(BatchId, Vec<BatchId>, Vec<ChunkHash>),
     /// Stores a chunk, even if the cluster state lacks its holder. Returns `Done`.
     Put(FileHolder, Bytes),

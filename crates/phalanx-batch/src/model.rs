@@ -93,7 +93,7 @@ impl Spec {
     }
 }
 
-/// The place of a batch in its pipeline.
+/// The position of a batch in its pipeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     /// The pipeline's name. The batch is named `PIPELINE:STEP`.
@@ -163,7 +163,7 @@ pub struct ItemResult {
     pub index: u64,
     /// The number of the attempt, counted from 1. It is 0 for an item that was cancelled before it could start.
     pub attempt: u32,
-    /// The number of times that the batch's failures had been reopened. A later round supersedes a failure.
+    /// The number of times that the batch's failed items had been retried. A later round supersedes a failure.
     pub round: u32,
     /// Whether this is the item's result. Otherwise the attempt failed, and the item is retried.
     pub is_final: bool,
@@ -338,7 +338,7 @@ pub struct Status {
     pub is_open: bool,
     /// The number of items.
     pub items: u64,
-    /// The number of times that the failures were reopened.
+    /// The number of times that an operator has retried the batch's failed items.
     pub round: u32,
     /// The recorded totals.
     pub totals: Totals,

@@ -36,7 +36,7 @@ pub enum StartError {
     #[error(transparent)]
     Membership(#[from] phalanx_membership::StartError),
     /// The credential does not permit the node's role.
-    #[error("the credential does not allow the role {role}: a control node needs the cluster secret")]
+    #[error("the credential does not allow the role `{role}`: a control node needs the cluster secret")]
     Role {
         /// The role with which the node tried to start.
         role: Role,

@@ -160,7 +160,7 @@ impl GatewayGuard for Service {
     }
 
     fn guarded_task(&self, call: &GatewayUse<'_>) -> Option<TaskId> {
-        // A caller who lacks the role is told that, and causes no lookup.
+        // A caller who lacks the role gets a permission error before any lookup.
         changed_task(call).filter(|_| {
             self.is_limited_to_own_work() && self.caller.check(&gateway_requirement(call)).is_ok()
         })

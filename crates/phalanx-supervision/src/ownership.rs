@@ -1,4 +1,4 @@
-//! The added fields that say who may change a job.
+//! The added fields that record who may change a job.
 
 use phalanx_base::extensions::Extension;
 use serde::{Deserialize, Serialize};

@@ -14,7 +14,7 @@ pub enum BindError {
     #[error(transparent)]
     Cluster(#[from] ClusterNameError),
     /// The credential does not permit the requested role.
-    #[error("the credential does not allow the role {role}: a control node needs the cluster secret")]
+    #[error("the credential does not allow the role `{role}`: a control node needs the cluster secret")]
     RoleNotAllowed {
         /// The requested role.
         role: Role,

@@ -39,7 +39,7 @@ pub enum DialError {
     #[error("{WRONG_SECRET}")]
     WrongSecret,
     /// One end claimed a role that its credential does not allow.
-    #[error("the credential does not allow the role {claimed} that was claimed with it")]
+    #[error("the credential does not allow the role `{claimed}` that was claimed with it")]
     RoleNotProven {
         /// The role that was claimed in the handshake.
         claimed: Role,

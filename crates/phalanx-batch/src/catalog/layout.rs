@@ -77,7 +77,8 @@ pub(super) fn name_key(name: &str) -> String {
     format!("batch-name/{name}")
 }
 
-/// Returns the batch to which a key or claim belongs, and whether the key is its root.
+/// Returns the batch to which a key under `batch/` or `claim/batch/` belongs, and whether the key is `batch/ID`
+/// itself, which stores the [`Root`].
 pub(super) fn batch_of(key: &str) -> Option<(BatchId, bool)> {
     let claimed = key.strip_prefix("claim/");
     let (id, rest) = claimed.unwrap_or(key).strip_prefix(BATCHES)?.split_at_checked(16)?;

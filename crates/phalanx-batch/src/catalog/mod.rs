@@ -71,7 +71,7 @@ pub(crate) struct Header {
     pub(crate) phase: Phase,
     pub(crate) is_open: bool,
     pub(crate) items: u64,
-    /// The number of times that the failures were reopened.
+    /// The number of times that an operator has retried failed items. Such a retry *reopens* those items.
     pub(crate) round: u32,
     pub(crate) retried: Option<Retried>,
     pub(crate) expired: Expired,

@@ -50,8 +50,9 @@ impl Catalog {
 
     /// Returns the stored bytes of the selected users, and the nodes that have not answered.
     ///
-    /// Two sums overestimate a user's files, so the smaller one counts. The sizes of their batches repeat shared files,
-    /// and the disk space of their holders includes abandoned submissions, which the user cannot remove.
+    /// A user's storage is the smaller of two overestimates. The first adds up the sizes of the user's batches, and so
+    /// counts shared files repeatedly. The second is the disk space of the user's chunks, which includes abandoned
+    /// submissions that the user cannot remove.
     pub(crate) async fn storage(
         &self,
         select: impl Fn(&str) -> bool,

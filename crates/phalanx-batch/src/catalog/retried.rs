@@ -1,4 +1,4 @@
-//! Reopens the failures of single items.
+//! Retries single failed items. A retry *reopens* an item: the item counts as unfinished again.
 //!
 //! Such a retry starts a round like any other, and lists its items in the batch's settings. The field is critical,
 //! because a control node of 0.1.13 would take every failure for reopened.

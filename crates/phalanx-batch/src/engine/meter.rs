@@ -51,8 +51,10 @@ impl Charges {
     }
 }
 
-/// Identifies a statement of one worker.
+/// The ID of a [`Statement`]: the worker's generation and a sequence number. A control node sends the ID back to
+/// acknowledge that the statement is recorded.
 pub(super) type Receipt = (Generation, u64);
+/// A worker's usage report, with the charges since its previous report.
 pub(super) type Statement = (Receipt, Charges);
 
 /// A runner's response to a request for its usage.
@@ -106,7 +108,8 @@ impl Books {
         self.receipts.get(&key(worker)).map(|it| it.0)
     }
 
-    /// Records the response of a worker that was sent its [`receipt`](Self::receipt).
+    /// Adds a worker's usage report to `month`. The request for this report must have acknowledged the previous one,
+    /// by including the worker's [`receipt`](Self::receipt).
     pub(super) fn record(
         &mut self,
         now_ms: u64,

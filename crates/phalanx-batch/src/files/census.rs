@@ -161,7 +161,8 @@ impl Replicas {
         });
     }
 
-    /// Returns whether this node remembers a holder with this ID, or a responding node has chunks of one.
+    /// Returns whether the ID `holder` was used before: this node has seen it in the cluster state, or a node that
+    /// responds stores chunks under it.
     pub(super) async fn was_used(&self, holder: BatchId) -> bool {
         let mut nodes = alive(&self.network.members());
         nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));

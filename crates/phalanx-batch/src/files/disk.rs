@@ -53,7 +53,7 @@ const SCRUB_CHUNKS: usize = 8;
 #[derive(Default)]
 struct Scrub {
     after: Option<ChunkHash>,
-    /// Whether the holder has lost chunks, so that the holders which link to it need a scrub too.
+    /// Whether chunks of this [`Holder`] were lost. Other holders that share its chunks then need a scrub too.
     has_losses: bool,
 }
 

@@ -1,5 +1,8 @@
 //! The storage of the batches' chunks, and their transfer to and from workers.
 //!
+//! A *holder* is the unit to which chunks belong: a batch, a pipeline, a schedule's template, an artifact, or one
+//! user's cached results of one week. Every kind of holder is identified by a `BatchId`.
+//!
 //! A batch's chunks are on three control nodes, which rendezvous hashing chooses, durable nodes first. A put is
 //! acknowledged once two durable nodes have synced it. One is enough if the cluster has only one, or if a pair has lost
 //! one. A batch with a data set stores its chunks there instead. The steps of a pipeline share their chunks, which are
@@ -265,7 +268,7 @@ impl Files {
         self.replicas.sizes(holders).await
     }
 
-    /// Returns the holders of the result cache with their users.
+    /// Returns each ID under which the result cache stores chunks, and the user who owns those chunks.
     pub(crate) fn cache_owners(&self) -> Vec<(BatchId, String)> {
         self.cache_holders.list(None).into_iter().map(|holder| (holder.id, holder.owner)).collect()
     }

@@ -160,7 +160,7 @@ impl Replicas {
         members
     }
 
-    /// Returns whether a put may be acknowledged if the nodes for which `has_chunk` holds have synced it.
+    /// Returns whether enough nodes have synced a chunk to acknowledge its put. `has_chunk` selects those nodes.
     pub(super) fn is_quorum(&self, members: &[Member], has_chunk: impl Fn(&NodeId) -> bool) -> bool {
         let volatile = self.volatile.borrow();
         let has_durable = members.iter().any(|member| !volatile.contains(&member.node));

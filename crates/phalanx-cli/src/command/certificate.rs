@@ -206,7 +206,7 @@ pub(crate) struct Revoke {
     /// Also revoke what this operator has issued to others, and what those have issued in turn
     #[arg(long)]
     issued: bool,
-    /// Revoke an unknown name, which may have unrecorded credentials or use the shared worker key
+    /// Revoke the name even if the cluster has no record of it, as for a worker that uses the shared worker key
     #[arg(long)]
     force: bool,
     #[command(flatten)]

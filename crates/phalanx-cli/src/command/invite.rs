@@ -109,7 +109,10 @@ impl Workers {
         format.print(&summary, |_| {
             let explanation = match runs_as_user {
                 true => {
-                    format!("Keep the token secret for {within}. With --as-me, a worker runs any program.")
+                    format!(
+                        "Keep the token secret for {within}. Because of --as-me, the cluster can run any program as \
+                         the user who starts the worker."
+                    )
                 }
                 false => allowance.explain_line(within, count),
             };

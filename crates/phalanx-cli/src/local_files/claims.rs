@@ -21,7 +21,7 @@ pub(crate) enum Use {
     After,
 }
 
-/// The place of a batch in the run.
+/// How a batch relates to the other steps of its pipeline, each of which is a batch too.
 #[derive(Default)]
 struct Role {
     /// Whether another step depends on the batch, so that its successes are neither printed nor saved.
@@ -31,7 +31,7 @@ struct Role {
     /// Whether a step takes the outputs or their lines as values. The node reads those from its own store.
     needs_chunks: bool,
     consumers: BTreeSet<(BatchId, Use)>,
-    /// The steps that have succeeded by the time that the batch's first item starts.
+    /// The batch's dependencies: the steps that must succeed before its first item starts.
     after: Vec<BatchId>,
 }
 

@@ -182,7 +182,7 @@ fn invalid_files_and_roles_have_specific_errors() {
     check(
         invite(&env, &agent, &["night", "--may", "read", "--classes", "kv"]),
         2,
-        "classes can be listed only for the role run",
+        "classes can be listed only for the role `run`",
     );
     check(invite(&env, &agent, &["a/b", "--may", "read"]), 2, "a/b");
     check(invite(&env, &agent, &["night", "--may", "run", "--within", "2d"]), 2, "24h");

@@ -1,4 +1,6 @@
 //! The identity and history of a Raft group, which decide what happens when two groups meet.
+//!
+//! A *rival* is another Raft group in the same cluster, whose state only an operator may merge or discard.
 
 use std::cmp::Reverse;
 
@@ -63,7 +65,7 @@ impl Group {
         }
     }
 
-    /// Records an operator's decision to merge a rival into this group.
+    /// Records an operator's decision to merge the state of another Raft group, `rival`, into this group.
     pub(crate) fn absorb(&mut self, rival: GroupId) {
         remember(&mut self.absorbed, rival);
     }

@@ -9,7 +9,8 @@ use crate::transaction::StateEntry;
 /// The prefix of the keys of the framework's services.
 pub const CORE: &str = "core/";
 
-/// The prefix of the claims of the framework's services.
+/// The key prefix under which the framework's services store *claims*. Like a lock, a claim is valid only in the Raft
+/// group that granted it.
 pub const CORE_CLAIMS: &str = "claim/core/";
 
 /// The prefix of revoked credentials. A replica syncs a change to them, so that it cannot forget one in a crash.

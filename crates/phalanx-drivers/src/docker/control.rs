@@ -65,7 +65,7 @@ impl ContainerControl {
         Self { api: api.clone(), container: container.to_owned(), stop_signal }
     }
 
-    /// Waits for the container to exit. Also yields if it has already exited.
+    /// Waits for the container to exit. Resolves at once if the container has already exited.
     pub(super) fn exit(&self) -> Exit {
         let options = WaitContainerOptionsBuilder::new().condition("not-running").build();
         Box::pin(self.api.wait_container(&self.container, Some(options)))

@@ -223,8 +223,8 @@ fn missed_pass() -> AttemptError {
     AttemptError::Retry("the worker was not ready in time, or its partial copy differs".to_owned())
 }
 
-/// A worker's request to join one read pass over the upload's source, starting at the position where its own
-/// copy resumes.
+/// A worker's request to receive the upload, whose source is read once for several workers. The `Place` is the
+/// position at which this worker's partial copy ends.
 type JoinRequest = (Place, oneshot::Sender<Consumer>);
 
 /// Collects the workers that become ready for the upload before the timeout. If none has, keeps waiting for

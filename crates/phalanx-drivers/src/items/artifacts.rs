@@ -103,7 +103,7 @@ impl ArtifactCache {
 }
 
 impl Shipment {
-    /// Returns each entry, with the place of its bytes.
+    /// Returns each entry, with the spool and the range that contain its bytes.
     pub(crate) fn entries(&self) -> Vec<(&Entry, &Arc<Spool>, Range<u64>)> {
         let mut all = Vec::new();
         for (spool, entries) in self.slots.iter().filter_map(|(_, slot)| slot.get()) {

@@ -61,7 +61,7 @@ pub(super) struct Shares {
 }
 
 impl Shares {
-    /// Returns the place of the copy that all of a user's batches with this tree use.
+    /// Returns the slot for the copy that all of a user's batches with this tree use.
     pub(super) fn current(&self, user: &str, tree: &Content) -> Arc<Current> {
         let mut trees = lock(&self.trees);
         trees.retain(|entry| entry.2.strong_count() > 0);

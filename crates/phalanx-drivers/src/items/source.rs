@@ -73,7 +73,7 @@ impl Source {
         blocking(work).await
     }
 
-    /// Returns the key of `content`, unless it bypasses the cache.
+    /// Returns the cache key of `content`, or `None` if such content is not cached.
     pub(super) fn key(&self, content: &Content) -> Option<Key> {
         let Content::Stored { len, hash } = *content else { return None };
         let is_cached = self.scope != Scope::Item || len > CHUNK_BYTES as u64;

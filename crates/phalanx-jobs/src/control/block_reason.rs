@@ -71,7 +71,7 @@ impl fmt::Display for BlockReason {
             ),
             Self::OfferDeclined { receiver } => write!(
                 f,
-                "{receiver} does not consider itself the worker's owner: the offer is repeated once \
+                "{receiver} does not consider itself the worker's owner: the handover is retried once \
                  both nodes see the same control nodes"
             ),
             Self::OfferUnanswered { receiver } => write!(

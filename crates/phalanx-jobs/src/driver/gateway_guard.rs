@@ -70,7 +70,7 @@ pub enum GatewayUse<'a> {
     },
 }
 
-/// What a guard needs to know about a task to decide who may change it. None of it changes while the task exists.
+/// The attributes of a task that decide who may change it. They are constant while the task exists.
 #[doc(hidden)]
 #[derive(Debug)]
 pub struct TaskOrigin {

@@ -31,7 +31,7 @@ pub struct Standby {
     pub addresses: AddressList,
 }
 
-/// A worker's acceptance of a control node's claim.
+/// A worker's response to [`Attach`], with which it accepts the control node as its owner.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attached {
     /// The fencing token that the worker has issued to its new owner.

@@ -1,7 +1,7 @@
 //! Holds back retained messages that TCP may have retransmitted after this node was cut off.
 //!
 //! A client that cannot reach this node closes its connection, and publishes newer values through another.
-//! Its kernel still delivers the old messages when the network is back, possibly before this node has heard
+//! Its kernel still delivers the old messages when the network is back, possibly before this node has learned
 //! from any peer. The end of the stream follows them at once. The node therefore waits briefly, and handles
 //! the packets only if the connection stays open. A false alarm, such as a slow election, disconnects no client.
 

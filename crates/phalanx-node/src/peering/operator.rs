@@ -409,7 +409,7 @@ impl Operator {
         }
     }
 
-    /// Returns a handle whose streams use the link's bulk connection, and starts to set that up.
+    /// Returns a handle whose streams use the link's bulk connection, and starts to open that connection.
     #[doc(hidden)]
     #[must_use]
     pub fn for_bulk(&self) -> Self {

@@ -33,7 +33,7 @@ pub enum SecretChangeError {
     )]
     OtherCluster,
     /// The new credential is not sufficient for the node's role.
-    #[error("the credential does not allow the role {role}; a control node needs the cluster's secret")]
+    #[error("the credential does not allow the role `{role}`; a control node needs the cluster's secret")]
     #[non_exhaustive]
     Role {
         /// The node's role.

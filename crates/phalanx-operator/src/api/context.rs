@@ -292,7 +292,7 @@ impl Context {
     pub(super) fn warn_if_output_hidden(&self, class: &str) {
         if self.control_and_caller().is_ok_and(|(_, caller)| caller.check_output(class).is_err()) {
             self.warn(format!(
-                "output is hidden: reading it needs the logs role, or permission to run {class}"
+                "output is hidden: reading it needs the role `logs`, or permission to run {class}"
             ));
         }
     }

@@ -78,7 +78,7 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
         let description =
             format!("Job {job} no longer exists, but these of its tasks still run: {}.", name_list(&tasks));
         let remedy = "If you still need the job, apply its job file again, which replaces the tasks one by one. \
-             Otherwise, stop them all with `phalanx job rm JOB`, which needs the role admin.";
+             Otherwise, stop them all with `phalanx job rm JOB`, which needs the admin role.";
         Finding::new("job-tasks-orphaned", vec![job.clone()], description, remedy)
     };
     jobs.into_iter().map(finding).collect()

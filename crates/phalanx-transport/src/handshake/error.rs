@@ -127,7 +127,7 @@ pub enum HandshakeError {
     #[error("{WRONG_SECRET}")]
     WrongSecret,
     /// The node belongs to the cluster, but its credential does not allow the role that it claims.
-    #[error("the credential does not allow the role {claimed} that was claimed with it")]
+    #[error("the credential does not allow the role `{claimed}` that was claimed with it")]
     RoleNotProven {
         /// The role that was claimed in the handshake.
         claimed: Role,

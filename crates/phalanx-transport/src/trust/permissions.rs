@@ -85,7 +85,7 @@ impl FromStr for OperatorRole {
 #[non_exhaustive]
 pub enum PermissionsError {
     /// Job classes were given for a role other than `run`.
-    #[error("job classes can be listed only for the role run, not for {0}")]
+    #[error("job classes can be listed only for the role `run`, not for `{0}`")]
     NotOfClasses(OperatorRole),
     /// The list has more than sixteen job classes.
     #[error(

@@ -116,7 +116,8 @@ impl Drop for Provisioner {
         let names = Vec::from_iter(workers.iter().filter(|it| self.future.includes(it)).map(NodeId::as_str));
         if self.future.is_slurm && !names.is_empty() {
             tracing::warn!(
-                "Slurm jobs are kept for a restart of this node; to end them: scancel $(squeue -h -o %i -n {})",
+                "the Slurm jobs keep running, so that this node can reuse them if it restarts; to end them: \
+                 scancel $(squeue -h -o %i -n {})",
                 names.join(",")
             );
         }

@@ -16,7 +16,7 @@ The worker must set `store-files`, and can read every file that it stores. Once 
 files go to them instead of the control nodes. `phalanx node drain` retires a worker too, and waits for the copies.
 Example: phalanx node store rack-1")]
 pub(crate) struct Store {
-    /// Name of the worker [default: only list the storage workers]
+    /// Name of the worker; without a name, the command lists the storage workers
     node: Option<NodeId>,
     /// Start moving the worker's files to other nodes; it then leaves the list
     #[arg(long, requires = "node")]

@@ -28,7 +28,8 @@ const USE_FILES: Rights = make_bitflags!(AccessFs::{ReadFile | WriteFile | Trunc
 /// secret files, keep them private.
 const SHARED_MEMORY: &str = "/dev/shm";
 
-/// C's `tmpfile` ignores `TMPDIR`, and opens an unnamed file here. That needs no right to create or remove entries.
+/// The directory in which C's `tmpfile` opens unnamed files, regardless of `TMPDIR`. The sandbox supports that by
+/// allowing reads and writes here, but not the creation or removal of entries.
 const SYSTEM_TEMPORARY: &str = "/tmp";
 
 /// How much of the isolation a kernel supports. Each level includes the earlier ones.

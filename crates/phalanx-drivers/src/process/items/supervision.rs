@@ -161,7 +161,7 @@ impl Workspace {
         workspace.record().map(|()| workspace)
     }
 
-    /// Visits the entries that are not shared.
+    /// Visits the files and directories of the workspace, except the read-only ones that all items share.
     fn walk(&self, visit: &mut Visitor<'_>) -> io::Result<()> {
         self.directory.walk(&mut |parent, path, metadata| {
             Ok(!self.shared.0.contains(path) && visit(parent, path, metadata)?)

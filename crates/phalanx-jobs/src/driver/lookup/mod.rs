@@ -25,7 +25,7 @@ impl ControlService {
     }
 
     /// Runs [`locate`](Self::locate) with the deadline `until`. Repeats a failed lookup if the worker has moved
-    /// meanwhile, because its new host may have responded before the worker arrived.
+    /// meanwhile: the lookup may have queried the worker's new control node just before the worker attached there.
     pub(super) async fn locate_by(
         &self,
         until: Instant,

@@ -81,7 +81,8 @@ pub(super) struct Applied {
     pub(super) dropped: Vec<(Arc<str>, Position)>,
     /// The share groups that have gained their first durable member or lost their last one.
     pub(super) groups: BTreeSet<Filter>,
-    /// Whether the changes contradict the order of the log, as after a merge, so that the queues are wrong.
+    /// Whether the queues must be rebuilt because the changes are out of log order. That can happen when two forks of
+    /// the cluster state merge.
     is_reordered: bool,
 }
 

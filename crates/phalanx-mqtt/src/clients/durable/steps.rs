@@ -46,7 +46,7 @@ pub(super) enum Action {
     Connect { epoch: u64, is_resumed: bool, is_new: bool },
     /// Stores the final state of a connection that has ended.
     Part,
-    /// Has no effect besides the write.
+    /// Only changes the cluster state. No connection needs an update after the commit.
     Write,
 }
 

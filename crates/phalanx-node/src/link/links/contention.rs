@@ -37,8 +37,8 @@ pub(crate) enum Admission {
     /// Another process already uses the peer's node name, and is connected over this link. That process must
     /// be probed, with this timeout, to see whether it is still alive.
     Probe(Link, Duration),
-    /// The peer was recently refused because another process held the same node name, and that process has
-    /// only just disconnected.
+    /// The peer is refused. It recently lost a name conflict to another process, which has only just disconnected
+    /// and may return.
     Blocked,
     /// The peer is a control node with this node's name.
     Myself,

@@ -1,4 +1,4 @@
-//! The place of a control node's replica of the cluster state: a file next to a [`FileStore`](super::FileStore), or
+//! The storage for a control node's replica of the cluster state: a file next to a [`FileStore`](super::FileStore), or
 //! the named values of any other store.
 
 use std::collections::BTreeMap;

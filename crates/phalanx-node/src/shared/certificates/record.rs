@@ -184,7 +184,7 @@ impl Record {
         bytes.expect("a record is made of numbers and strings, which always encode").into()
     }
 
-    /// Decodes a record. Returns [`unreadable`](Self::unreadable) for a later format.
+    /// Decodes a record. If it is damaged or has a newer format, returns the substitute from [`Self::unreadable`].
     pub(super) fn decode(value: &[u8]) -> Self {
         match value.strip_prefix(&[FORMAT]).map(postcard::take_from_bytes::<Self>) {
             Some(Ok((record, rest))) => {

@@ -156,7 +156,7 @@ pub struct InviteOperator {
     pub user: Option<Text<NodeId>>,
     /// The role of the operator: read, logs, run or admin.
     pub role: Text<OperatorRole>,
-    /// For the role run: a job class that the operator may run. By default, all are allowed.
+    /// For the role `run`: a job class that the operator may run. By default, all are allowed.
     #[serde(default)]
     pub classes: Vec<String>,
     /// The time until the invitation expires. Defaults to 15m, and is at most 24h.
@@ -330,7 +330,7 @@ pub struct IdentityView {
     /// The user that the login is assigned to. Absent if the login is its own user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// The caller's role. The cluster's secret and an agent's socket have the role admin.
+    /// The caller's role. The cluster's secret and an agent's socket have the role `admin`.
     pub may: String,
     /// The job classes that the caller is limited to, if any.
     pub classes: Option<Vec<String>>,
@@ -365,7 +365,7 @@ pub struct CreateToken {
     pub name: Text<NodeId>,
     /// The role of the token: read, logs, run or admin.
     pub role: Text<OperatorRole>,
-    /// For the role run: a job class that the token may run. By default, all are allowed.
+    /// For the role `run`: a job class that the token may run. By default, all are allowed.
     #[serde(default)]
     pub classes: Vec<String>,
     /// The time until the token expires. Defaults to 12h, and is at most 30d.

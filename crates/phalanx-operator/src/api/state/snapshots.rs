@@ -193,7 +193,7 @@ impl ApiOperation for RestoreSnapshot {
             let names = Vec::from_iter(BTreeSet::from_iter(names));
             if !names.is_empty() {
                 cx.warn(format!(
-                    "kept each {noun} that the snapshot lacks; remove those that you do not need: {}",
+                    "kept each existing {noun} that is not in the snapshot; remove those that you do not need: {}",
                     names.join(", ")
                 ));
             }

@@ -224,7 +224,7 @@ async fn worker_credential_claiming_control_role_is_refused() {
     let (error, reported, line) = refusal(dialler, local("media", "a", Role::Control), &secret, None).await;
     assert_eq!(error, DialError::RoleNotProven { claimed: Role::Control });
     assert_eq!(reported, HandshakeError::RoleNotProven { claimed: Role::Control });
-    assert!(line.contains("does not allow the role control"), "{line}");
+    assert!(line.contains("does not allow the role `control`"), "{line}");
     // The public `bind` rejects the role immediately.
     let bound = Endpoint::bind(
         EndpointConfig::default(),

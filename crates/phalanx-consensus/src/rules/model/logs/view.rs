@@ -20,7 +20,7 @@ pub(super) struct View {
     pub(super) leading: Bits,
     /// The leaders that accept writes.
     pub(super) serving: Bits,
-    /// The nodes that each running node considers forked.
+    /// For each running node, the peers whose logs it believes to have diverged from its own.
     pub(super) forks: [Bits; 5],
 }
 
