@@ -12,7 +12,8 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Loss {
     pub(super) at: Instant,
-    /// Whether the worker is missing: it was hosted here and did not announce that it would stop.
+    /// Whether the worker is missing: it was hosted here, did not announce that it would stop, and has not been
+    /// found on another control node.
     pub(super) is_missed: bool,
     /// Whether this node recently closed the link to make the worker reconnect.
     pub(super) is_reconnecting: bool,

@@ -47,6 +47,15 @@ pub struct MissedTask {
 }
 
 impl Proxy {
+    /// Stops counting the worker as missing if another control node hosts it under a later grant than this node had.
+    /// An earlier grant only means that the other node has yet to notice its own loss.
+    pub(super) fn handle_rehosted(&mut self, generation: Generation, fence: Fence) {
+        let own = self.boots.current().map(|logs| (logs.generation(), self.last_fence));
+        if let Some(loss) = self.loss.as_mut().filter(|_| own < Some((generation, fence))) {
+            loss.is_missed = false;
+        }
+    }
+
     /// Returns the worker's details if it disconnected without leaving gracefully. Returns `None` for the
     /// worker that is built into a control node, because the membership protocol tracks control nodes.
     pub(crate) fn missed(&self, now: Instant) -> Option<MissedWorker> {

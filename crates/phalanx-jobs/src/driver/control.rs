@@ -146,6 +146,7 @@ impl ControlService {
             tracer,
         });
         let service = Arc::downgrade(&inner);
+        inner.spawn.spawn(Box::pin(mass::find_rehosted(service.clone(), inner.mass_failure.clone())));
         let list: shard::ListSurvivors = Box::new(move |worker, generation| {
             service
                 .upgrade()

@@ -48,6 +48,7 @@ pub(super) enum Input {
     Page(Option<NodeId>, oneshot::Sender<ShardPage>),
     Changes(Option<u64>, oneshot::Sender<ShardChanges>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
+    Rehosted(NodeId, Generation, Fence),
     WhenDrained(oneshot::Sender<()>),
     TasksOf(Arc<BTreeSet<String>>, oneshot::Sender<Vec<(NodeId, TaskId, Instance)>>),
     ReleaseAll,
@@ -216,6 +217,7 @@ impl Shard {
                 self.drain_waiters.push(reply);
             }
             Input::Forget(worker, reply) => drop(reply.send(self.core.handle_forget(&worker))),
+            Input::Rehosted(worker, boot, fence) => self.core.handle_rehosted(&worker, boot, fence),
             Input::TasksOf(jobs, reply) => drop(reply.send(self.core.tasks_of(&jobs))),
             Input::ReleaseAll => self.core.release_all(now()),
             Input::DrainProgress(reply) => drop(reply.send(self.core.drain_progress(now()))),

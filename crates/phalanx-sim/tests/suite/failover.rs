@@ -106,3 +106,24 @@ fn call_outwaits_its_default_retry_timeout_while_other_workers_fail_over() {
         assert!(matches!(limited, (false, 10..13)), "{limited:?}");
     });
 }
+
+/// A node replaces no lost task during its mass failure, so that must not last while the workers are known to be alive.
+#[test]
+fn mass_failure_ends_when_the_workers_are_found_on_other_control_nodes() {
+    let report = sim::cluster().controls(CONTROLS).workers(10).run_seed(1, async |cluster| {
+        cluster.formed().await;
+        let hosted = |control: &phalanx::Control| {
+            (1..=10).filter(|worker| owner_of(&cluster, *worker).as_ref() == Some(control.id())).count()
+        };
+        let busiest = (1..=CONTROLS).filter_map(|number| cluster.control(number)).max_by_key(hosted).unwrap();
+        let (node, mut events) = (busiest.id().to_string(), busiest.subscribe());
+        // The workers fail over during the pause, and cannot return to the node afterwards.
+        let (from, to) = (vec![node.clone()], (1..=10).map(|worker| format!("worker-{worker}")).collect());
+        cluster.fault(Fault::Network { effect: Effect::Cut, from, to, both_ways: true }, 40 * SECOND);
+        cluster.during(Fault::Pause { node }, 18 * SECOND).await;
+        let ended =
+            async { while events.next().await.unwrap() != phalanx::ClusterEvent::MassFailureEnded {} };
+        tokio::time::timeout(20 * SECOND, ended).await.expect("a mass failure should begin and end");
+    });
+    assert!(report.is_good(), "{}", sim::explain(&report));
+}

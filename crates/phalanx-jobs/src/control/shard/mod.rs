@@ -269,6 +269,15 @@ impl ShardCore {
         Forgotten::Dropped
     }
 
+    /// Handles a report that another control node hosts `worker`.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver queries other nodes"))]
+    pub(crate) fn handle_rehosted(&mut self, worker: &NodeId, generation: Generation, fence: Fence) {
+        if let Some(proxy) = self.proxies.get_mut(worker) {
+            proxy.handle_rehosted(generation, fence);
+            self.refresh(worker);
+        }
+    }
+
     /// Completes a [`DriverRequest::ListSurvivors`].
     #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver serves requests"))]
     pub(crate) fn handle_survivors(
