@@ -1,7 +1,7 @@
 //! The task that owns a control node's topic state. It receives all input through its inbox and dispatches
 //! the resulting output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::ready;
 use std::sync::Arc;
 
@@ -14,7 +14,9 @@ use phalanx_membership::ClusterView;
 use phalanx_mqtt::{ClientSettings, Contested};
 use phalanx_node::internal::{Alarm, EventSink, NodeSpawn, Records, StoreWriter, control_nodes};
 use phalanx_node::{Environment, Formation, WallClock};
-use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, Qos, Receipt, Subscription, TopicName};
+use phalanx_topics::{
+    Delivery, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, Subscription, TopicName,
+};
 use tokio::sync::{mpsc, watch};
 use tokio::task::yield_now;
 use tokio::time::{Duration, Instant};
@@ -34,6 +36,13 @@ const CONTESTED: &str = "phalanx.mqtt.contested";
 /// How long a publisher waits for a live control node that does not respond. It is longer than failure
 /// detection takes.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long an application's message waits while the node cannot store it. A node notices only at its next attempt
+/// that its disk or its quorum is back, so an immediate refusal could report a fault that has ended.
+const DEFER_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The maximum number of such messages. Further ones are refused at once.
+const DEFERRED_MAX: usize = 64;
 
 /// The control node's components that the topics service uses.
 #[derive(Clone)]
@@ -107,6 +116,8 @@ pub(super) struct Service {
     /// The application requests that are waiting for other control nodes to confirm them, each with its
     /// deadline. The keys are issued in increasing order, so the first entry expires first.
     waiting: BTreeMap<Receipt, (Done, Instant)>,
+    /// The unpublished messages that wait until the node can store them, in order, each with its deadline.
+    deferred: VecDeque<(Message, Done, Instant)>,
     deliveries: Vec<Delivery>,
     /// The requests that are waiting for other nodes' retained messages.
     early: Vec<Input>,
@@ -137,6 +148,7 @@ impl Service {
             retained_store,
             peer_client: PeerClient::new(control),
             waiting: BTreeMap::new(),
+            deferred: VecDeque::new(),
             deliveries: Vec::new(),
             early: Vec::new(),
             not_retained: LogThrottle::default(),
@@ -275,16 +287,42 @@ impl Service {
     }
 
     fn publish(&mut self, now: Now, message: Message, done: Option<Done>) {
+        let Some(done) = done else {
+            if let Err(error) = self.try_publish(now, message) {
+                tracing::debug!(%error, "cannot publish a QoS 0 message");
+            }
+            return;
+        };
+        let published = match self.deferred.iter().any(|(earlier, ..)| earlier.topic == message.topic) {
+            true => Err(PublishError::NotDurable),
+            false => self.try_publish(now, message.clone()),
+        };
+        match published {
+            Ok(waiting) => self.wait_for(waiting, done),
+            Err(PublishError::NotDurable) if self.deferred.len() < DEFERRED_MAX => {
+                self.deferred.push_back((message, done, Instant::from_std(now.at) + DEFER_TIMEOUT));
+            }
+            Err(error) => drop(done.send(Err(error.into()))),
+        }
+    }
+
+    /// Publishes the deferred messages that the node can store now, and refuses those whose deadline has passed.
+    fn publish_deferred(&mut self, now: Now) {
+        while let Some((message, done, until)) = self.deferred.pop_front() {
+            match self.try_publish(now, message.clone()) {
+                Ok(waiting) => self.wait_for(waiting, done),
+                Err(PublishError::NotDurable) if now.at < until.into_std() => {
+                    return self.deferred.push_front((message, done, until));
+                }
+                Err(error) => drop(done.send(Err(error.into()))),
+            }
+        }
+    }
+
+    fn try_publish(&mut self, now: Now, message: Message) -> Result<Option<Receipt>, PublishError> {
         let published = self.broker.publish(now, &mut self.exchange, message, &mut self.deliveries);
         self.deliver(now);
-        match (published.map_err(TopicPublishError::from), done) {
-            (Ok(waiting), Some(done)) => self.wait_for(waiting, done),
-            (Err(error), Some(done)) => {
-                let _ = done.send(Err(error));
-            }
-            (Ok(_), None) => {}
-            (Err(error), None) => tracing::debug!(%error, "cannot publish a QoS 0 message"),
-        }
+        published
     }
 
     /// Passes all pending deliveries to MQTT clients and applications.
@@ -351,6 +389,7 @@ impl Service {
         if self.exchange.poll_timeout().is_some_and(|at| at <= now.at) {
             self.exchange.handle_timeout(now);
         }
+        self.publish_deferred(now);
         self.deliver_retained(now);
         if !self.early.is_empty() && self.exchange.knows_retained() {
             for input in std::mem::take(&mut self.early) {
@@ -379,7 +418,8 @@ impl Service {
         let confirmation = self.waiting.first_key_value().map(|(_, (_, until))| *until);
         let catch_up = self.readers.expire(now).map(Instant::from_std);
         let retained_store = self.retained_store.store_if_due(now, &self.exchange);
-        [timeout, confirmation, clients, catch_up, retained_store].into_iter().flatten().min()
+        let deferred = self.deferred.front().map(|(.., until)| *until);
+        [timeout, confirmation, deferred, clients, catch_up, retained_store].into_iter().flatten().min()
     }
 }
 

@@ -71,3 +71,33 @@ fn node_confirms_messages_as_soon_as_it_resumes_from_a_long_pause() {
     });
     assert!(report.is_good(), "{}", sim::explain(&report));
 }
+
+/// A node that starts on a full disk cannot read the durable sessions, so it must not acknowledge messages.
+#[test]
+fn node_that_started_on_a_full_disk_publishes_in_order_as_soon_as_it_has_space() {
+    const COUNT: phalanx::Topic<u32> = phalanx::Topic::json("count");
+    let report = sim::cluster().controls(3).run_seed(1, async |cluster| {
+        cluster.formed().await;
+        let write = phalanx::Transaction::new().put("key", "value");
+        cluster.control(2).unwrap().consensus().commit(write).await.unwrap();
+        let node = || "control-2".to_owned();
+        cluster.fault(Fault::Crash { node: node(), silent: false, wipe: false }, 2 * SECOND);
+        let refused = async {
+            cluster.sleep(3 * SECOND).await;
+            let topics = cluster.control(2).unwrap().topics();
+            let messages = topics.subscribe(&COUNT).await.unwrap();
+            // The first use has started the topics service, which refuses messages after eight seconds.
+            cluster.sleep(9 * SECOND).await;
+            topics.publish("count", &COUNT, &0).await.expect_err("the disk is still full");
+            (topics, messages)
+        };
+        let full = cluster.during(Fault::DiskFull { node: node() }, 19 * SECOND + SECOND / 2);
+        let ((topics, mut messages), ()) = futures_util::future::join(refused, full).await;
+        let publish = async |value| topics.publish("count", &COUNT, &value).await.unwrap();
+        futures_util::future::join_all([1, 2, 3].map(&publish)).await;
+        for expected in ["1", "2", "3"] {
+            assert_eq!(&messages.next().await.unwrap().payload()[..], expected.as_bytes());
+        }
+    });
+    assert!(report.is_good(), "{}", sim::explain(&report));
+}
