@@ -69,6 +69,7 @@ impl ProgramExit {
 }
 
 /// The worker adds a program's exit to the extension list of its task's end.
+#[doc(hidden)]
 impl Extension for ProgramExit {
     const TAG: u16 = 2;
     const IS_CRITICAL: bool = false;

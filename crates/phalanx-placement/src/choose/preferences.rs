@@ -94,6 +94,7 @@ pub struct Preferences {
     pub job_fields: Fields<Self>,
 }
 
+#[doc(hidden)]
 impl Extensible for Preferences {
     const KIND: u8 = 1;
     // The owner and the sharing, which `phalanx-supervision` defines.
