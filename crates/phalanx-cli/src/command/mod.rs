@@ -8,6 +8,7 @@ pub(crate) mod certificate;
 pub(crate) mod change;
 #[cfg(feature = "wasm")]
 pub(crate) mod class;
+mod common;
 pub(crate) mod completion;
 pub(crate) mod config;
 #[cfg(feature = "files")]

@@ -9,10 +9,10 @@ use phalanx_operator::api::quotas::{
 };
 use phalanx_operator::forms::TimeSpan;
 
+use super::common::Common;
 use crate::exit::Failure;
-use crate::output::{FormatArguments, Table, print_table};
+use crate::output::{Table, print_table};
 use crate::size::Size;
-use crate::target::Target;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -60,18 +60,10 @@ pub(crate) struct Limits {
     batches: Option<Limit<u32>>,
 }
 
-#[derive(Debug, Args)]
-pub(crate) struct Common {
-    #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
-    format: FormatArguments,
-}
-
 impl Command {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Set { name, limits, common: Common { target, format } } => {
+            Self::Set { name, limits, common } => {
                 let request = SetQuota {
                     user: name,
                     cores: limits.cores.map(Text),
@@ -81,15 +73,10 @@ impl Command {
                     timeout: limits.timeout.map(Text),
                     batches: limits.batches.map(Text),
                 };
-                format
-                    .print(&target.invoke(request).await?, |quota| print_quotas(std::slice::from_ref(quota)))
+                common.show(request, |quota| print_quotas(std::slice::from_ref(quota))).await
             }
-            Self::Ls(Common { target, format }) => {
-                format.print(&target.invoke(ListQuotas {}).await?, |all| print_quotas(all))
-            }
-            Self::Rm { name, common: Common { target, format } } => {
-                format.done(&target.invoke(RemoveQuota { user: name }).await?)
-            }
+            Self::Ls(common) => common.show(ListQuotas {}, |all| print_quotas(all)).await,
+            Self::Rm { name, common } => common.apply(RemoveQuota { user: name }).await,
         }
     }
 }
@@ -121,8 +108,7 @@ pub(crate) struct Usage {
 
 impl Usage {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let Self { month, common: Common { target, format } } = self;
-        format.print(&target.invoke(GetUsage { month }).await?, print_usage)
+        self.common.show(GetUsage { month: self.month }, print_usage).await
     }
 }
 

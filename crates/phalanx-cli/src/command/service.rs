@@ -8,11 +8,9 @@ use phalanx_operator::api::Text;
 use phalanx_operator::api::services::{GetService, ListServices, ServiceEndpointView, ServiceView};
 use tokio::time::sleep;
 
+use super::common::Common;
 use crate::exit::Failure;
-use crate::output::{
-    Format, FormatArguments, Table, instance_name, print_json_while_read, print_table, print_while_read,
-};
-use crate::target::Target;
+use crate::output::{Format, Table, instance_name, print_json_while_read, print_table, print_while_read};
 
 /// The backoff before `service watch` connects again.
 const RECONNECT_BACKOFF: Duration = Duration::from_secs(1);
@@ -26,14 +24,6 @@ pub(crate) enum Command {
     /// Print the endpoints of a job, and then each change
     #[command(after_help = "With -o json, each line is the complete list.")]
     Watch(One),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Common {
-    #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
-    format: FormatArguments,
 }
 
 #[derive(Debug, Args)]

@@ -6,6 +6,7 @@ use phalanx_operator::api::state::{
     MakeStateStrict, MergeState, RecoverState, StateConflicts,
 };
 
+use super::common::Common;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, Table, escape, plural, print, print_table, terminal_width};
 use crate::size::Size;
@@ -39,44 +40,24 @@ This cannot be undone. A stopped voter then keeps its vote until `phalanx remove
 not take over after a crash, and you resolve forks yourself. All control nodes must be upgraded and running. Also \
 set `strict-state = true` on each of them.
 Example: phalanx state strict")]
-    Strict {
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
-    },
+    Strict(Common),
     /// Create an empty cluster state on a control node that waits for one
     #[command(after_help = "\
 Refused if a reachable node has state. If an unreachable one has, this starts a second history. To start from a \
 backup, run `phalanx backup restore` or `phalanx snapshot restore` instead.
 Example: phalanx state create")]
-    Create {
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
-    },
+    Create(Common),
     /// Keep the history of the connected node, and discard those of all rival groups
     #[command(after_help = "\
 The other nodes save their replicas as snapshots, which `phalanx state conflicts` lists, and rejoin. Workers and \
 logins then accept this history, even if there is no rival.
 Example: phalanx state keep")]
-    Keep {
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
-    },
+    Keep(Common),
     /// Merge all rival groups into the group of the connected node
     #[command(after_help = "\
 For each key, the later write wins. `phalanx state conflicts` lists the values that lost.
 Example: phalanx state merge")]
-    Merge {
-        #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
-    },
+    Merge(Common),
     /// List or delete the values that lost a merge, and the reports of discarded writes
     #[command(after_help = "\
 Only the JSON output includes the values.
@@ -89,9 +70,7 @@ Example: phalanx state conflicts -o json")]
         #[arg(long, value_name = "NUMBER", conflicts_with = "clear")]
         skip: Option<usize>,
         #[command(flatten)]
-        target: Target,
-        #[command(flatten)]
-        format: FormatArguments,
+        common: Common,
     },
 }
 
@@ -102,36 +81,43 @@ impl Arguments {
                 let state = self.target.invoke(GetState {}).await?;
                 self.format.print(&state, |state| print(&text(state, terminal_width())))
             }
-            Some(Command::Strict { target, format }) => {
-                format.print(&target.invoke(MakeStateStrict {}).await?, |_| print("the cluster is strict\n"))
+            Some(Command::Strict(common)) => {
+                common.show(MakeStateStrict {}, |_| print("the cluster is strict\n")).await
             }
-            Some(Command::Create { target, format }) => format
-                .print(&target.invoke(CreateState {}).await?, |_| print("created an empty cluster state\n")),
-            Some(Command::Keep { target, format }) => {
-                format.print(&target.invoke(KeepState {}).await?, |kept| match kept.groups {
-                    0 => print("kept this node's history; no rival group is connected\n"),
-                    _ => print(&format!(
-                        "kept this node's history; these nodes save theirs and rejoin: {}\n",
-                        kept.nodes.join(", ")
-                    )),
-                })
+            Some(Command::Create(common)) => {
+                common.show(CreateState {}, |_| print("created an empty cluster state\n")).await
             }
-            Some(Command::Merge { target, format }) => {
-                format.print(&target.invoke(MergeState {}).await?, |merged| {
-                    print(&format!(
-                        "merging {} ({}): check the result with `phalanx state`\n",
-                        plural(merged.groups, "rival group"),
-                        merged.nodes.join(", ")
-                    ))
-                })
+            Some(Command::Keep(common)) => {
+                common
+                    .show(KeepState {}, |kept| match kept.groups {
+                        0 => print("kept this node's history; no rival group is connected\n"),
+                        _ => print(&format!(
+                            "kept this node's history; these nodes save theirs and rejoin: {}\n",
+                            kept.nodes.join(", ")
+                        )),
+                    })
+                    .await
             }
-            Some(Command::Conflicts { clear: true, target, format, .. }) => {
-                let response = target.invoke(ClearStateConflicts {}).await?;
-                format.print(&response, |it| print(&format!("deleted {}\n", plural(it.cleared, "value"))))
+            Some(Command::Merge(common)) => {
+                common
+                    .show(MergeState {}, |merged| {
+                        print(&format!(
+                            "merging {} ({}): check the result with `phalanx state`\n",
+                            plural(merged.groups, "rival group"),
+                            merged.nodes.join(", ")
+                        ))
+                    })
+                    .await
             }
-            Some(Command::Conflicts { clear: false, skip, target, format }) => {
-                let page = target.invoke(ListStateConflicts { skip }).await?;
-                format.print(&page, |page| print_table(&conflict_table(page)))?;
+            Some(Command::Conflicts { clear: true, common, .. }) => {
+                let response = common.target.invoke(ClearStateConflicts {}).await?;
+                common
+                    .format
+                    .print(&response, |it| print(&format!("deleted {}\n", plural(it.cleared, "value"))))
+            }
+            Some(Command::Conflicts { clear: false, skip, common }) => {
+                let page = common.target.invoke(ListStateConflicts { skip }).await?;
+                common.format.print(&page, |page| print_table(&conflict_table(page)))?;
                 if page.remaining > 0 {
                     let next = skip.unwrap_or(0) + page.conflicts.len();
                     errln!(
