@@ -23,6 +23,7 @@ impl Extension for Expiry {
     const IS_CRITICAL: bool = false;
 }
 
+#[doc(hidden)]
 impl Extensible for BatchError {
     const KIND: u8 = 15;
     const TAGS: &'static [u16] = &[Expiry::TAG];
@@ -42,7 +43,7 @@ pub enum BatchErrorKind {
     Denied,
     /// No worker of the cluster could ever run the items.
     Unschedulable,
-    /// The quota or a disk is full, or stored data is lost.
+    /// The quota or a disk is full, stored data is lost, or a file cannot be transferred.
     Storage,
     /// A node or the quorum is unreachable. A change may have taken effect, and is safe to repeat.
     Unavailable,

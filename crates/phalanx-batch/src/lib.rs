@@ -36,6 +36,7 @@ pub use schedule_model::{
     MissedPolicy, OverlapPolicy, RunOutcome, Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun,
     ScheduleState, ScheduleStatus, ScheduleTotals,
 };
+pub use storage_model::CacheUsage;
 
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]

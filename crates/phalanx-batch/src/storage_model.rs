@@ -60,6 +60,7 @@ pub enum StorageResponse {
 
 /// The size of one user's result cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub struct CacheUsage {
     /// The user.
     pub owner: String,

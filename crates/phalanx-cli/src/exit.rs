@@ -4,9 +4,9 @@ use std::fmt;
 use std::io;
 use std::process::ExitCode;
 
-use phalanx::CallError;
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::TaskError;
+use phalanx::{BatchError, CallError};
 #[cfg(feature = "files")]
 pub(crate) use phalanx_operator::forms::driver_disabled;
 use phalanx_operator::forms::{ApiError, Code};
@@ -150,6 +150,12 @@ impl From<Failure> for ApiError {
 
 impl From<ConnectError> for Failure {
     fn from(error: ConnectError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
+impl From<BatchError> for Failure {
+    fn from(error: BatchError) -> Self {
         ApiError::from(error).into()
     }
 }

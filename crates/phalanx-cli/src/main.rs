@@ -24,7 +24,6 @@ mod login;
 mod manual;
 mod size;
 mod target;
-mod uv;
 
 use std::process::ExitCode;
 

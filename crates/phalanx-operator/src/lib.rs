@@ -14,6 +14,8 @@ mod certificates;
 mod channel;
 mod client;
 mod codec;
+#[cfg(feature = "commands")]
+mod commands;
 mod compat;
 mod connection;
 mod convert;
@@ -46,6 +48,9 @@ mod served_node;
 mod server;
 mod service;
 mod socket;
+#[cfg(feature = "commands")]
+#[doc(hidden)]
+pub mod staging;
 mod status;
 mod tokens;
 mod topics;
@@ -54,6 +59,8 @@ mod wire;
 pub use audit::{AuditEntry, AuditLog, AuditResult};
 pub use calls::Calls;
 pub use client::{AskError, Client, ConnectError, EventStream, MessageStream, Told};
+#[cfg(feature = "commands")]
+pub use commands::{CommandBatch, CommandBatchBuilder, CommandResult, DryRun};
 pub use compat::Denied;
 pub use doctor::{Facts, Finding, JobFacts, examine};
 pub use event::{EventKind, TaskTold, ToldEvent};

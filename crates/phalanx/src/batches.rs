@@ -12,7 +12,8 @@ impl Control {
     /// Runs each of `items` as a task of class `C`, as a batch that the cluster stores.
     ///
     /// Unlike [`map`](Self::map), a batch outlives this node, and waits for free resources on the workers. An item may
-    /// run more than once, and exactly one result is recorded for it.
+    /// run more than once, and exactly one result is recorded for it. To run a command for each item instead, use
+    /// `CommandBatchBuilder` of the crate `phalanx-operator`.
     ///
     /// ```
     /// phalanx::job_class! { struct Square = "square", version 1 { task: u64 => u64 } }

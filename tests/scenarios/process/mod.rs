@@ -3,6 +3,7 @@
 
 mod attached;
 mod cgroups;
+mod command_batches;
 mod deadlines;
 mod fixture;
 mod inherited;

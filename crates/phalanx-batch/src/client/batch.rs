@@ -64,8 +64,9 @@ pub struct BatchProgress {
     pub is_stale: bool,
 }
 
-impl<C: JobClass> Batch<C> {
-    pub(super) fn new(batches: Batches, id: BatchId, name: String) -> Self {
+impl<C> Batch<C> {
+    #[doc(hidden)]
+    pub fn new(batches: Batches, id: BatchId, name: String) -> Self {
         Self { batches, id, name, class: PhantomData }
     }
 
@@ -109,6 +110,72 @@ impl<C: JobClass> Batch<C> {
         Ok(self.batches.final_status(self.id).await?.state)
     }
 
+    /// Closes a queue, which then finishes once every item has a result.
+    pub async fn close(&self) -> Result<(), BatchError> {
+        self.change(Change::Close).await
+    }
+
+    /// Starts no further items until the batch is [resumed](Self::resume). Running items finish.
+    pub async fn pause(&self) -> Result<(), BatchError> {
+        self.change(Change::Pause).await
+    }
+
+    /// Ends a [pause](Self::pause).
+    pub async fn resume(&self) -> Result<(), BatchError> {
+        self.change(Change::Resume).await
+    }
+
+    /// Stops the running items, and starts no further ones. Recorded results stay.
+    pub async fn cancel(&self) -> Result<(), BatchError> {
+        self.change(Change::Cancel).await
+    }
+
+    /// Cancels up to 4,096 items, which then count as failed. Does not wait for their handlers to return.
+    ///
+    /// Returns the indexes of the cancelled items. The other items, or the batch, had already ended.
+    pub async fn cancel_items(&self, indexes: &[u64]) -> Result<Vec<u64>, BatchError> {
+        let request = Request::CancelItems { id: self.id, indexes: indexes.to_vec(), kills: true, cursor: 0 };
+        match self.batches.call(request).await? {
+            Response::Indexes(cancelled) => Ok(cancelled.into_iter().flatten().collect()),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Runs these failed or cancelled items again, and leaves the other failures.
+    pub async fn retry_items(&self, indexes: &[u64]) -> Result<(), BatchError> {
+        if indexes.is_empty() {
+            return Ok(());
+        }
+        let (id, round) = (self.id, self.batches.round(self.id).await?);
+        self.batches.call(Request::RetryItems { id, round, indexes: indexes.to_vec() }).await.map(drop)
+    }
+
+    /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
+    pub async fn retry(&self) -> Result<(), BatchError> {
+        self.batches.retry(self.id).await
+    }
+
+    /// Like [`retry`](Self::retry), with new settings. Fails without any effect if no worker could run the items.
+    pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.batches.amend(self.id, settings, Some(Vec::new())).await
+    }
+
+    /// Changes settings such as the priority or the limit on running items. Running items are not affected.
+    pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
+        self.batches.amend(self.id, settings, None).await
+    }
+
+    /// Deletes a finished batch with its results, and frees its name.
+    pub async fn remove(&self) -> Result<(), BatchError> {
+        self.change(Change::Remove).await
+    }
+
+    async fn change(&self, change: Change) -> Result<(), BatchError> {
+        self.batches.change(self.id, change).await
+    }
+}
+
+impl<C: JobClass> Batch<C> {
     /// Returns all results from the first one on, in the order in which they are recorded. The stream ends when the
     /// batch is finished. It yields a failed item again only if the batch is [retried](Self::retry) meanwhile.
     pub fn results(&self) -> BatchResults<C> {
@@ -184,70 +251,6 @@ impl<C: JobClass> Batch<C> {
 
     fn random_key(&self) -> [u8; 16] {
         self.batches.entropy.bits128().to_le_bytes()
-    }
-
-    /// Closes a queue, which then finishes once every item has a result.
-    pub async fn close(&self) -> Result<(), BatchError> {
-        self.change(Change::Close).await
-    }
-
-    /// Starts no further items until the batch is [resumed](Self::resume). Running items finish.
-    pub async fn pause(&self) -> Result<(), BatchError> {
-        self.change(Change::Pause).await
-    }
-
-    /// Ends a [pause](Self::pause).
-    pub async fn resume(&self) -> Result<(), BatchError> {
-        self.change(Change::Resume).await
-    }
-
-    /// Stops the running items, and starts no further ones. Recorded results stay.
-    pub async fn cancel(&self) -> Result<(), BatchError> {
-        self.change(Change::Cancel).await
-    }
-
-    /// Cancels up to 4,096 items, which then count as failed. Does not wait for their handlers to return.
-    ///
-    /// Returns the indexes of the cancelled items. The other items, or the batch, had already ended.
-    pub async fn cancel_items(&self, indexes: &[u64]) -> Result<Vec<u64>, BatchError> {
-        let request = Request::CancelItems { id: self.id, indexes: indexes.to_vec(), kills: true, cursor: 0 };
-        match self.batches.call(request).await? {
-            Response::Indexes(cancelled) => Ok(cancelled.into_iter().flatten().collect()),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Runs these failed or cancelled items again, and leaves the other failures.
-    pub async fn retry_items(&self, indexes: &[u64]) -> Result<(), BatchError> {
-        if indexes.is_empty() {
-            return Ok(());
-        }
-        let (id, round) = (self.id, self.batches.round(self.id).await?);
-        self.batches.call(Request::RetryItems { id, round, indexes: indexes.to_vec() }).await.map(drop)
-    }
-
-    /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
-    pub async fn retry(&self) -> Result<(), BatchError> {
-        self.batches.retry(self.id).await
-    }
-
-    /// Like [`retry`](Self::retry), with new settings. Fails without any effect if no worker could run the items.
-    pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, Some(Vec::new())).await
-    }
-
-    /// Changes settings such as the priority or the limit on running items. Running items are not affected.
-    pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, None).await
-    }
-
-    /// Deletes a finished batch with its results, and frees its name.
-    pub async fn remove(&self) -> Result<(), BatchError> {
-        self.change(Change::Remove).await
-    }
-
-    async fn change(&self, change: Change) -> Result<(), BatchError> {
-        self.batches.change(self.id, change).await
     }
 }
 
@@ -328,7 +331,7 @@ impl Batches {
     }
 }
 
-impl<C: JobClass> Clone for Batch<C> {
+impl<C> Clone for Batch<C> {
     fn clone(&self) -> Self {
         Self::new(self.batches.clone(), self.id, self.name.clone())
     }

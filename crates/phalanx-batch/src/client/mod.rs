@@ -23,6 +23,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::backend::{Backend, Request, Response};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::model::Status;
+use crate::storage_model::{CacheUsage, StorageRequest, StorageResponse};
 pub use batch::{Batch, BatchProgress};
 pub use builder::BatchBuilder;
 pub use pipeline::{Pipeline, PipelineBuilder, PipelineStep};
@@ -97,9 +99,7 @@ impl Batches {
     /// Returns [`BatchErrorKind::NotFound`] if there is no such batch, and [`BatchErrorKind::Invalid`] if it has
     /// another class or class version than `C`.
     pub async fn attach<C: JobClass>(&self, name: &str) -> Result<Batch<C>, BatchError> {
-        let Response::Status(status) = self.call(Request::Find(name.to_owned())).await? else {
-            return Err(unexpected());
-        };
+        let status = self.find(name).await?;
         if let Some(step) = status.steps.first() {
             let step = &step.spec.name;
             return Err(BatchError::invalid(format!("{name} is a pipeline; attach a step, such as {step}")));
@@ -115,6 +115,38 @@ impl Batches {
             )));
         }
         Ok(Batch::new(self.clone(), status.id, status.spec.name))
+    }
+
+    /// Returns the size of the caller's [result cache](BatchBuilder::cache), or that of every user's.
+    ///
+    /// # Errors
+    /// Returns [`BatchErrorKind::Denied`] for `all_users` unless the caller is an admin.
+    pub async fn cache_usage(&self, all_users: bool) -> Result<Vec<CacheUsage>, BatchError> {
+        self.cache(all_users, false).await
+    }
+
+    /// Removes the results that [`cache_usage`](Self::cache_usage) counts, and returns their size. Batches keep their own.
+    ///
+    /// # Errors
+    /// Returns [`BatchErrorKind::Denied`] for `all_users` unless the caller is an admin.
+    pub async fn clear_cache(&self, all_users: bool) -> Result<Vec<CacheUsage>, BatchError> {
+        self.cache(all_users, true).await
+    }
+
+    async fn cache(&self, is_for_all: bool, clears: bool) -> Result<Vec<CacheUsage>, BatchError> {
+        match self.call(Request::Storage(StorageRequest::Cache { is_for_all, clears })).await? {
+            Response::Storage(StorageResponse::Cache(users)) => Ok(users),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns the batch, step or pipeline with this name or ID.
+    #[doc(hidden)]
+    pub async fn find(&self, name: &str) -> Result<Status, BatchError> {
+        match self.call(Request::Find(name.to_owned())).await? {
+            Response::Status(status) => Ok(*status),
+            _ => Err(unexpected()),
+        }
     }
 
     /// Sends a request, and repeats it for 30 seconds while the cluster is unavailable.

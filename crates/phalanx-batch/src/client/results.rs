@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx_base::NodeId;
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::{BatchId, Cause, ChunkStore, ItemFailure};
+use phalanx_jobs::items::{BatchId, Cause, ChunkStore, Item, ItemFailure};
 use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 
 use super::{Batches, OUTAGE_TIMEOUT, unexpected};
@@ -17,6 +17,9 @@ use crate::model::ItemResult;
 
 /// The number of large outputs that are downloaded at a time.
 const DOWNLOADS: usize = 8;
+
+/// The number of items that one request asks for.
+const INDEXES_MAX: usize = 4_096;
 
 /// The reason why an item of a [`Batch`](crate::Batch) has no output.
 #[derive(Debug, thiserror::Error)]
@@ -51,7 +54,7 @@ pub struct BatchResults<C: JobClass>(Option<BoxStream<'static, Arrival<C>>>);
 impl<C: JobClass> BatchResults<C> {
     pub(super) fn new(batches: Batches, id: BatchId, cursor: u64) -> Self {
         let store = batches.chunks(id);
-        let pages = stream::try_unfold(Some(cursor), move |cursor| page(batches.clone(), id, cursor));
+        let pages = batches.result_pages(id, cursor);
         let results = pages.map_ok(|page| stream::iter(page).map(Ok::<_, BatchError>)).try_flatten();
         Self(Some(results.map(move |result| decode::<C>(store.clone(), result)).buffered(DOWNLOADS).boxed()))
     }
@@ -72,6 +75,32 @@ impl<C: JobClass> Stream for BatchResults<C> {
             self.0 = None;
         }
         Poll::Ready(next)
+    }
+}
+
+impl Batches {
+    /// Returns the pages of final results from `cursor` on, until the batch is finished.
+    #[doc(hidden)]
+    pub fn result_pages(
+        self,
+        id: BatchId,
+        cursor: u64,
+    ) -> BoxStream<'static, Result<Vec<ItemResult>, BatchError>> {
+        stream::try_unfold(Some(cursor), move |cursor| page(self.clone(), id, cursor)).boxed()
+    }
+
+    /// Returns the items at these indexes, in the same order.
+    #[doc(hidden)]
+    pub async fn items(&self, id: BatchId, indexes: &[u64]) -> Result<Vec<Item>, BatchError> {
+        let mut items = Vec::new();
+        while items.len() < indexes.len() {
+            let wanted = indexes[items.len()..].iter().copied().take(INDEXES_MAX).collect();
+            match self.call(Request::Items(id, wanted)).await? {
+                Response::Items(page) if !page.is_empty() => items.extend(page),
+                _ => return Err(unexpected()),
+            }
+        }
+        Ok(items)
     }
 }
 

@@ -75,7 +75,8 @@ impl Schedules {
     }
 
     /// Like [`apply`](Self::apply), but deletes the template if the schedule is refused.
-    pub(super) async fn adopt(&self, schedule: Schedule, id: BatchId) -> Result<ScheduleStatus, BatchError> {
+    #[doc(hidden)]
+    pub async fn adopt(&self, schedule: Schedule, id: BatchId) -> Result<ScheduleStatus, BatchError> {
         let applied = self.apply(schedule, id).await;
         if applied.as_ref().is_err_and(|error| error.kind() != BatchErrorKind::Unavailable) {
             // If this fails too, the template expires.

@@ -40,6 +40,11 @@ impl BatchSettings {
         Self(Patch { retry_delay: Some(time), ..self.0 })
     }
 
+    /// Sets the bytes up to which a command's memory doubles after each out-of-memory kill. Zero turns that off.
+    pub fn max_memory(self, bytes: u64) -> Self {
+        Self(Patch { max_memory: Some(bytes), ..self.0 })
+    }
+
     /// Sets the time limit of each attempt. Zero removes it.
     pub fn timeout(self, time: Duration) -> Self {
         Self(Patch { timeout: Some(time), ..self.0 })

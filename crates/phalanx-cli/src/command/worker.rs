@@ -148,7 +148,7 @@ impl Arguments {
         if self.allowance.allow_python {
             // The user of the programs may be unable to read the original's directory.
             let copy = scratch.path.join("uv");
-            fs::copy(crate::uv::find()?, &copy)?;
+            fs::copy(phalanx_operator::staging::uv::find()?, &copy)?;
             keys.set("drivers.python.uv", copy.display());
         }
         for program in &self.allowance.allow_programs {

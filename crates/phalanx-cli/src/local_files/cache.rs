@@ -21,6 +21,7 @@ use phalanx_jobs::items::{
     ChunkHash, ChunkStore, Command, Content, ContentError, ContentWriter, Item, ItemEnd, WholeFiles, Word,
     transfer_files,
 };
+pub(crate) use phalanx_operator::staging::missing_inputs::is_inherited;
 
 use super::cache_directory::{CacheDirectory, ENTRIES, FILES};
 use super::entry::{Entry, blocking};
@@ -28,11 +29,6 @@ use super::store::{LocalFiles, number_of};
 
 /// The size of the entries at which one read ends.
 const READ_BYTES: usize = 1 << 20;
-
-/// Returns whether the items of a cached run inherit an environment variable, which their keys then cover.
-pub(crate) fn is_inherited(name: &str) -> bool {
-    matches!(name, "PATH" | "HOME" | "TZ" | "LANG" | "LANGUAGE") || name.starts_with("LC_")
-}
 
 /// Returns the inherited environment, and the hash of the program if it is installed on this machine.
 fn environment_of(command: &Command) -> Option<Vec<u8>> {

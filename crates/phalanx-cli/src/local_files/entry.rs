@@ -8,7 +8,9 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use futures_util::future::LocalBoxFuture;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content};
+use phalanx_operator::staging::directory::LocalOutput;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
@@ -242,6 +244,21 @@ fn link_or_copy(file: &File, range: Range<u64>, path: &Path) -> io::Result<File>
     let mut source = source.take(range.end - range.start);
     io::copy(&mut source, &mut copy)?;
     if source.limit() == 0 { Ok(copy) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+}
+
+impl LocalOutput for Entry {
+    fn has_content_of<'a>(&'a self, other: &'a File) -> LocalBoxFuture<'a, io::Result<bool>> {
+        Box::pin(self.equals(other))
+    }
+
+    fn move_to<'a>(
+        self: Arc<Self>,
+        target: &'a mut File,
+        parent: &'a OwnedFd,
+        name: &'a str,
+    ) -> LocalBoxFuture<'a, io::Result<()>> {
+        Box::pin(self.save(target, parent, name))
+    }
 }
 
 impl Drop for Entry {

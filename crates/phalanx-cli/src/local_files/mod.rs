@@ -23,7 +23,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub(crate) use cache::{LocalCache, is_inherited};
 pub(crate) use cache_directory::CacheDirectory;
 pub(crate) use claims::Use;
-pub(crate) use entry::Entry;
 pub(crate) use launcher::LocalHandler;
 pub(crate) use space::{is_disk_full, space_hint};
 pub(crate) use store::LocalFiles;

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use phalanx::{Entropy, SystemEntropy};
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
+use phalanx_operator::staging::directory::{LocalOutput, LocalOutputs};
 
 use super::cache_directory::CacheDirectory;
 use super::claims::Claims;
@@ -101,6 +102,12 @@ impl LocalFiles {
         let path = self.directory.get().ok_or(io::ErrorKind::NotFound)?.join(number.to_string());
         let content = self.insert(number, Entry::output(path, file, range, tail)?);
         Ok(Output { table: self.table.clone(), number, content })
+    }
+}
+
+impl LocalOutputs for LocalFiles {
+    fn find(&self, content: &Content) -> Option<Arc<dyn LocalOutput>> {
+        Some(self.entry(content)?)
     }
 }
 

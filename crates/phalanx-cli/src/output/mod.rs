@@ -18,6 +18,7 @@ pub(crate) mod task;
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use clap::ValueEnum;
+pub(crate) use phalanx_operator::forms::plural;
 use rustix::termios::tcgetwinsize;
 use serde::Serialize;
 use serde_json::json;
@@ -131,13 +132,6 @@ pub(crate) fn json_text(value: &impl Serialize) -> String {
 /// Formats a JSON value as one line, with terminal control characters escaped.
 pub(crate) fn json_line(value: &impl Serialize) -> String {
     escape::json(format!("{}\n", json!(value)))
-}
-
-/// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.
-pub(crate) fn plural(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    let suffix = if count == "1" { "" } else { "s" };
-    format!("{count} {noun}{suffix}")
 }
 
 /// Formats labels for text output. Shortens `zone;zone=a` to `zone=a`, which is how users write it.

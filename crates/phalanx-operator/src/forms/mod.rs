@@ -6,6 +6,7 @@ pub mod batch;
 mod dedup;
 mod driver_error;
 mod error;
+pub mod escape;
 mod event;
 mod exit_status;
 mod health;
@@ -71,6 +72,13 @@ pub use task_row::Row;
 pub(crate) use wait_reason::pause_reason;
 pub use wait_reason::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
+
+/// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.
+pub fn plural(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let suffix = if count == "1" { "" } else { "s" };
+    format!("{count} {noun}{suffix}")
+}
 
 /// Formats a node status as a single hyphenated word, such as `not-connected`.
 pub fn word(status: NodeStatus) -> String {

@@ -5,16 +5,18 @@ use std::ffi::OsString;
 use clap::Args;
 use futures_util::TryStreamExt;
 use phalanx::{Entropy, SystemEntropy};
-use phalanx_batch::internal::{Change, Items, Request, Spec};
+use phalanx_batch::internal::{Change, Items, Request, Spec, Status};
 use phalanx_operator::api::batches::{check_names, find};
+use phalanx_operator::staging::content::send_pages;
+use phalanx_operator::staging::source::{LIST, Source, SourceOptions, check_separators};
+use phalanx_operator::staging::submission::{Submission, Uplink};
 use serde_json::json;
 
 use super::connection::Connection;
-use super::content::send_pages;
 use super::progress::Progress;
-use super::source::{LIST, Source, SourceArguments, check_separators};
-use super::submit::Submission;
-use super::warnings::Warnings;
+use super::source::SourceArguments;
+use super::submit::MeteredUplink;
+use super::warnings::{self, Warnings};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, plural, print};
 use crate::target::Target;
@@ -52,23 +54,24 @@ impl Add {
             self.values.insert(0, LIST.into());
         }
         // With a key, the same input must yield the same pages.
-        self.source.is_streamed = self.key.is_none();
-        self.source.warnings = self.warnings;
-        let source = self.source.open(&self.values, self.close)?;
+        let (is_streamed, warnings) = (self.key.is_none(), warnings::sink().strict(self.warnings.strict));
+        let options = SourceOptions { is_streamed, warnings, ..self.source.clone().into() };
+        let source = options.open(&self.values, self.close)?;
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
         if status.spec.columns.is_empty() {
-            source.check_header(self.warnings).map_err(Failure::usage)?;
+            source.check_header(&options.warnings).map_err(Failure::usage)?;
         }
-        let mut submission = Submission::new(&connection, status.id);
         let progress = Progress::new(self.format.output);
-        let first = progress
-            .transfer("uploaded", Box::pin(self.add(&mut submission, &status.spec, source, &progress)))
-            .await;
+        let uplink = MeteredUplink { connection: &connection, progress: &progress };
+        let mut submission = Submission::new(&uplink, &options.warnings, status.id);
+        let adding = Box::pin(self.add(&mut submission, &status, (source, &options), &uplink));
+        let first = progress.transfer("uploaded", adding).await;
+        let (items, already) = (submission.items, self.already_added(&submission));
         drop(progress);
         let first = first.map_err(|failure| {
-            let added = plural(submission.items, "item");
-            match (submission.items - self.already_added(&submission), &self.key) {
+            let added = plural(items, "item");
+            match (items - already, &self.key) {
                 (0, _) => failure,
                 (_, Some(_)) => failure
                     .with_hint(&format!("the first {added} were added; repeat the command to add the rest")),
@@ -81,8 +84,7 @@ impl Add {
             connection.call(Request::Change(status.id, Change::Close)).await?;
         }
         let (name, first) = (&status.spec.name, first.map(|index| index + 1));
-        let already = self.already_added(&submission);
-        let added = submission.items - already;
+        let added = items - already;
         self.format.print(
             &json!({"name": name, "first": first, "added": added, "already_added": already}),
             |_| {
@@ -111,9 +113,9 @@ impl Add {
     async fn add(
         &self,
         submission: &mut Submission<'_>,
-        spec: &Spec,
-        mut source: Source,
-        progress: &Progress,
+        Status { id, spec, .. }: &Status,
+        (mut source, options): (Source, &SourceOptions),
+        uplink: &dyn Uplink,
     ) -> Result<Option<u64>, Failure> {
         let hash = |key: &String| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied();
         let mut key = self
@@ -121,8 +123,8 @@ impl Add {
             .as_ref()
             .and_then(hash)
             .map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
-        let (positions, chunks) = (positions(spec, &source.columns)?, submission.chunks(progress));
-        progress.expect_directory(source.root.as_deref().filter(|_| source.bytes.is_none()));
+        let (positions, chunks) = (positions(spec, &source.columns)?, uplink.store(*id));
+        uplink.expect(0, source.root.as_deref().filter(|_| source.bytes.is_none()));
         let order = |mut page| {
             if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
                 for item in items {
@@ -131,27 +133,27 @@ impl Add {
             }
             page
         };
-        let columns = self.source.file_columns(spec, source.root.as_deref().unwrap_or("".as_ref()));
+        let columns = options.file_columns(spec, source.root.as_deref().unwrap_or("".as_ref()));
         if (columns.is_some() || spec.layout().out_name.is_some())
-            && (self.source.is_finite() || !self.values.is_empty())
+            && (options.is_finite() || !self.values.is_empty())
         {
             let pages: Vec<_> = source.read_ahead().await?.into_iter().map(order).collect();
             let label = |index| source.label(index);
             columns
                 .as_ref()
-                .map_or(Ok(0), |it| it.check(&pages, label, self.warnings))
+                .map_or(Ok(0), |it| it.check(&pages, label, &options.warnings))
                 .map_err(Failure::usage)?;
             check_names(spec, &pages, label).map_err(Failure::usage)?;
         }
         let ordered = source.pages.into_stream().map_ok(order);
-        let mut pages = send_pages(&chunks, (source.root.as_deref(), columns.as_ref()), ordered);
+        let mut pages = send_pages(&*chunks, (source.root.as_deref(), columns.as_ref()), ordered);
         let (mut first, mut next) = (None, pages.try_next().await?);
         while let Some(page) = next.take() {
             // A key covers the end of the input. A stream must not wait for its next page.
             if self.key.is_some() {
                 next = pages.try_next().await?;
             }
-            first = first.or(Some(submission.add(key, page, next.is_none(), progress).await?));
+            first = first.or(Some(submission.add(key, page, next.is_none()).await?));
             key = key.wrapping_add(1);
             if self.key.is_none() {
                 next = pages.try_next().await?;

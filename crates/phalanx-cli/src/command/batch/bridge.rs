@@ -25,6 +25,8 @@ use phalanx_jobs::items::{
     BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
 };
 use phalanx_jobs::wire::ClassId;
+use phalanx_operator::staging::content::Discard;
+use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
 use phalanx_placement::Selector;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -35,12 +37,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::call_output;
 use super::connection::{Connection, unexpected};
-use super::content::Discard;
 use super::earlier_batches::{Unfinished, attach};
 use super::held_items::{HeldItems, Python};
 use super::interpreters::Interpreters;
 use super::local::{Local, Options};
-use super::submit::CLEANUP_TIMEOUT;
 use crate::agent::Embedded;
 use crate::exit::Failure;
 use crate::target::Target;

@@ -1,23 +1,14 @@
 //! `phalanx batch cache`: shows and clears the result cache.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
-
 use clap::{Args, Subcommand};
-use phalanx_batch::internal::{CacheSalt, Items, Spec, Strict};
-use phalanx_jobs::items::Piece;
 use phalanx_operator::api::batches::{CacheView, ClearBatchCache, ListBatchCache};
 use serde_json::json;
 
-use super::{Common, Warnings, warnings};
+use super::{Common, warnings};
 use crate::exit::Failure;
 use crate::local_files::CacheDirectory;
 use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
-
-/// The number of items whose values are checked for the paths of files.
-const CHECKED_ITEMS: u64 = 100;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -86,29 +77,4 @@ fn run_locally(clears: bool, format: FormatArguments) -> Result<(), Failure> {
     let mut table = Table::new(&["DIRECTORY", "ENTRIES", "SIZE", "LIMIT"]).untruncated();
     table.row([directory, entries.to_string(), Size(bytes).to_string(), Size(cache.bytes_max).to_string()]);
     format.print(&view, |_| print_table(&table))
-}
-
-/// Warns if an argument of a cached batch without a salt, or a value of its first items, is a file's absolute path.
-pub(super) fn warn_of_untracked_file(spec: &Spec, items: Option<&Items>) -> Result<(), Failure> {
-    let is_unsalted = spec.fields.get() == Ok(Some(CacheSalt::new("")));
-    let Some(command) = spec.command().filter(|it| is_unsalted && it.image.is_none()) else { return Ok(()) };
-    let (items, shipped) =
-        (Vec::from_iter((0..CHECKED_ITEMS).map_while(|at| items?.get(at))), spec.layout().file_columns);
-    let values = items.iter().flat_map(|item| (0..).zip(&item.values));
-    let values = values.filter(|(at, _)| !shipped.contains(at)).map(|(_, value)| value);
-    let arguments = command.words.iter().skip(1).filter_map(|word| match &word.0[..] {
-        [Piece::Text(text)] => Some(text),
-        _ => None,
-    });
-    let mut paths = arguments.chain(values).map(|text| Path::new(OsStr::from_bytes(text)));
-    let Some(path) = paths.find(|path| path.is_absolute() && !path.starts_with("/dev") && path.is_file())
-    else {
-        return Ok(());
-    };
-    let text = format!(
-        "the cache does not notice changes of {}: send the file with --each, --file-columns, --upload or --share, or \
-         name its version with --cache=SALT",
-        path.display()
-    );
-    Warnings { strict: spec.has::<Strict>() }.input(&text).map_err(Failure::usage)
 }

@@ -29,7 +29,7 @@ pub(super) struct Connection {
     /// Whether the cluster ends with this process, so that no hint may name another command.
     pub(super) is_local: bool,
     pub(super) local_files: Option<Arc<LocalFiles>>,
-    batches: Batches,
+    pub(super) batches: Batches,
     /// The error of the first request that timed out. Later ones fail at once.
     outage: Arc<OnceLock<BatchError>>,
 }
@@ -49,14 +49,6 @@ impl Connection {
     /// Sends a request, and retries it only briefly.
     pub(super) async fn call(&self, request: Request) -> Result<Response, Failure> {
         Ok(self.batches.call(request).await.map_err(ApiError::from)?)
-    }
-
-    /// Like [`call`](Self::call), but an error also says whether the request may have taken effect.
-    pub(super) async fn create(&self, request: Request) -> Result<Response, (Failure, bool)> {
-        self.batches.call(request).await.map_err(|error| {
-            let is_unknown = error.kind() == BatchErrorKind::Unavailable;
-            (ApiError::from(error).into(), is_unknown)
-        })
     }
 
     /// Returns the same connection without its memory of an outage, for a client that outlives one.
@@ -88,14 +80,15 @@ impl Connection {
     }
 
     /// Like [`retry`](Self::retry), but once an outage has lasted too long, all later requests fail at once.
-    pub(super) async fn persist(&self, request: Request) -> Result<Response, Failure> {
-        self.check()?;
-        let response = self.retry(request).await.inspect_err(|error| {
+    pub(super) async fn persist(&self, request: Request) -> Result<Response, BatchError> {
+        if let Some(error) = self.outage.get() {
+            return Err(error.clone());
+        }
+        self.retry(request).await.inspect_err(|error| {
             if error.kind() == BatchErrorKind::Unavailable {
                 self.outage.get_or_init(|| error.clone());
             }
-        });
-        Ok(response.map_err(ApiError::from)?)
+        })
     }
 
     /// Fails if an outage has lasted too long.

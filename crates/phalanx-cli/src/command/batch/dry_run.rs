@@ -1,22 +1,16 @@
 //! `phalanx batch run --dry-run`: prints the command of each item, and runs nothing.
 
-use std::ffi::OsStr;
-use std::fs::File;
-use std::os::unix::ffi::OsStrExt;
-
-use phalanx_batch::internal::{Request, Spec};
+use phalanx_batch::internal::Spec;
 use phalanx_jobs::items::{Command, Feed, Item, Word};
 use phalanx_operator::api::batches::FileTotals;
 use phalanx_operator::forms::batch::show_word;
+use phalanx_operator::staging::part::{Part, expand_command};
 use serde_json::{Value, json};
 
 use super::connection::Connection;
-use super::forecast;
 use super::login_node::pin_directory;
-use super::source::unreadable;
-use super::submit::{Part, print_warnings, refuse_empty};
-use super::uploads::warn_of_lost_links;
 use super::views::{file_totals, quote};
+use super::{forecast, warnings};
 use crate::exit::Failure;
 use crate::output::{Format, print_json_while_read, print_while_read};
 use crate::target::Target;
@@ -45,16 +39,17 @@ pub(super) async fn run(
         }
         checked => checked?,
     }
-    for mut part in parts {
+    for part in parts {
         print_step(&part, format)?;
         for (verb, totals) in ["upload", "share"].into_iter().zip(FileTotals::of(&part.spec)) {
             if let (Some(totals), Format::Table) = (totals, format) {
                 errln!("phalanx: would {verb} {}", file_totals(totals));
             }
         }
-        if print_items(&mut part, format).await? == 0 {
-            refuse_empty(&part.spec, is_open)?;
-        }
+        part.visit_items(is_open, |spec, command, index, item| {
+            print_item(spec, command, index, item, format)
+        })
+        .await?;
     }
     Ok(())
 }
@@ -62,8 +57,7 @@ pub(super) async fn run(
 /// Asks the cluster whether it would accept the batches.
 async fn check(connection: &Connection, parts: &[Part]) -> Result<(), Failure> {
     for part in parts {
-        warn_of_lost_links(connection, &part.spec).await;
-        print_warnings(&connection.call(Request::Check(Box::new(part.spec.clone()))).await?);
+        part.check(&connection.batches, &warnings::sink()).await?;
     }
     Ok(())
 }
@@ -92,22 +86,6 @@ fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), F
     }
 }
 
-/// Prints one line for each item, and returns their number.
-async fn print_items(Part { spec, command, source, .. }: &mut Part, format: Format) -> Result<u64, Failure> {
-    let mut count = 0;
-    while let Some(page) = source.pages.next().await? {
-        for item in (0..).map_while(|offset| page.get(offset)) {
-            if let (Some(root), [name]) = (&source.root, &item.values[..]) {
-                let path = root.join(OsStr::from_bytes(name));
-                File::open(&path).map_err(|error| Failure::usage(unreadable(&path, &error)))?;
-            }
-            print_item(spec, command, count, &item, format)?;
-            count += 1;
-        }
-    }
-    Ok(count)
-}
-
 pub(super) fn print_item(
     spec: &Spec,
     command: &Command,
@@ -117,14 +95,11 @@ pub(super) fn print_item(
 ) -> Result<(), Failure> {
     let layout = spec.layout();
     let expand = |word: &Word| word.expand(index, item, &layout, b".");
-    if let Some(name) = &command.stdout_file {
-        check_file_name(index, &expand(name))?;
-    }
+    let words = expand_command(spec, command, index, item)?;
     match format {
         Format::Table => print_while_read(&line(command, item, expand))?,
         Format::Json => {
-            let text = |word: &Word| String::from_utf8_lossy(&expand(word)).into_owned();
-            let words: Vec<String> = command.words.iter().map(text).collect();
+            let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
             let mut line = json!({"item": index + 1, "command": words});
             if let Some(step) = &spec.step {
                 line["step"] = Value::from(step.name.as_str());
@@ -133,20 +108,6 @@ pub(super) fn print_item(
         }
     }
     Ok(())
-}
-
-/// Checks the name of an item's `--stdout` file, by the rules of the workers.
-fn check_file_name(index: u64, path: &[u8]) -> Result<(), Failure> {
-    let path = path.strip_prefix(b"./").unwrap_or(path);
-    let is_name = |name: &[u8]| !matches!(name, b"" | b"." | b"..") && name.len() <= 255;
-    if path.len() < 4_096 && path.split(|byte| *byte == b'/').all(is_name) {
-        return Ok(());
-    }
-    Err(Failure::usage(format!(
-        "item {} would fail, because its --stdout name {} is not a valid relative path; use {{/}} or {{#}}",
-        index + 1,
-        quote(path)
-    )))
 }
 
 fn line(command: &Command, item: &Item, expand: impl Fn(&Word) -> Vec<u8>) -> String {

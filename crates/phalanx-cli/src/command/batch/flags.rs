@@ -1,6 +1,6 @@
 //! The flags that define a batch or a schedule. They fill the same [`BatchForm`] as a batch file.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum, value_parser};
 use phalanx::{BatchError, Selector};
@@ -11,6 +11,7 @@ use phalanx_operator::api::Text;
 use phalanx_operator::api::batches::{BatchForm, LocalFiles, PoolFraming};
 use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::forms::batch::check_memory_unit;
+use phalanx_operator::staging::definition::Definition;
 
 use crate::exit::Failure;
 use crate::size::Size;
@@ -249,4 +250,16 @@ impl ScheduleArguments {
         form.overlap = self.overlap.clone().or(form.overlap.take());
         form.keep = self.keep.or(form.keep);
     }
+}
+
+/// Reads the batch file of `--file`. Each of `params` is `NAME=VALUE`.
+pub(crate) fn read_definition(path: &Path, params: &[String]) -> Result<Definition, Failure> {
+    let split = |text: &String| match text.split_once('=') {
+        Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
+        None => Err(Failure::usage(format!("invalid parameter {text:?}: use --param NAME=VALUE"))),
+    };
+    let params: Vec<_> = params.iter().map(split).collect::<Result<_, _>>()?;
+    let mut definition = Definition::read(path, &params)?;
+    definition.warnings = super::warnings::sink();
+    Ok(definition)
 }

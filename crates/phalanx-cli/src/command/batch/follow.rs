@@ -1,21 +1,20 @@
 //! Reads the results of a batch or a pipeline in the order of their recording, prints them and saves their files.
 
-use std::cell::OnceCell;
 use std::future::pending;
 use std::io::{self, ErrorKind};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ContentError, NamedFile, transfer_files};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, NamedFile, transfer_files};
 use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, expiry_warning, items};
 use phalanx_operator::forms::ApiError;
+use phalanx_operator::staging::directory::{Directory, Listed};
 use tokio::time::sleep;
 
 use super::connection::{Connection, unexpected};
-use super::directory::Directory;
 use super::live::LiveReader;
 use super::order::{HELD_BYTES_MAX, ReorderBuffer};
 use super::printer::{Printer, Stream};
@@ -32,9 +31,6 @@ const GROUP: usize = 64;
 
 /// The number of steps that are followed at once.
 const CONCURRENCY: usize = 8;
-
-/// An item's index, and one of its files with the modification time to set.
-type Listed = (u64, Result<(NamedFile, Option<SystemTime>), ContentError>);
 
 fn stored_size((_, file): &Listed) -> u64 {
     if let Ok((NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file { *len } else { 0 }
@@ -284,7 +280,7 @@ impl<'a> Reader<'a> {
                 response => return Ok(response.map_err(ApiError::from)?),
             }
         }
-        self.connection.persist(Request::Results { id, cursor, filter, wait }).await
+        Ok(self.connection.persist(Request::Results { id, cursor, filter, wait }).await?)
     }
 
     /// Prints the output of the running items, or only of the one whose `turn` it is. `last` is the final status.
@@ -339,15 +335,8 @@ impl<'a> Reader<'a> {
             Some(spec) => self.outputs(results, spec).await?,
             None => Vec::new(),
         };
-        let now = OnceCell::new();
         let files = || {
-            let files = stream::iter(results).flat_map(|ItemResult { index, end, .. }| {
-                // Several files of one item keep the order of their modification times.
-                let is_timed = end.files.len() > 1 || end.tree().is_some();
-                let now = is_timed.then(|| *now.get_or_init(|| directory.now().ok())).flatten();
-                let time = move |age: u32| now?.checked_sub(Duration::from_millis(age.into()));
-                end.read_files(lists).map(move |file| (*index, file.map(|(file, age)| (file, time(age)))))
-            });
+            let files = directory.list(results, lists);
             files.chain(stream::iter(&outputs).map(|(index, file)| (*index, Ok((file.clone(), None)))))
         };
         if progress.is_shown() {

@@ -10,11 +10,13 @@ use phalanx::BatchState;
 use phalanx_batch::internal::{DryRun, Filter, Request, Response, Spec, Start, Status, WAIT_MAX};
 use phalanx_jobs::items::{BatchId, Command};
 use phalanx_operator::api::batches::items;
+use phalanx_operator::staging::part::Part;
+use phalanx_operator::staging::submission::withdraw;
 use serde_json::json;
 
 use super::connection::{Connection, unexpected};
 use super::dry_run::print_item;
-use super::submit::{Part, signalled, submit, withdraw};
+use super::submit::{signalled, submit};
 use crate::command::interrupts::Interrupts;
 use crate::exit::Failure;
 use crate::local_files::LocalFiles;
@@ -56,7 +58,7 @@ pub(super) async fn run(
         signal = interrupts.next() => Err(signalled(signal, "the dry run was interrupted")),
         result = report => result,
     };
-    if !connection.is_local && !withdraw(&connection, id).await {
+    if !connection.is_local && !withdraw(&connection.batches, id).await {
         errln!("phalanx: warning: cannot remove the temporary batch; run `phalanx batch rm {name}`");
     }
     result

@@ -10,14 +10,14 @@ use clap::Args;
 use futures_util::future::BoxFuture;
 use phalanx_batch::internal::{Change, Request, Status};
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
+use phalanx_operator::staging::content::Discard;
+use phalanx_operator::staging::part::Part;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 use tokio::runtime::{Builder, Handle};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
-use super::content::Discard;
-use super::submit::Part;
 use crate::agent::{Embedded, docker_socket};
 use crate::command::hosts::{Host, SshArguments, Workers, allocated_nodes};
 use crate::command::interrupts::Interrupts;

@@ -1,15 +1,13 @@
 //! Runs a batch that is submitted on a Slurm login node in the user's directory, as `sbatch` would.
 
-use std::path::{self, Path};
-
 use phalanx::BatchErrorKind;
 use phalanx_batch::internal::{Request, Response};
 use phalanx_jobs::items::Piece;
 use phalanx_operator::forms::ApiError;
+use phalanx_operator::staging::part::{Part, resolve_directory};
+use phalanx_operator::staging::uploads::as_path;
 
 use super::connection::Connection;
-use super::submit::Part;
-use super::uploads::as_path;
 use crate::exit::Failure;
 use crate::target::Target;
 
@@ -45,15 +43,5 @@ fn pin(part: &mut Part) -> Result<(), Failure> {
             "the program {program} was not found, so nothing was submitted"
         )));
     }
-    Ok(())
-}
-
-/// Makes the working directory of a command without uploads absolute.
-pub(super) fn resolve_directory(Part { spec, command, .. }: &mut Part) -> Result<(), Failure> {
-    let path = path::absolute(command.directory.as_deref().unwrap_or(".")).ok();
-    let problem = "the current directory is missing, or its path is not UTF-8: give an absolute --cwd";
-    let path = path.as_deref().and_then(Path::to_str).ok_or_else(|| Failure::usage(problem))?;
-    command.directory = Some(path.to_owned());
-    spec.template = postcard::to_extend(command, Vec::new()).map_err(Failure::failed)?.into();
     Ok(())
 }

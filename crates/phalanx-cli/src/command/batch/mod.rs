@@ -5,30 +5,22 @@ mod bridge;
 mod cache;
 mod call_output;
 mod connection;
-mod content;
-mod definition;
-mod directory;
 mod dry_run;
 mod earlier_batches;
-mod file_columns;
 mod flags;
 mod follow;
 mod forecast;
 mod held_items;
 mod interpreters;
 mod items;
-pub(super) mod lines;
 mod live;
 mod local;
 mod login_node;
 mod meter;
-mod missing_inputs;
 mod name_list;
 mod order;
-mod pattern;
 mod printer;
 mod progress;
-mod records;
 mod requirements;
 mod results;
 mod retry;
@@ -36,13 +28,8 @@ mod run;
 mod single_command;
 mod source;
 mod submit;
-mod table;
 mod template;
-mod upload_overlay;
-mod upload_paths;
-mod uploads;
 mod views;
-mod walk;
 mod warnings;
 
 use clap::{Args, Subcommand};
@@ -50,16 +37,15 @@ use phalanx_operator::api::batches::{
     CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch, ResumeBatch,
 };
 
-pub(crate) use self::definition::Definition;
-pub(crate) use self::flags::ScheduleArguments;
+pub(crate) use self::flags::{ScheduleArguments, read_definition};
 use self::name_list::NameList;
 pub(crate) use self::single_command::Submit;
 pub(crate) use self::template::apply_schedule;
 pub(crate) use self::views::{command_line, dependencies, rounded, usage_cells};
 pub(crate) use self::warnings::Warnings;
+use super::common::Common;
 use crate::exit::Failure;
-use crate::output::{FormatArguments, print, print_table};
-use crate::target::Target;
+use crate::output::{print, print_table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -100,14 +86,6 @@ pub(crate) enum Command {
     /// Print pinned requirements, for the Python package
     #[command(hide = true)]
     Pin(requirements::PinArguments),
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct Common {
-    #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
-    format: FormatArguments,
 }
 
 #[derive(Debug, Args)]

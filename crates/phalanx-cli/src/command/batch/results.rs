@@ -7,18 +7,18 @@ use clap::Args;
 use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
 use phalanx_operator::api::batches::{BatchView, attempts, find, item_index, items};
 use phalanx_operator::forms::TimeSpan;
+use phalanx_operator::staging::directory::{Directory, REPLACED, Totals};
+use phalanx_operator::staging::pattern::Patterns;
+use phalanx_operator::staging::walk::{Selection, Walk};
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::directory::{Directory, REPLACED, Totals};
 use super::follow::Reader;
 use super::live::LiveReader;
-use super::pattern::Patterns;
 use super::printer::Printer;
 use super::progress::Progress;
 use super::views::{self, headline, quote};
-use super::walk::{Selection, Walk};
 use super::warnings::{self, Warnings};
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
@@ -167,7 +167,7 @@ pub(super) fn report_earlier_files(directory: &Directory, path: &Path, is_finish
         output: std::env::current_dir().ok(),
     };
     if is_finished
-        && let Ok(walk) = Walk::new(path.to_owned(), selection, Warnings { strict: true })
+        && let Ok(walk) = Walk::new(path.to_owned(), selection, warnings::sink().strict(true))
         && let Some(other) = walk.flatten().find(|file| !directory.is_result(file))
     {
         errln!(

@@ -4,17 +4,18 @@ use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{Resources, Selector};
-use phalanx_batch::internal::{Amendment, Patch, Status};
+use phalanx_batch::internal::Status;
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
 use phalanx_operator::forms::TimeSpan;
+use phalanx_operator::staging::upload_overlay::replace_uploads;
 
 use super::connection::Connection;
 use super::flags::ResourceArguments;
 use super::progress::Progress;
-use super::upload_overlay::Overlay;
-use super::{Named, views};
+use super::submit::MeteredUplink;
+use super::{Named, views, warnings};
 use crate::exit::Failure;
 use crate::output::print;
 
@@ -98,46 +99,14 @@ impl Set {
         let status = find(&connection.cx, batch).await?;
         let mut amendment = form.amendment(&status, retry)?;
         if !self.upload.is_empty() || !self.share.is_empty() {
-            Box::pin(self.send_uploads(&connection, &status, &mut amendment)).await?;
+            let (progress, warnings) = (Progress::new(common.format.output), warnings::sink());
+            let uplink = MeteredUplink { connection: &connection, progress: &progress };
+            let paths = [&self.upload[..], &self.share];
+            let replace = replace_uploads(&uplink, &status, &mut amendment, paths, &warnings);
+            progress.transfer("uploaded", Box::pin(replace)).await?;
         }
         let batch = amend(&connection.cx, &status, amendment).await?;
         common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
-    }
-
-    async fn send_uploads(
-        &self,
-        connection: &Connection,
-        status: &Status,
-        amendment: &mut Amendment,
-    ) -> Result<(), Failure> {
-        let name = &status.spec.name;
-        if status.state == phalanx::BatchState::Succeeded {
-            return Err(Failure::failed(format!(
-                "batch {name} has succeeded, so no item would run with the new files"
-            )));
-        }
-        let paths = [&self.upload[..], &self.share];
-        let mut changes = Vec::new();
-        for overlay in Overlay::assign(connection, status, &amendment.targets, paths).await? {
-            let (id, base) = (overlay.id, overlay.revision);
-            let (plan, uploads) = overlay.plan().await?;
-            let progress = Progress::new(self.named.common.format.output);
-            progress.meter.counts().total += plan.stored_bytes();
-            let chunks = connection.chunks(id).linked().counted(&progress.meter);
-            progress.transfer("uploaded", Box::pin(plan.send(&chunks))).await?;
-            let patch = Patch { uploads: Some(uploads), ..Patch::default() };
-            changes.push(Amendment { targets: vec![id], patch, base, retry: None });
-        }
-        // An amendment holds the uploads of one step. The other steps change first, so the retry starts no old script.
-        for change in changes {
-            if amendment.targets == change.targets || amendment.patch == Patch::default() {
-                (amendment.targets, amendment.base) = (change.targets, change.base);
-                amendment.patch.uploads = change.patch.uploads;
-            } else {
-                amend(&connection.cx, status, change).await?;
-            }
-        }
-        Ok(())
     }
 }
 

@@ -10,15 +10,20 @@ use phalanx::{Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, BatchView, CacheSetting};
+use phalanx_operator::staging::definition::Definition;
+use phalanx_operator::staging::directory::{Directory, refuse_url};
+use phalanx_operator::staging::part::Part;
+use phalanx_operator::staging::source::SourceOptions;
+use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::definition::Definition;
-use super::directory::{Directory, refuse_url};
 use super::dry_run;
-use super::flags::{ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments};
+use super::flags::{
+    ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments, read_definition,
+};
 use super::follow::{Reader, is_final};
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
@@ -27,7 +32,7 @@ use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
 use super::source::SourceArguments;
-use super::submit::{CLEANUP_TIMEOUT, Part, signalled, submit};
+use super::submit::{signalled, submit};
 use super::template::{apply_schedule, set_trial_tick};
 use super::views::quote;
 use super::warnings::{self, Warnings};
@@ -153,19 +158,20 @@ impl Run {
     /// Reads the batch file, or else collects the flags.
     fn definition(&mut self) -> Result<Definition, Failure> {
         let mut definition = match &self.file {
-            Some(path) => Definition::read(path, &self.params)?,
+            Some(path) => read_definition(path, &self.params)?,
             None => {
-                if !self.columns.is_empty() && self.source.has_header() {
+                let source = SourceOptions::from(take(&mut self.source));
+                if !self.columns.is_empty() && source.has_header() {
                     return Err(Failure::usage(
                         "the header of --csv names the columns: remove --columns, or add --no-header",
                     ));
                 }
                 let form = self.scheduling.fill(&self.resources, self.program.form()?)?;
                 let form = BatchForm { open: self.open, columns: take(&mut self.columns), ..form };
-                Definition::of_flags(form, take(&mut self.command), take(&mut self.source))
+                Definition::of_flags(form, take(&mut self.command), source)
             }
         };
-        definition.has_hosts = self.has_hosts();
+        (definition.has_hosts, definition.warnings) = (self.has_hosts(), warnings::sink());
         let form = &mut definition.form;
         form.name = self.name.clone().or(form.name.take());
         form.strict |= self.warnings.strict;
@@ -212,7 +218,7 @@ impl Run {
         let connection = Connection::open(&self.target).await?;
         pin_directory(&self.target, &connection, &mut parts).await?;
         let directory = self.out.as_deref().map(Directory::open).transpose()?;
-        let directory = directory.map(|it| it.with_local_files(store.0));
+        let directory = directory.map(|it| it.with_local_files(store.0.map(|files| files as _)));
         let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;

@@ -6,14 +6,16 @@ use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, FormError};
 use phalanx_operator::api::schedules::ScheduleView;
 use phalanx_operator::forms::{ApiError, time};
+use phalanx_operator::staging::content::Discard;
+use phalanx_operator::staging::definition::Definition;
+use phalanx_operator::staging::part::Part;
+use phalanx_operator::staging::submission::withdraw;
 use serde_json::json;
 
 use super::connection::Connection;
-use super::content::Discard;
-use super::definition::Definition;
 use super::dry_run;
 use super::login_node::pin_directory;
-use super::submit::{Part, submit, withdraw};
+use super::submit::submit;
 use super::warnings::Warnings;
 use crate::command::interrupts::Interrupts;
 use crate::exit::Failure;
@@ -57,7 +59,7 @@ pub(crate) async fn apply_schedule(
             return Err(Failure::from(ApiError::from(error)).with_hint(&hint));
         }
         Err(error) => {
-            withdraw(&connection, id).await;
+            withdraw(&connection.batches, id).await;
             return Err(ApiError::from(error).into());
         }
     };

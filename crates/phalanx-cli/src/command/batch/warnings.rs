@@ -2,6 +2,7 @@
 
 use clap::Args;
 use phalanx_operator::api::batches::BatchView;
+use phalanx_operator::staging::warnings::WarningSink;
 
 use crate::exit::Failure;
 use crate::output::escape;
@@ -17,11 +18,7 @@ pub(crate) struct Warnings {
 impl Warnings {
     /// Prints a warning about the input, or returns it as an error.
     pub(super) fn input(self, text: &str) -> Result<(), String> {
-        if self.strict {
-            return Err(escape::line(text).into_owned());
-        }
-        print(text);
-        Ok(())
+        sink().strict(self.strict).input(text)
     }
 
     /// Prints the warnings about a batch's results, and one about saving them. In strict mode, then fails.
@@ -34,6 +31,10 @@ impl Warnings {
             _ => Ok(()),
         }
     }
+}
+
+pub(super) fn sink() -> WarningSink {
+    WarningSink::new(print)
 }
 
 pub(super) fn print(text: &str) {

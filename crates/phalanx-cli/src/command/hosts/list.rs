@@ -7,9 +7,9 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
 
 use clap::Args;
+use phalanx_operator::staging::lines::Lines;
 
 use super::host::{Host, Route};
-use crate::command::batch::lines::Lines;
 use crate::exit::Failure;
 
 const LINE_BYTES_MAX: usize = 64 << 10;

@@ -9,11 +9,11 @@ use phalanx_operator::api::schedules::{
     DescribeSchedule, ListSchedules, PauseSchedule, RemoveSchedule, ResumeSchedule, RunSchedule,
 };
 
-use super::batch::{Definition, ScheduleArguments, Warnings, apply_schedule};
+use super::batch::{ScheduleArguments, Warnings, apply_schedule, read_definition};
+use super::common::Common;
 use crate::compat::remote_failure;
 use crate::exit::Failure;
-use crate::output::{FormatArguments, escape, print, print_table};
-use crate::target::Target;
+use crate::output::{escape, print, print_table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
@@ -61,14 +61,6 @@ pub(crate) struct Apply {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct Common {
-    #[command(flatten)]
-    target: Target,
-    #[command(flatten)]
-    format: FormatArguments,
-}
-
-#[derive(Debug, Args)]
 pub(crate) struct Named {
     /// Name of the schedule
     schedule: String,
@@ -78,7 +70,7 @@ pub(crate) struct Named {
 
 impl Apply {
     async fn run(self) -> Result<(), Failure> {
-        let mut definition = Definition::read(&self.file, &self.params)?;
+        let mut definition = read_definition(&self.file, &self.params)?;
         definition.form.name = self.name.or(definition.form.name);
         definition.form.strict |= self.warnings.strict;
         self.schedule.fill(&mut definition.form);
@@ -90,9 +82,8 @@ impl Command {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
             Self::Apply(apply) => Box::pin(apply.run()).await,
-            Self::Ls(Common { target, format }) => {
-                let schedules = target.invoke(ListSchedules::default()).await?;
-                format.print(&schedules, |schedules| print_table(&views::table(schedules)))
+            Self::Ls(common) => {
+                common.show(ListSchedules::default(), |schedules| print_table(&views::table(schedules))).await
             }
             Self::Describe(Named { schedule: name, common: Common { target, format } }) => {
                 format.print(&target.invoke(DescribeSchedule { name }).await?, |schedule| {
@@ -114,15 +105,13 @@ impl Command {
                     print(&escape::lines([batch]))
                 })
             }
-            Self::Pause(Named { schedule: name, common: Common { target, format } }) => {
-                format.print(&target.invoke(PauseSchedule { name }).await?, |it| print(&views::headline(it)))
+            Self::Pause(Named { schedule: name, common }) => {
+                common.show(PauseSchedule { name }, |it| print(&views::headline(it))).await
             }
-            Self::Resume(Named { schedule: name, common: Common { target, format } }) => {
-                format.print(&target.invoke(ResumeSchedule { name }).await?, |it| print(&views::headline(it)))
+            Self::Resume(Named { schedule: name, common }) => {
+                common.show(ResumeSchedule { name }, |it| print(&views::headline(it))).await
             }
-            Self::Rm(Named { schedule: name, common: Common { target, format } }) => {
-                format.done(&target.invoke(RemoveSchedule { name }).await?)
-            }
+            Self::Rm(Named { schedule: name, common }) => common.apply(RemoveSchedule { name }).await,
         }
     }
 }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use clap::Args;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::topics::{ExportRetained, RetainedRecord, import_retained};
+use phalanx_operator::staging::lines::Lines;
 use phalanx_topics::{Filter, MESSAGE_BYTES_MAX, TopicName};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
-use crate::command::batch::lines::Lines;
 use crate::exit::Failure;
 use crate::output::{FormatArguments, json_line, plural, print, print_json_lines_while_read};
 use crate::target::Target;

@@ -4,12 +4,12 @@ use std::convert::Infallible;
 use std::str::FromStr;
 
 use phalanx::OperatorRole::Run;
-use phalanx_batch::internal::{CacheSalt, Request, Response, StorageRequest, StorageResponse};
+use phalanx_batch::CacheUsage;
+use phalanx_batch::internal::CacheSalt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::form::BatchForm;
-use super::unexpected;
 use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::ApiError;
 
@@ -95,16 +95,14 @@ pub struct ClearBatchCache {
     pub all: bool,
 }
 
-async fn call(cx: &Context, is_for_all: bool, clears: bool) -> Result<Vec<CacheView>, ApiError> {
-    let response = cx.batches().call(Request::Storage(StorageRequest::Cache { is_for_all, clears })).await?;
-    let Response::Storage(StorageResponse::Cache(users)) = response else { return Err(unexpected()) };
+fn views(users: Vec<CacheUsage>) -> Vec<CacheView> {
     let views = users.into_iter().map(|it| CacheView {
         owner: it.owner,
         entries: it.entries,
         bytes: it.bytes,
         partial: it.is_partial,
     });
-    Ok(views.collect())
+    views.collect()
 }
 
 impl ApiOperation for ListBatchCache {
@@ -112,7 +110,7 @@ impl ApiOperation for ListBatchCache {
     type Response = Vec<CacheView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<CacheView>, ApiError> {
-        call(cx, self.all, false).await
+        Ok(views(cx.batches().cache_usage(self.all).await?))
     }
 }
 
@@ -121,6 +119,6 @@ impl ApiOperation for ClearBatchCache {
     type Response = Vec<CacheView>;
 
     async fn run(self, cx: &Context) -> Result<Vec<CacheView>, ApiError> {
-        call(cx, self.all, true).await
+        Ok(views(cx.batches().clear_cache(self.all).await?))
     }
 }

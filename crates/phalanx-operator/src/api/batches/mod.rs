@@ -46,6 +46,8 @@ pub use self::views::{
     AttemptView, BatchView, FailureView, FileTotals, FileView, ItemView, WarningView, state_name,
 };
 pub(super) use self::views::{command_of, stalled_batches};
+#[cfg(feature = "commands")]
+pub(crate) use self::{results::check_not_pipeline, running::live_tails};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::AskError;
 use crate::forms::{ApiError, Code, TimeSpan};

@@ -34,9 +34,6 @@ const SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The size of the trees of files after which a page of results ends early.
 const TREES_BYTES_MAX: u64 = 4 << 20;
 
-/// The number of items that one request asks for.
-const INDEXES_MAX: usize = 4_096;
-
 /// Returns the attempts from `cursor` on that fit one response, and the next cursor if more are recorded.
 pub(super) async fn page(
     batches: &Batches,
@@ -75,15 +72,7 @@ async fn latest(
 /// # Errors
 /// Fails if the caller may not run the batch's class, or the node is unreachable.
 pub async fn items(batches: &Batches, id: BatchId, indexes: &[u64]) -> Result<Vec<Item>, ApiError> {
-    let mut items = Vec::new();
-    while items.len() < indexes.len() {
-        let wanted = indexes[items.len()..].iter().copied().take(INDEXES_MAX).collect();
-        match batches.call(Request::Items(id, wanted)).await? {
-            Response::Items(page) if !page.is_empty() => items.extend(page),
-            _ => return Err(unexpected()),
-        }
-    }
-    Ok(items)
+    Ok(batches.items(id, indexes).await?)
 }
 
 /// Returns the latest recorded attempts of the item with this number, oldest first.
@@ -107,7 +96,7 @@ pub fn expiry_warning(batch: &Status) -> Option<String> {
     (count > 0).then(|| format!("the results of {count} of {items} items of {} have expired", spec.name))
 }
 
-pub(super) fn check_not_pipeline(batch: &Status) -> Result<(), ApiError> {
+pub(crate) fn check_not_pipeline(batch: &Status) -> Result<(), ApiError> {
     let Some(step) = batch.steps.first() else { return Ok(()) };
     let (name, step) = (&batch.spec.name, &step.spec.name);
     Err(ApiError::usage(format!("each step of {name} numbers its own items: name one, such as {step}")))

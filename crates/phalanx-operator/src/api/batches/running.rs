@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
+use bytes::Bytes;
 use phalanx::OperatorRole::{Logs, Run};
 use phalanx::{BatchError, BatchErrorKind, Batches, NodeId};
 use phalanx_batch::internal::{ItemResult, Request, Response, RunningItem, RunningItems, Status};
@@ -192,16 +193,26 @@ impl ApiOperation for GetBatchLiveOutput {
         let Some(item) = items.pop() else { return Ok(view) };
         (view.running, view.attempt) =
             ((!item.is_unreachable).then_some(true), AttemptView::running(&item, now_ms));
-        let Some((run, sizes)) = item.live.and_then(|live| Some((live.run, live.sizes?))) else {
-            return Ok(view);
-        };
-        let offsets = sizes.map(|size| size.saturating_sub(TAIL_BYTES as u64));
-        if let Response::Output(Some(pieces)) =
-            batches.call(Request::Output { id, worker: item.worker, run, offsets }).await?
-        {
+        if let Some(pieces) = live_tails(&batches, id, item).await? {
             [view.output, view.log] = pieces.map(|piece| Some(String::from_utf8_lossy(&piece).into_owned()));
         }
         Ok(view)
+    }
+}
+
+/// Returns the ends of a running item's standard output and standard error, if its worker provides them.
+pub(crate) async fn live_tails(
+    batches: &Batches,
+    id: BatchId,
+    item: RunningItem,
+) -> Result<Option<[Bytes; 2]>, BatchError> {
+    let Some((run, sizes)) = item.live.and_then(|live| Some((live.run, live.sizes?))) else {
+        return Ok(None);
+    };
+    let offsets = sizes.map(|size| size.saturating_sub(TAIL_BYTES as u64));
+    match batches.call(Request::Output { id, worker: item.worker, run, offsets }).await? {
+        Response::Output(pieces) => Ok(pieces),
+        _ => Ok(None),
     }
 }
 

@@ -8,26 +8,26 @@ use std::path::{Component, Path, PathBuf};
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
 use super::directory::REPLACED;
-use super::source::unreadable;
+use super::error::unreadable;
 
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
 
 /// An argument of `--upload` or `--share`. If it is a link, it is followed.
 #[derive(Clone)]
-pub(super) struct Root {
+pub struct Root {
     /// The path in the item's directory. It is empty for `.`.
-    pub(super) name: PathBuf,
+    pub name: PathBuf,
     path: PathBuf,
     canonical: PathBuf,
-    pub(super) is_shared: bool,
+    pub is_shared: bool,
     /// The real path of a subdirectory that is skipped.
-    pub(super) output: Option<PathBuf>,
+    pub output: Option<PathBuf>,
 }
 
 impl Root {
     /// A path below `directory` keeps its name on the worker, so that the command can use it as typed. Any other path
     /// keeps its last component.
-    pub(super) fn new(directory: &Path, path: &Path, is_shared: bool) -> Result<Self, String> {
+    pub fn new(directory: &Path, path: &Path, is_shared: bool) -> Result<Self, String> {
         let name: PathBuf = path.components().filter(|part| *part != Component::CurDir).collect();
         let is_below = name.components().all(|part| matches!(part, Component::Normal(_)));
         let name = if is_below { name } else { path.file_name().unwrap_or_default().into() };
@@ -42,15 +42,15 @@ impl Root {
 }
 
 /// A path at or below a [`Root`].
-pub(super) struct Found<'a> {
-    pub(super) name: PathBuf,
-    pub(super) root: &'a Root,
-    pub(super) kind: Kind,
+pub struct Found<'a> {
+    pub name: PathBuf,
+    pub root: &'a Root,
+    pub kind: Kind,
 }
 
 /// Of two paths with the same name, the one with the earlier kind is kept.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub enum Kind {
     File {
         modified: (i64, i64),
     },
@@ -66,18 +66,18 @@ impl Found<'_> {
     }
 
     /// Returns the path on this machine.
-    pub(super) fn path(&self) -> PathBuf {
+    pub fn path(&self) -> PathBuf {
         self.root.path.iter().chain(self.below_root()).collect()
     }
 
-    pub(super) fn is_file(&self) -> bool {
+    pub fn is_file(&self) -> bool {
         matches!(self.kind, Kind::File { .. })
     }
 }
 
 /// Returns everything below the roots, sorted by name. Each link that is kept leads to a file or directory among them.
 /// Below the `reserved` names, which a worker refuses, only files are kept.
-pub(super) fn find<'a>(roots: &'a [Root], reserved: &[&str]) -> Result<Vec<Found<'a>>, String> {
+pub fn find<'a>(roots: &'a [Root], reserved: &[&str]) -> Result<Vec<Found<'a>>, String> {
     let mut found = Vec::new();
     roots.iter().try_for_each(|root| walk(root, &mut found))?;
     found.sort_unstable_by(|a, b| {

@@ -1,4 +1,4 @@
-//! Turns a batch file, or the flags of `phalanx batch run`, into batches that are ready to be submitted.
+//! Turns a batch file, the flags of `phalanx batch run` or a builder into batches that are ready to be submitted.
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -8,36 +8,42 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
+use phalanx::BatchError;
 use phalanx_batch::internal::{InputRoot, Items, Spec, StepPlan, plan_pipeline};
 use phalanx_jobs::items::{BatchId, ChunkStore, Command, Item, Piece};
-use phalanx_operator::api::batches::{
+
+use super::error::{invalid, unreadable};
+use super::missing_inputs;
+use super::part::{Part, resolve_directory};
+use super::source::{LIST, Source, SourceOptions, check_separators};
+use super::uploads::UploadPlan;
+use super::warnings::WarningSink;
+use crate::api::batches::{
     BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, check_names, naming_step, pages,
 };
-use phalanx_operator::forms::batch::{Values, spelling_warning};
-
-use super::login_node::resolve_directory;
-use super::missing_inputs;
-use super::source::{LIST, Source, SourceArguments, check_separators, unreadable};
-use super::submit::Part;
-use super::uploads::UploadPlan;
-use super::warnings::Warnings;
-use crate::exit::Failure;
-use crate::output::{escape, plural};
+use crate::forms::batch::{Values, spelling_warning};
+use crate::forms::{escape, plural};
 
 /// A batch, pipeline or schedule as its author wrote it.
-pub(crate) struct Definition {
-    pub(crate) form: BatchForm,
+#[derive(Default)]
+pub struct Definition {
+    pub form: BatchForm,
     /// The directory to which the paths in the form are relative.
-    pub(super) directory: PathBuf,
+    pub directory: PathBuf,
     /// Whether the command starts its own workers, which isolate cached items as a local run does.
-    pub(super) has_hosts: bool,
+    pub has_hosts: bool,
+    pub warnings: WarningSink,
     origin: Origin,
 }
 
+#[derive(Default)]
 enum Origin {
+    /// A Rust program has filled the form.
+    #[default]
+    Program,
     File(BatchFile),
     /// The command and the source of items, which the form then lacks.
-    Flags(Vec<OsString>, SourceArguments),
+    Flags(Vec<OsString>, Box<SourceOptions>),
 }
 
 /// Returns whether one of the texts refers to a column by a name that cannot be a position.
@@ -54,8 +60,8 @@ fn warn_of_mistakes(
     (words, command): (&[&[u8]], &Command),
     source: &Source,
     values: Values<'_>,
+    warnings: &WarningSink,
 ) -> Result<(), FormError> {
-    let warnings = Warnings { strict: form.strict };
     let (key, input) = if form.script.is_some() { ("script", "$in") } else { ("command", "{in}") };
     let ignores_file = source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In);
     let texts = [
@@ -84,13 +90,8 @@ fn is_input_redirected() -> bool {
 }
 
 impl Definition {
-    /// Reads a batch file, or standard input if `path` is `-`. Each of `params` is `NAME=VALUE`.
-    pub(crate) fn read(path: &Path, params: &[String]) -> Result<Self, Failure> {
-        let split = |text: &String| match text.split_once('=') {
-            Some((name, value)) => Ok((name.to_owned(), value.to_owned())),
-            None => Err(Failure::usage(format!("invalid parameter {text:?}: use --param NAME=VALUE"))),
-        };
-        let params: Vec<_> = params.iter().map(split).collect::<Result<_, _>>()?;
+    /// Reads a batch file, or standard input if `path` is `-`. `params` overrides its parameters.
+    pub fn read(path: &Path, params: &[(String, String)]) -> Result<Self, BatchError> {
         // Read one byte past the limit, so that an oversized file is refused instead of truncated.
         let (limit, mut bytes) = (BATCH_FILE_BYTES_MAX as u64 + 1, Vec::new());
         let (name, read) = match path.as_os_str() == "-" {
@@ -100,43 +101,45 @@ impl Definition {
                 File::open(path).and_then(|it| it.take(limit).read_to_end(&mut bytes)),
             ),
         };
-        read.map_err(|error| Failure::usage(unreadable(path, &error)))?;
-        let (form, file) = BatchFile::parse(&name, &bytes, &params)?;
-        Ok(Self {
-            form,
-            directory: path.parent().unwrap_or(path).to_owned(),
-            has_hosts: false,
-            origin: Origin::File(file),
-        })
+        read.map_err(|error| invalid(unreadable(path, &error)))?;
+        let directory = path.parent().unwrap_or(path).to_owned();
+        Ok(Self { directory, ..Self::parse(&name, &bytes, params)? })
     }
 
-    pub(super) fn of_flags(form: BatchForm, words: Vec<OsString>, source: SourceArguments) -> Self {
-        Self { form, directory: PathBuf::new(), has_hosts: false, origin: Origin::Flags(words, source) }
+    /// Parses a batch file whose paths are relative to the current directory. `name` appears in errors.
+    pub fn parse(name: &str, bytes: &[u8], params: &[(String, String)]) -> Result<Self, BatchError> {
+        let (form, file) = BatchFile::parse(name, bytes, params).map_err(invalid)?;
+        Ok(Self { form, origin: Origin::File(file), ..Self::default() })
+    }
+
+    pub fn of_flags(form: BatchForm, words: Vec<OsString>, source: SourceOptions) -> Self {
+        Self { form, origin: Origin::Flags(words, Box::new(source)), ..Self::default() }
     }
 
     /// Returns the usage error, with the line of the file or the name of the flag.
-    pub(super) fn locate(&self, error: &FormError) -> Failure {
+    pub fn locate(&self, error: &FormError) -> BatchError {
         match (&self.origin, &*error.key) {
-            (Origin::File(file), _) => file.locate(error).into(),
-            (Origin::Flags(..), "" | "command") => Failure::usage(&error.message),
-            (Origin::Flags(..), _) => Failure::usage(format!("--{error}")),
+            (Origin::File(file), _) => invalid(file.locate(error)),
+            (Origin::Program, _) => invalid(error),
+            (Origin::Flags(..), "" | "command") => invalid(&error.message),
+            (Origin::Flags(..), _) => invalid(format!("--{error}")),
         }
     }
 
     /// Checks everything that needs no cluster, opens the sources of items, and hashes the uploads. Returns the
     /// batch, or the steps of the pipeline. No source reads the directory `out`. Hashing writes to `store`.
-    pub(super) async fn prepare(
+    pub async fn prepare(
         &self,
         name: &str,
         id: BatchId,
         out: Option<&Path>,
         store: &dyn ChunkStore,
-    ) -> Result<Vec<Part>, Failure> {
+    ) -> Result<Vec<Part>, BatchError> {
         let steps = self.form.plan().map_err(|error| self.locate(&error))?;
         let mut parts: Vec<Part> = Vec::new();
         for (step, form) in &steps {
             let upstream = steps.iter().zip(&parts).find(|((name, _), _)| form.each.as_ref() == Some(name));
-            let pinned = super::requirements::pin(&self.directory, form);
+            let pinned = super::requirements::pin(&self.directory, form, &self.warnings);
             let form = &pinned.map_err(|error| self.locate(&error.in_step(step)))?;
             let part = self.part((form, upstream.map(|(_, part)| &part.spec)), name, id, out, store).await;
             parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
@@ -161,7 +164,7 @@ impl Definition {
     }
 
     /// Checks the output names that are known before any item runs.
-    async fn check_names(&self, mut parts: Vec<Part>) -> Result<Vec<Part>, Failure> {
+    async fn check_names(&self, mut parts: Vec<Part>) -> Result<Vec<Part>, BatchError> {
         for at in 0..parts.len() {
             let specs: Vec<_> = parts.iter().map(|part| &part.spec).collect();
             let Some(first) = naming_step(&specs, at) else { continue };
@@ -185,15 +188,14 @@ impl Definition {
         store: &dyn ChunkStore,
     ) -> Result<Part, FormError> {
         let (words, mut arguments) = match &self.origin {
-            Origin::Flags(words, source) => (words.clone(), source.clone()),
-            Origin::File(_) => (
-                form.command.iter().map(OsString::from).collect(),
-                SourceArguments::of(form, &self.directory),
-            ),
+            Origin::Flags(words, source) => (words.clone(), (**source).clone()),
+            Origin::File(_) | Origin::Program => {
+                (form.command.iter().map(OsString::from).collect(), SourceOptions::of(form, &self.directory))
+            }
         };
         check_separators(&words).map_err(|error| FormError::new("command", error))?;
-        let warnings = Warnings { strict: form.strict };
-        (arguments.output, arguments.warnings) = (out.map(Path::to_owned), warnings);
+        let warnings = &self.warnings.strict(form.strict);
+        (arguments.output, arguments.warnings) = (out.map(Path::to_owned), warnings.clone());
         let (words, lists) =
             words.split_at(words.iter().position(|word| word == LIST).unwrap_or(words.len()));
         if form.script.is_some() && !words.is_empty() {
@@ -203,7 +205,7 @@ impl Definition {
         let values = form.values(source.width, &source.columns, source.root.is_some());
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let command = form.template(&words, values)?;
-        warn_of_mistakes(form, (&words, &command), &source, values)?;
+        warn_of_mistakes(form, (&words, &command), &source, values, warnings)?;
         let mut spec = form.spec(name.to_owned(), &command, values)?;
         if let Some(root) = arguments.input_root() {
             spec.fields.set(&InputRoot(root)).map_err(|error| FormError::new("each", error))?;
@@ -219,7 +221,8 @@ impl Definition {
         }
         let is_local = arguments.is_local() || source.file_columns.is_some();
         spec.cache_conflict().map_or(Ok(()), |problem| Err(FormError::new("cache", problem)))?;
-        let uploads = UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store).await?;
+        let uploads =
+            UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store, warnings).await?;
         let mut part = Part { id, spec, command, uploads, source, is_local };
         if self.has_hosts && form.dir.is_some() && form.image.is_none() {
             resolve_directory(&mut part).map_err(|error| FormError::new("cwd", error))?;
@@ -239,16 +242,14 @@ impl Definition {
         &self,
         form: &BatchForm,
         upstream: Option<&Spec>,
-        arguments: &SourceArguments,
+        arguments: &SourceOptions,
         lists: &[OsString],
     ) -> Result<Source, FormError> {
         let (key, is_given) = (form.source_key(), arguments.is_given() || !lists.is_empty());
         // Only a batch that is typed and runs once takes its items from standard input by default.
         let reads_input = matches!(self.origin, Origin::Flags(..)) && form.every.is_none();
         let source = match key {
-            Some(_) if !lists.is_empty() => {
-                Err(Failure::usage("::: in the command is a second source of items"))
-            }
+            Some(_) if !lists.is_empty() => Err(invalid("::: in the command is a second source of items")),
             _ if is_given || key.is_none() && (form.open || reads_input) => arguments.open(lists, form.open),
             Some(_) => {
                 let (pages, width) = pages(None, form.items.as_deref().unwrap_or_default())?;
@@ -257,9 +258,8 @@ impl Definition {
             }
             None => {
                 if matches!(self.origin, Origin::Flags(..)) && is_input_redirected() {
-                    errln!(
-                        "phalanx: warning: --every ignores standard input; add --lines - to read items from it"
-                    );
+                    self.warnings
+                        .report("--every ignores standard input; add --lines - to read items from it");
                 }
                 Source::of_pages(vec![Items::List(vec![Item::default()])], 0)
             }

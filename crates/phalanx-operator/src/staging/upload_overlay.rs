@@ -4,27 +4,62 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
-use phalanx_batch::internal::{BatchState, Spec, Status};
+use phalanx::{BatchError, BatchErrorKind, Batches};
+use phalanx_batch::internal::{Amendment, BatchState, Patch, Request, Spec, Status};
 use phalanx_jobs::items::{
     BatchId, ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order,
 };
-use phalanx_operator::api::batches;
 
-use super::connection::Connection;
 use super::content::Discard;
+use super::error::{invalid, transfer_error};
+use super::submission::Uplink;
 use super::upload_paths::{Root, find};
 use super::uploads::{SHARED_AGE_MIN, UploadPlan, as_path, check_reserved, reserved, warn_of_skipped};
-use super::warnings::{self, Warnings};
-use crate::compat::remote_failure;
-use crate::exit::Failure;
+use super::warnings::WarningSink;
 
 /// The entries that each slot gets, and the shared ones.
 type Trees = [Vec<TreeEntry>; 2];
 
+/// Stores the uploads and the shared files in `paths`, and adds them to an amendment that the caller then sends.
+pub async fn replace_uploads(
+    uplink: &dyn Uplink,
+    status: &Status,
+    amendment: &mut Amendment,
+    paths: [&[PathBuf]; 2],
+    warnings: &WarningSink,
+) -> Result<(), BatchError> {
+    let name = &status.spec.name;
+    if status.state == BatchState::Succeeded {
+        return Err(BatchError::new(
+            BatchErrorKind::Conflict,
+            format!("batch {name} has succeeded, so no item would run with the new files"),
+        ));
+    }
+    let mut changes = Vec::new();
+    for overlay in Overlay::assign(uplink.batches(), status, &amendment.targets, paths, warnings).await? {
+        let (id, base) = (overlay.id, overlay.revision);
+        let (plan, uploads) = overlay.plan(warnings).await?;
+        uplink.expect(plan.stored_bytes(), None);
+        plan.send(&*uplink.store(id)).await?;
+        let patch = Patch { uploads: Some(uploads), ..Patch::default() };
+        changes.push(Amendment { targets: vec![id], patch, base, retry: None });
+    }
+    // An amendment holds the uploads of one step. The other steps change first, so the retry starts no old script.
+    for change in changes {
+        if amendment.targets == change.targets || amendment.patch == Patch::default() {
+            (amendment.targets, amendment.base) = (change.targets, change.base);
+            amendment.patch.uploads = change.patch.uploads;
+        } else {
+            warnings.response(&uplink.batches().call(Request::Amend(status.id, Box::new(change))).await?);
+        }
+    }
+    Ok(())
+}
+
 /// A batch or step with its current uploads.
-pub(super) struct Overlay {
-    pub(super) id: BatchId,
-    pub(super) revision: u32,
+struct Overlay {
+    id: BatchId,
+    revision: u32,
     command: Command,
     old: Trees,
     /// The new paths. Each replaces whatever the batch has at or below its name.
@@ -34,23 +69,24 @@ pub(super) struct Overlay {
 impl Overlay {
     /// Assigns each path of `--upload` and `--share` to the unfinished steps that have it. A path that none has goes to
     /// the `targets`, and to the steps that change anyway, whose new scripts may need it. Returns the changed steps.
-    pub(super) async fn assign(
-        connection: &Connection,
+    async fn assign(
+        batches: &Batches,
         status: &Status,
         targets: &[BatchId],
         paths: [&[PathBuf]; 2],
-    ) -> Result<Vec<Self>, Failure> {
+        warnings: &WarningSink,
+    ) -> Result<Vec<Self>, BatchError> {
         let roots = paths.into_iter().zip([false, true]).flat_map(|(paths, is_shared)| {
             paths.iter().map(move |path| Root::new(Path::new(""), path, is_shared))
         });
-        let mut roots: Vec<_> = roots.collect::<Result<_, _>>().map_err(Failure::usage)?;
+        let mut roots: Vec<_> = roots.collect::<Result<_, _>>().map_err(invalid)?;
         let steps = status.steps.iter().chain(status.steps.is_empty().then_some(status));
         let mut overlays = Vec::new();
         for &Status { id, .. } in steps.filter(|step| step.state != BatchState::Succeeded) {
-            let spec = batches::find(&connection.cx, &id.to_string()).await?.spec;
+            let spec = batches.find(&id.to_string()).await?.spec;
             let Some(command) = spec.command() else { continue };
-            let old = read_trees(&spec, command.clone(), &connection.chunks(id)).await;
-            let old = old.map_err(|error| remote_failure("cannot read the batch's uploads", &error.0))?;
+            let old = read_trees(&spec, command.clone(), &*batches.chunks(id)).await;
+            let old = old.map_err(|error| transfer_error("cannot read the batch's uploads", &error.0))?;
             let roots = roots.iter().filter(|root| has(&old, root)).cloned().collect();
             overlays.push(Self { id, revision: spec.revision(), command, old, roots });
         }
@@ -58,14 +94,17 @@ impl Overlay {
         overlays.retain(|it| !it.roots.is_empty() || !roots.is_empty() && targets.contains(&it.id));
         if overlays.is_empty() {
             let name = &status.spec.name;
-            return Err(Failure::failed(format!("batch {name} runs no command, or you may not change it")));
+            return Err(BatchError::new(
+                BatchErrorKind::Conflict,
+                format!("batch {name} runs no command, or you may not change it"),
+            ));
         }
         for Root { name, .. } in &roots {
             let similar = overlays.iter().flat_map(|it| names(&it.old)).find(|old| name.ends_with(old));
             let hint =
                 similar.map(|old| format!(": change the directory so that its path is {}", old.display()));
             let (name, hint) = (name.display(), hint.unwrap_or_default());
-            warnings::print(&format!("the batch has no upload named {name}, so nothing is replaced{hint}"));
+            warnings.report(&format!("the batch has no upload named {name}, so nothing is replaced{hint}"));
         }
         for overlay in &mut overlays {
             overlay.roots.extend_from_slice(&roots);
@@ -74,13 +113,13 @@ impl Overlay {
     }
 
     /// Hashes the new files, and combines them with the old ones.
-    pub(super) async fn plan(self) -> Result<(UploadPlan, Uploads), Failure> {
-        let found = find(&self.roots, reserved(&self.command)).map_err(Failure::usage)?;
-        warn_of_skipped(&found, Warnings { strict: false }).map_err(Failure::usage)?;
+    async fn plan(self, warnings: &WarningSink) -> Result<(UploadPlan, Uploads), BatchError> {
+        let found = find(&self.roots, reserved(&self.command)).map_err(invalid)?;
+        warn_of_skipped(&found, warnings).map_err(invalid)?;
         let mut plan = UploadPlan::hash(found, &Discard).await?;
-        check_reserved(&plan.trees[0], &self.command).map_err(Failure::usage)?;
-        merge(&mut plan.trees, self.old).map_err(Failure::usage)?;
-        let uploads = plan.write_trees(&Discard).await.map_err(|error| Failure::usage(error.0))?;
+        check_reserved(&plan.trees[0], &self.command).map_err(invalid)?;
+        merge(&mut plan.trees, self.old).map_err(invalid)?;
+        let uploads = plan.write_trees(&Discard).await.map_err(|error| invalid(error.0))?;
         Ok((plan, uploads))
     }
 }

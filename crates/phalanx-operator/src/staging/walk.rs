@@ -4,23 +4,23 @@ use std::fs::{self, FileType};
 use std::path::{Path, PathBuf};
 
 use super::directory::REPLACED;
+use super::error::unreadable;
 use super::pattern::Patterns;
-use super::source::unreadable;
-use super::warnings::Warnings;
-use crate::output::plural;
+use super::warnings::WarningSink;
+use crate::forms::plural;
 
 /// The rules that select files.
-pub(super) struct Selection {
+pub struct Selection {
     /// No patterns include every file.
-    pub(super) include: Patterns,
-    pub(super) exclude: Patterns,
-    pub(super) follows_links: bool,
+    pub include: Patterns,
+    pub exclude: Patterns,
+    pub follows_links: bool,
     /// The real path of a directory that is not entered.
-    pub(super) output: Option<PathBuf>,
+    pub output: Option<PathBuf>,
 }
 
 /// The relative paths of the selected regular files below a directory, sorted by name.
-pub(super) struct Walk {
+pub struct Walk {
     root: PathBuf,
     selection: Selection,
     /// The entries to visit, with the next one at the end.
@@ -29,11 +29,11 @@ pub(super) struct Walk {
     parents: Vec<PathBuf>,
     /// The first link or special file, and their number.
     special: Option<(PathBuf, u64)>,
-    warnings: Warnings,
+    warnings: WarningSink,
 }
 
 impl Walk {
-    pub(super) fn new(root: PathBuf, selection: Selection, warnings: Warnings) -> Result<Self, String> {
+    pub fn new(root: PathBuf, selection: Selection, warnings: WarningSink) -> Result<Self, String> {
         let mut walk =
             Self { root, selection, stack: Vec::new(), parents: Vec::new(), special: None, warnings };
         walk.enter(Path::new(""))?;

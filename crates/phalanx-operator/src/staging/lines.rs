@@ -3,9 +3,9 @@
 use std::io::{self, BufRead, Cursor, Read};
 
 use phalanx_batch::internal::ITEM_BYTES_MAX;
-use phalanx_operator::forms::batch::ITEM_TEXT_BYTES_MAX;
 
-use crate::size::Size;
+use crate::forms::Size;
+use crate::forms::batch::ITEM_TEXT_BYTES_MAX;
 
 #[derive(Clone, Copy)]
 enum Encoding {
@@ -17,21 +17,21 @@ enum Encoding {
 }
 
 /// The lines of a file, without a byte order mark and without their LF, CRLF or CR.
-pub(crate) struct Lines {
+pub struct Lines {
     input: Box<dyn BufRead + Send>,
     encoding: Encoding,
     is_after_return: bool,
     /// The number of the line that was read last, counted from 1.
-    pub(crate) number: u64,
+    pub number: u64,
     /// The line ending before the line that was read last.
-    pub(super) separator: &'static [u8],
-    /// The maximum length of a line, if the lines are not the items of a batch.
+    pub separator: &'static [u8],
+    /// The maximum length of a line. `None` means that the lines are batch items, to which `ITEM_BYTES_MAX` applies.
     length_max: Option<usize>,
 }
 
 impl Lines {
     /// Detects UTF-16 only by its byte order mark, because without one it resembles NUL-separated text.
-    pub(super) fn new(mut input: impl BufRead + Send + 'static, is_nul_separated: bool) -> io::Result<Self> {
+    pub fn new(mut input: impl BufRead + Send + 'static, is_nul_separated: bool) -> io::Result<Self> {
         let mut start = Vec::new();
         input.by_ref().take(2).read_to_end(&mut start)?;
         let encoding = match start[..] {
@@ -45,17 +45,17 @@ impl Lines {
     }
 
     /// Reads lines that are not the items of a batch.
-    pub(crate) fn with_limit(input: Box<dyn BufRead + Send>, length_max: usize) -> io::Result<Self> {
+    pub fn with_limit(input: Box<dyn BufRead + Send>, length_max: usize) -> io::Result<Self> {
         Ok(Self { length_max: Some(length_max), ..Self::new(input, false)? })
     }
 
     /// Returns whether a line stands for no item. Between NUL bytes, whitespace is a valid file name.
-    pub(crate) fn is_blank(&self, line: &[u8]) -> bool {
+    pub fn is_blank(&self, line: &[u8]) -> bool {
         line.is_empty() || !matches!(self.encoding, Encoding::NulSeparated) && line.trim_ascii().is_empty()
     }
 
     /// Returns the next line, or an error that names it.
-    pub(crate) fn read(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub fn read(&mut self) -> Result<Option<Vec<u8>>, String> {
         self.number += 1;
         let mut line = self.decode().map_err(|error| format!("line {}: {error}", self.number))?;
         if let Some(line) = &mut line
@@ -118,7 +118,7 @@ fn not_utf16() -> io::Error {
 }
 
 /// Returns the error for an item that exceeds the size limit.
-pub(super) fn too_large() -> String {
+pub fn too_large() -> String {
     format!(
         "an item may have at most {}; pass larger inputs as files with --each",
         Size(ITEM_TEXT_BYTES_MAX as u64)

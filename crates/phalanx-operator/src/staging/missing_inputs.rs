@@ -2,16 +2,55 @@
 
 use std::path::Path;
 
-use phalanx_batch::internal::TICK_VARIABLE;
+use phalanx::BatchError;
+use phalanx_batch::internal::{CacheSalt, Items, Spec, Strict, TICK_VARIABLE};
 use phalanx_jobs::items::{Piece, TreeEntry};
-use phalanx_operator::api::batches::BatchForm;
 
-use super::submit::Part;
+use super::error::invalid;
+use super::part::Part;
 use super::uploads::as_path;
-use crate::local_files::is_inherited;
+use super::warnings::WarningSink;
+use crate::api::batches::BatchForm;
+
+/// The number of items whose values are checked for the paths of files.
+const CHECKED_ITEMS: u64 = 100;
 
 /// The variables that a shell or the worker sets.
 const PROVIDED: [&str; 7] = ["_", "HOSTNAME", "OLDPWD", "PWD", "SHELL", "SHLVL", "TMPDIR"];
+
+/// Returns whether the items of a cached local run inherit an environment variable, which their keys then cover.
+pub fn is_inherited(name: &str) -> bool {
+    matches!(name, "PATH" | "HOME" | "TZ" | "LANG" | "LANGUAGE") || name.starts_with("LC_")
+}
+
+/// Warns if an argument of a cached batch without a salt, or a value of its first items, is a file's absolute path.
+pub(super) fn warn_of_untracked_file(
+    spec: &Spec,
+    items: Option<&Items>,
+    warnings: &WarningSink,
+) -> Result<(), BatchError> {
+    let is_unsalted = spec.fields.get() == Ok(Some(CacheSalt::new("")));
+    let Some(command) = spec.command().filter(|it| is_unsalted && it.image.is_none()) else { return Ok(()) };
+    let (items, shipped) =
+        (Vec::from_iter((0..CHECKED_ITEMS).map_while(|at| items?.get(at))), spec.layout().file_columns);
+    let values = items.iter().flat_map(|item| (0..).zip(&item.values));
+    let values = values.filter(|(at, _)| !shipped.contains(at)).map(|(_, value)| value);
+    let arguments = command.words.iter().skip(1).filter_map(|word| match &word.0[..] {
+        [Piece::Text(text)] => Some(text),
+        _ => None,
+    });
+    let mut paths = arguments.chain(values).map(|text| as_path(text));
+    let Some(path) = paths.find(|path| path.is_absolute() && !path.starts_with("/dev") && path.is_file())
+    else {
+        return Ok(());
+    };
+    let text = format!(
+        "the cache does not notice changes of {}: send the file with --each, --file-columns, --upload or --share, or \
+         name its version with --cache=SALT",
+        path.display()
+    );
+    warnings.strict(spec.has::<Strict>()).input(&text).map_err(invalid)
+}
 
 /// Returns the warnings for a batch or step. `top` is the batch or the whole pipeline, and `step` is its plan.
 pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part, is_local: bool) -> Vec<String> {

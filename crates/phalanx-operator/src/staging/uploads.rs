@@ -7,21 +7,19 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
-use phalanx::BatchErrorKind;
+use phalanx::{BatchError, BatchErrorKind, Batches};
 use phalanx_batch::internal::{PAGE_BYTES_MAX, Request, Spec};
 use phalanx_jobs::items::{
     ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
     write_tree,
 };
-use phalanx_operator::api::batches::{BatchForm, FormError};
 
-use super::connection::Connection;
 use super::content::{Discard, send_file, send_file_to};
+use super::error::{storage_error, transfer_error};
 use super::upload_paths::{Found, Kind, Root, find};
-use super::warnings::{self, Warnings};
-use crate::compat::remote_failure;
-use crate::exit::Failure;
-use crate::output::plural;
+use super::warnings::WarningSink;
+use crate::api::batches::{BatchForm, FormError};
+use crate::forms::plural;
 
 /// The total size of the small files that stay inline, so that a batch with a few scripts takes one request.
 const INLINE_BYTES_MAX: u64 = 2 << 10;
@@ -35,15 +33,15 @@ const SCRIPT_BYTES_MAX: u64 = 32 << 10;
 const SCRIPTS_MAX: usize = 16;
 
 /// The age of the newest shared file, and the limits on the gap between two shared files and on all gaps.
-pub(super) const SHARED_AGE_MIN: u32 = 50_000;
+pub const SHARED_AGE_MIN: u32 = 50_000;
 const AGE_GAP_MAX: u32 = 10_000;
 const AGE_GAPS_MAX: u32 = 10_000_000;
 
 /// The hashed uploads and shared files of a batch or step.
 #[derive(Default)]
-pub(super) struct UploadPlan {
+pub struct UploadPlan {
     /// The entries that each slot gets, and the shared ones.
-    pub(super) trees: [Vec<TreeEntry>; 2],
+    pub trees: [Vec<TreeEntry>; 2],
     /// The local files that must be sent as chunks, and their expected contents.
     files: Vec<(PathBuf, Content)>,
     /// The batch's reference to the trees. A single file needs none.
@@ -53,12 +51,13 @@ pub(super) struct UploadPlan {
 impl UploadPlan {
     /// Hashes the uploads of a form by writing them to `store`, and adds them to the `spec` of its `command`.
     /// A cached batch skips the directory `out`, because its own results would change its keys.
-    pub(super) async fn new(
+    pub async fn new(
         directory: &Path,
         out: Option<&Path>,
         form: &BatchForm,
         (spec, command): (&mut Spec, &Command),
         store: &dyn ChunkStore,
+        warnings: &WarningSink,
     ) -> Result<Self, FormError> {
         let mut roots = Vec::new();
         for (key, paths, is_shared) in
@@ -75,7 +74,7 @@ impl UploadPlan {
         }
         let plan = async {
             let found = find(&roots, reserved(command))?;
-            warn_of_skipped(&found, Warnings { strict: form.strict })?;
+            warn_of_skipped(&found, warnings)?;
             let mut plan = Self::hash(found, store).await.map_err(|error| error.to_string())?;
             if !matches!(plan.trees[0][..], [] | [TreeEntry::File(..)]) {
                 plan.uploads = Some(plan.write_trees(store).await.map_err(|error| error.0)?);
@@ -86,7 +85,7 @@ impl UploadPlan {
         plan.await.map_err(|error| FormError::new(key, error))
     }
 
-    pub(super) async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, Failure> {
+    pub async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, BatchError> {
         let times = found.iter().filter_map(|it| match it.kind {
             Kind::File { modified } => Some((modified, it.root.is_shared)),
             _ => None,
@@ -126,7 +125,7 @@ impl UploadPlan {
         Ok(plan)
     }
 
-    pub(super) async fn write_trees(&self, store: &dyn ChunkStore) -> Result<Uploads, ContentError> {
+    pub async fn write_trees(&self, store: &dyn ChunkStore) -> Result<Uploads, ContentError> {
         let [own, shared] = &self.trees;
         let totals =
             |tree| files(tree).fold((0, 0), |(count, bytes), file| (count + 1, bytes + file.content.size()));
@@ -166,7 +165,7 @@ impl UploadPlan {
     }
 
     /// Returns the path and the text of the small uploads that the command mentions.
-    pub(super) fn scripts(&self, command: &Command) -> impl Iterator<Item = (&str, String)> {
+    pub fn scripts(&self, command: &Command) -> impl Iterator<Item = (&str, String)> {
         let small = files(&self.trees[0]).filter(|file| file.content.size() <= SCRIPT_BYTES_MAX);
         let scripts = small.filter_map(|NamedFile { path, content, .. }| {
             let path = str::from_utf8(path).ok().filter(|path| command.mentions(path))?;
@@ -182,16 +181,16 @@ impl UploadPlan {
     }
 
     /// Makes [`send`](Self::send) store only the trees.
-    pub(super) fn omit_files(&mut self) {
+    pub fn omit_files(&mut self) {
         self.files.clear();
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.trees[0].is_empty()
     }
 
     /// Returns the number of bytes that [`send`](Self::send) stores.
-    pub(super) fn stored_bytes(&self) -> u64 {
+    pub fn stored_bytes(&self) -> u64 {
         let trees = self.uploads.iter().flat_map(|it| it.shared.iter().chain([&it.tree]));
         self.files
             .iter()
@@ -203,11 +202,11 @@ impl UploadPlan {
     }
 
     /// Stores the files and the trees. Fails if a file has changed since it was hashed.
-    pub(super) async fn send(self, store: &dyn ChunkStore) -> Result<(), Failure> {
+    pub async fn send(self, store: &dyn ChunkStore) -> Result<(), BatchError> {
         let sends = self.files.iter().map(|(path, expected)| {
             (expected.size(), async move {
                 let content = send_file_to(store, None, path).await?.0.spill(store).await.map_err(unsent)?;
-                let changed = || Failure::failed(format!("{} changed during the upload", path.display()));
+                let changed = || storage_error(format!("{} changed during the upload", path.display()));
                 (content == *expected).then_some(()).ok_or_else(changed)
             })
         });
@@ -233,21 +232,21 @@ fn spaced_ages<T: Ord>(files: &[(T, bool)]) -> Vec<u32> {
 }
 
 /// Warns if the control node is too old for trees, so that only the list of regular files reaches it.
-pub(super) async fn warn_of_lost_links(connection: &Connection, spec: &Spec) {
+pub async fn warn_of_lost_links(batches: &Batches, spec: &Spec, warnings: &WarningSink) {
     let links = spec.uploads().filter(|_| !spec.fields.has_critical()).map_or(0, |uploads| uploads.links);
     if links > 0
         && let Some(spec) = spec.without_upload_list()
-        && let Err(error) = connection.retry(Request::Check(Box::new(spec))).await
+        && let Err(error) = batches.call(Request::Check(Box::new(spec))).await
         && error.kind() == BatchErrorKind::Unsupported
     {
         let links = plural(links, "symbolic link");
-        warnings::print(&format!(
+        warnings.report(&format!(
             "a control node is too old for links, and skips {links} of the uploads: upgrade it"
         ));
     }
 }
 
-pub(super) fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result<(), String> {
+pub fn warn_of_skipped(found: &[Found<'_>], warnings: &WarningSink) -> Result<(), String> {
     let mut skipped =
         found.iter().filter_map(|it| if let Kind::Skipped(why) = it.kind { Some((it, why)) } else { None });
     let Some((first, why)) = skipped.next() else { return Ok(()) };
@@ -259,11 +258,11 @@ pub(super) fn warn_of_skipped(found: &[Found<'_>], warnings: Warnings) -> Result
 }
 
 /// Returns the names of the directories that a worker creates for each item.
-pub(super) fn reserved(command: &Command) -> &'static [&'static str] {
+pub fn reserved(command: &Command) -> &'static [&'static str] {
     if command.reads_inputs() { &["in", "out", "inputs"] } else { &["in", "out"] }
 }
 
-pub(super) fn check_reserved(tree: &[TreeEntry], command: &Command) -> Result<(), String> {
+pub fn check_reserved(tree: &[TreeEntry], command: &Command) -> Result<(), String> {
     let is_taken = |name: &&&str| tree.iter().any(|entry| as_path(entry.path()).starts_with(name));
     match reserved(command).iter().find(is_taken) {
         Some(name) => Err(format!("{name} collides with the item's own directory {name}/: rename it")),
@@ -279,15 +278,15 @@ fn is_stored(content: &Content) -> bool {
     matches!(content, Content::Stored { .. })
 }
 
-fn unsent(ContentError(error): ContentError) -> Failure {
-    remote_failure("cannot store the uploads", &error)
+fn unsent(ContentError(error): ContentError) -> BatchError {
+    transfer_error("cannot store the uploads", &error)
 }
 
 fn bytes(path: &Path) -> Bytes {
     Bytes::copy_from_slice(path.as_os_str().as_bytes())
 }
 
-pub(super) fn as_path(bytes: &[u8]) -> &Path {
+pub fn as_path(bytes: &[u8]) -> &Path {
     OsStr::from_bytes(bytes).as_ref()
 }
 

@@ -1,6 +1,6 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -8,56 +8,76 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
-use futures_util::{StreamExt, TryStreamExt};
-use phalanx::{Entropy, SystemEntropy};
-use phalanx_jobs::items::{ChunkStore, Content, NamedFile};
+use futures_util::future::LocalBoxFuture;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use phalanx::{BatchError, Entropy, SystemEntropy};
+use phalanx_batch::internal::ItemResult;
+use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::content::{Discard, store_file};
-use crate::exit::Failure;
-use crate::local_files::{Entry, LocalFiles};
+use super::error::invalid;
 
 /// The subdirectory that keeps the files that results have replaced.
-pub(super) const REPLACED: &str = ".replaced";
+pub const REPLACED: &str = ".replaced";
 
 /// Refuses a URL, which would otherwise name a local directory such as `s3:`.
-pub(super) fn refuse_url(path: &Path) -> Result<(), Failure> {
+pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
     match path.to_string_lossy().contains("://") {
-        true => Err(Failure::usage(
-            "the output directory is a URL: name a local directory, and copy it afterwards",
-        )),
+        true => Err(invalid("the output directory is a URL: name a local directory, and copy it afterwards")),
         false => Ok(()),
     }
 }
 
+/// An item's index, and one of its files with the modification time to set.
+pub type Listed = (u64, Result<(NamedFile, Option<SystemTime>), ContentError>);
+
+/// The outputs of a local run, which are already files on this machine.
+pub trait LocalOutputs {
+    fn find(&self, content: &Content) -> Option<Arc<dyn LocalOutput>>;
+}
+
+/// One of the [`LocalOutputs`].
+pub trait LocalOutput {
+    fn has_content_of<'a>(&'a self, other: &'a File) -> LocalBoxFuture<'a, io::Result<bool>>;
+
+    /// Fills or replaces `target`, which is the new and empty file `name` in `parent`.
+    fn move_to<'a>(
+        self: Arc<Self>,
+        target: &'a mut File,
+        parent: &'a OwnedFd,
+        name: &'a str,
+    ) -> LocalBoxFuture<'a, io::Result<()>>;
+}
+
 /// An output directory, and the totals of the files that were saved in it.
-pub(super) struct Directory {
+pub struct Directory {
     root: OwnedFd,
-    local_files: Option<Arc<LocalFiles>>,
+    local_files: Option<Arc<dyn LocalOutputs>>,
     /// The index of the item to which each path belongs. Paths are hashed, because there may be millions.
     owners: RefCell<BTreeMap<[u8; 16], u64>>,
-    pub(super) totals: Cell<Totals>,
+    pub totals: Cell<Totals>,
 }
 
 /// The numbers of saved files.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Totals {
+pub struct Totals {
     /// The files that are now in the directory.
-    pub(super) files: u64,
+    pub files: u64,
     /// Their size.
-    pub(super) bytes: u64,
+    pub bytes: u64,
     /// The files among them that were already there.
-    pub(super) unchanged: u64,
+    pub unchanged: u64,
     /// The different files that were moved to [`REPLACED`].
-    pub(super) replaced: u64,
+    pub replaced: u64,
 }
 
 impl Directory {
     /// Creates the directory if necessary, and checks that it is writable.
-    pub(super) fn open(path: &Path) -> Result<Self, Failure> {
+    pub fn open(path: &Path) -> Result<Self, BatchError> {
         refuse_url(path)?;
         let open = || -> io::Result<OwnedFd> {
             fs::create_dir_all(path)?;
@@ -65,8 +85,7 @@ impl Directory {
             drop(Temporary::create(&root, false)?);
             Ok(root)
         };
-        let unusable =
-            |error| Failure::usage(format!("cannot write to the directory {}: {error}", path.display()));
+        let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", path.display()));
         Ok(Self {
             root: open().map_err(unusable)?,
             local_files: None,
@@ -76,17 +95,17 @@ impl Directory {
     }
 
     /// Moves the outputs of a local run into the directory, instead of streaming them.
-    pub(super) fn with_local_files(self, local_files: Option<Arc<LocalFiles>>) -> Self {
+    pub fn with_local_files(self, local_files: Option<Arc<dyn LocalOutputs>>) -> Self {
         Self { local_files, ..self }
     }
 
     /// Returns whether no item has had a file to save.
-    pub(super) fn is_unused(&self) -> bool {
+    pub fn is_unused(&self) -> bool {
         self.owners.borrow().is_empty()
     }
 
     /// Returns whether an item has had a file with this relative path.
-    pub(super) fn is_result(&self, path: &Path) -> bool {
+    pub fn is_result(&self, path: &Path) -> bool {
         self.owners.borrow().contains_key(&path_key(path.as_os_str().as_encoded_bytes()))
     }
 
@@ -110,12 +129,27 @@ impl Directory {
     }
 
     /// Returns the current time of the directory's file system.
-    pub(super) fn now(&self) -> io::Result<SystemTime> {
+    fn now(&self) -> io::Result<SystemTime> {
         Temporary::create(&self.root, false)?.file.metadata()?.modified()
     }
 
+    /// Lists the files of some results. Several files of one item keep the order of their modification times.
+    pub fn list<'a>(
+        &'a self,
+        results: &'a [ItemResult],
+        store: &'a dyn ChunkStore,
+    ) -> impl Stream<Item = Listed> + 'a {
+        let now = OnceCell::new();
+        stream::iter(results).flat_map(move |ItemResult { index, end, .. }| {
+            let is_timed = end.files.len() > 1 || end.tree().is_some();
+            let now = is_timed.then(|| *now.get_or_init(|| self.now().ok())).flatten();
+            let time = move |age: u32| now?.checked_sub(Duration::from_millis(age.into()));
+            end.read_files(store).map(move |file| (*index, file.map(|(file, age)| (file, time(age)))))
+        })
+    }
+
     /// Saves a file, and returns whether it was already there. The file appears only once it is complete and verified.
-    pub(super) async fn save(
+    pub async fn save(
         &self,
         index: u64,
         file: &NamedFile,
@@ -126,7 +160,7 @@ impl Directory {
         let mut names = file.path.split(|byte| *byte == b'/');
         let name = names.next_back().unwrap_or_default();
         let parent = || names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name));
-        let local = self.local_files.as_ref().and_then(|files| files.entry(&file.content));
+        let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
         let is_unchanged =
             is_present(&parent()?, name, file, local.as_deref(), modified).await.unwrap_or(false);
         if !is_unchanged {
@@ -137,7 +171,7 @@ impl Directory {
             let parent = parent()?;
             let mut temporary = Temporary::create(&parent, file.is_executable)?;
             if let Some(local) = local {
-                local.save(&mut temporary.file, &parent, &temporary.name).await?;
+                local.move_to(&mut temporary.file, &parent, &temporary.name).await?;
             }
             let wrong_size = || io::Error::other("the stored content does not have its recorded size");
             while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
@@ -221,7 +255,7 @@ async fn is_present(
     parent: &OwnedFd,
     name: &[u8],
     expected: &NamedFile,
-    local: Option<&Entry>,
+    local: Option<&dyn LocalOutput>,
     modified: Option<SystemTime>,
 ) -> io::Result<bool> {
     // Without NONBLOCK, opening a FIFO would wait for a writer.
@@ -239,7 +273,7 @@ async fn is_present(
         file.read_to_end(&mut bytes)?;
         *expected == bytes
     } else if let Some(local) = local {
-        local.equals(&file).await?
+        local.has_content_of(&file).await?
     } else {
         let content = store_file(&Discard, file.try_clone()?, metadata.len()).await?;
         content.spill(&Discard).await.is_ok_and(|content| content == expected.content)
@@ -277,7 +311,7 @@ mod tests {
 
     use bytes::Bytes;
     use futures_util::future::{BoxFuture, ready};
-    use phalanx_jobs::items::{ChunkHash, ContentError};
+    use phalanx_jobs::items::ChunkHash;
 
     use super::*;
 

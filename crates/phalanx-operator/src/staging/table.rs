@@ -11,7 +11,7 @@ use phalanx_batch::internal::ITEM_BYTES_MAX;
 
 use super::lines::Lines;
 use super::records::{Records, Row, next_filled};
-use super::warnings::Warnings;
+use super::warnings::WarningSink;
 
 struct Line {
     number: u64,
@@ -29,17 +29,17 @@ struct Table {
     pending: VecDeque<Line>,
     delimiter: u8,
     /// Taken by the first warning.
-    warnings: Option<Warnings>,
+    warnings: Option<WarningSink>,
 }
 
 /// Opens a table, whose first row names the columns if it `has_header`.
-pub(super) fn open(mut lines: Lines, has_header: bool, warnings: Warnings) -> Result<Records, String> {
+pub(super) fn open(mut lines: Lines, has_header: bool, warnings: &WarningSink) -> Result<Records, String> {
     let text = next_filled(&mut lines)?.unwrap_or_default();
     let (delimiter, pending) = match text[..] {
         [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared] => (declared, VecDeque::new()),
         _ => (detect_delimiter(&text), [Line { number: lines.number, separator: b"", text }].into()),
     };
-    let mut table = Table { lines, pending, delimiter, warnings: Some(warnings) };
+    let mut table = Table { lines, pending, delimiter, warnings: Some(warnings.clone()) };
     let header = if has_header { table.row()?.unwrap_or_default().1 } else { Vec::new() };
     let text = |field: &Bytes| String::from_utf8_lossy(field).trim().to_owned();
     let columns: Vec<String> = header.iter().map(text).collect();

@@ -7,20 +7,21 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx::BatchError;
 use phalanx_base::fields::encoded_len;
 use phalanx_batch::internal::{Items, PAGE_BYTES_MAX, Spec};
 use phalanx_jobs::items::{ChunkStore, FileList, Item, ItemLayout, NamedFile, ages, transfer_files};
 
 use super::content::send_file;
-use super::warnings::Warnings;
-use crate::exit::Failure;
-use crate::output::{escape, plural};
+use super::error::invalid;
+use super::warnings::WarningSink;
+use crate::forms::{escape, plural};
 
 /// The number of unreadable files that an error lists.
 const LISTED_MAX: usize = 10;
 
 /// The file columns of a batch.
-pub(super) struct FileColumns {
+pub struct FileColumns {
     layout: ItemLayout,
     names: Vec<String>,
     /// The directories to which a path may be relative: that of the batch, and that of the table.
@@ -28,7 +29,7 @@ pub(super) struct FileColumns {
 }
 
 impl FileColumns {
-    pub(super) fn of(spec: &Spec, directories: [PathBuf; 2]) -> Option<Self> {
+    pub fn of(spec: &Spec, directories: [PathBuf; 2]) -> Option<Self> {
         let columns = Self { layout: spec.layout(), names: spec.columns.clone(), directories };
         (!columns.layout.file_columns.is_empty()).then_some(columns)
     }
@@ -48,21 +49,21 @@ impl FileColumns {
             Some((Err(_), Ok(_))) => second,
             _ => first,
         };
-        let unreadable = |error| format!("cannot read {path:?}: {error}");
-        let metadata = fs::metadata(&path).map_err(unreadable)?;
+        let describe = |error| format!("cannot read {path:?}: {error}");
+        let metadata = fs::metadata(&path).map_err(describe)?;
         if !metadata.is_file() {
             return Err(format!("{path:?} is not a regular file"));
         }
-        File::open(&path).map_err(unreadable)?;
+        File::open(&path).map_err(describe)?;
         Ok((path, metadata))
     }
 
     /// Checks that all files are readable, and returns their size. `label` names the item with an index.
-    pub(super) fn check(
+    pub fn check(
         &self,
         pages: &[Items],
         label: impl Fn(u64) -> String,
-        warnings: Warnings,
+        warnings: &WarningSink,
     ) -> Result<u64, String> {
         let (mut problems, mut failed, mut empty, mut bytes) = (String::new(), 0, None, 0);
         let cell = |index, at: u32| match self.names.get(at as usize) {
@@ -98,11 +99,11 @@ impl FileColumns {
     }
 
     /// Stores the files of the items, and yields the pages with their lists of files.
-    pub(super) fn send<'a>(
+    pub fn send<'a>(
         &'a self,
         store: &'a dyn ChunkStore,
-        pages: impl Stream<Item = Result<Items, Failure>> + 'a,
-    ) -> LocalBoxStream<'a, Result<Items, Failure>> {
+        pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
+    ) -> LocalBoxStream<'a, Result<Items, BatchError>> {
         let sent = pages.and_then(move |page| async move {
             let transfers = (0..).map_while(|at| page.get(at)).map(|item| {
                 let sizes = self.cells(&item).flat_map(|(_, value)| self.find(value)).map(|it| it.1.len());
@@ -118,12 +119,12 @@ impl FileColumns {
         sent.try_flatten().boxed_local()
     }
 
-    async fn send_item(&self, store: &dyn ChunkStore, item: Item) -> Result<Item, Failure> {
+    async fn send_item(&self, store: &dyn ChunkStore, item: Item) -> Result<Item, BatchError> {
         let paths =
             self.cells(&item).filter_map(|(at, value)| Some((self.layout.column_path(&item, at)?, value)));
         let (mut files, mut times) = (Vec::new(), Vec::new());
         for (path, value) in BTreeMap::from_iter(paths) {
-            let (source, metadata) = self.find(value).map_err(Failure::usage)?;
+            let (source, metadata) = self.find(value).map_err(invalid)?;
             let (content, is_executable) = send_file(store, &source).await?;
             files.push(NamedFile { path: path.into(), is_executable, content });
             times.push(metadata.modified().ok());

@@ -5,7 +5,7 @@ const ALTERNATIVES_MAX: usize = 1_024;
 
 /// A set of patterns.
 #[derive(Default)]
-pub(super) struct Patterns(Vec<Pattern>);
+pub struct Patterns(Vec<Pattern>);
 
 struct Pattern {
     /// The components of the path. `None` is `**`.
@@ -22,7 +22,7 @@ struct Class {
 }
 
 impl Patterns {
-    pub(super) fn new(texts: &[String]) -> Result<Self, String> {
+    pub fn new(texts: &[String]) -> Result<Self, String> {
         let mut patterns = Vec::new();
         for text in texts {
             let invalid = |problem| format!("invalid pattern {text:?}: {problem}");
@@ -33,12 +33,12 @@ impl Patterns {
         Ok(Self(patterns))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether a pattern matches a relative path, or one of its directories.
-    pub(super) fn matches(&self, path: &str, is_directory: bool) -> bool {
+    pub fn matches(&self, path: &str, is_directory: bool) -> bool {
         let has = |class: &Class, letter: &char| {
             class.ranges.iter().any(|(first, last)| (first..=last).contains(&letter)) != class.is_negated
         };

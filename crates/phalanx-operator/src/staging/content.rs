@@ -11,19 +11,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx::BatchError;
 use phalanx_batch::internal::Items;
 use phalanx_jobs::items::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, WholeFiles,
     transfer_files,
 };
 
+use super::error::{invalid, storage_error, transfer_error, unreadable};
 use super::file_columns::FileColumns;
-use super::source::unreadable;
-use crate::compat::remote_failure;
-use crate::exit::Failure;
 
 /// A store that keeps nothing, for computing the hash of content.
-pub(super) struct Discard;
+pub struct Discard;
 
 impl ChunkStore for Discard {
     fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
@@ -36,7 +35,7 @@ impl ChunkStore for Discard {
 }
 
 /// Stores the bytes of a file of about `size` bytes. A file of one chunk is closed before this waits.
-pub(super) async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Result<Content> {
+pub async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Result<Content> {
     let (mut writer, piece) = (ContentWriter::new(store), CHUNK_BYTES as u64);
     let mut buffer = Vec::with_capacity(size.min(piece) as usize + 1);
     // One further byte shows whether the file continues.
@@ -57,21 +56,21 @@ pub(super) async fn store_file(store: &dyn ChunkStore, file: File, size: u64) ->
 }
 
 /// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
-pub(super) async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), Failure> {
+pub async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), BatchError> {
     send_file_to(store, store.whole_files(), path).await
 }
 
 /// Like [`send_file`], but stores chunks unless `whole_files` is given.
-pub(super) async fn send_file_to(
+pub async fn send_file_to(
     store: &dyn ChunkStore,
     whole_files: Option<Arc<dyn WholeFiles>>,
     path: &Path,
-) -> Result<(Content, bool), Failure> {
-    let unreadable = |error| Failure::usage(unreadable(path, &error));
+) -> Result<(Content, bool), BatchError> {
+    let unreadable = |error| invalid(unreadable(path, &error));
     let version = |it: Metadata| (it.ino(), it.len(), it.modified().ok(), it.ctime(), it.ctime_nsec());
     let metadata = fs::metadata(path).map_err(unreadable)?;
     if !metadata.is_file() {
-        return Err(Failure::usage(format!("{} is not a regular file", path.display())));
+        return Err(invalid(format!("{} is not a regular file", path.display())));
     }
     let content = match whole_files {
         // A run with a cache hashes the file, which must not keep Ctrl-C from being handled.
@@ -84,21 +83,21 @@ pub(super) async fn send_file_to(
         None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
     };
     let content = content
-        .map_err(|error| remote_failure(&format!("cannot upload {}", path.display()), &error.to_string()))?;
+        .map_err(|error| transfer_error(&format!("cannot upload {}", path.display()), &error.to_string()))?;
     let is_executable = metadata.mode() & 0o100 != 0;
     if version(fs::metadata(path).map_err(unreadable)?) != version(metadata) {
-        return Err(Failure::failed(format!("{} changed during the upload", path.display())));
+        return Err(storage_error(format!("{} changed during the upload", path.display())));
     }
     tokio::task::consume_budget().await;
     Ok((content, is_executable))
 }
 
 /// Stores the items' files from below `root` or from their `columns`, and yields the pages with their contents.
-pub(super) fn send_pages<'a>(
+pub fn send_pages<'a>(
     store: &'a dyn ChunkStore,
     (root, columns): (Option<&'a Path>, Option<&'a FileColumns>),
-    pages: impl Stream<Item = Result<Items, Failure>> + 'a,
-) -> LocalBoxStream<'a, Result<Items, Failure>> {
+    pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
+) -> LocalBoxStream<'a, Result<Items, BatchError>> {
     if let Some(columns) = columns {
         return columns.send(store, pages);
     }
@@ -106,7 +105,7 @@ pub(super) fn send_pages<'a>(
     // `None` ends a page.
     let entries =
         pages.map_ok(|page| stream::iter((0..=page.count()).map(move |at| Ok(page.get(at))))).try_flatten();
-    let transfers = entries.map(move |entry: Result<Option<Item>, Failure>| {
+    let transfers = entries.map(move |entry: Result<Option<Item>, BatchError>| {
         let name = entry.iter().flatten().find_map(|item| item.values.first());
         let path = root.join(OsStr::from_bytes(name.map_or(&[][..], |name| name)));
         (fs::metadata(&path).map_or(0, |it| it.len()), async move {

@@ -1,0 +1,154 @@
+//! The handle to a batch of commands.
+
+use std::ops::Deref;
+use std::path::PathBuf;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use phalanx::{Batch, BatchError, BatchState, Batches};
+use phalanx_batch::internal::{Amendment, ItemResult, Patch, Request, Response, Status};
+use phalanx_jobs::items::BatchId;
+
+use super::result::{CommandResult, save};
+use super::thread::on_thread;
+use crate::api::batches::{BatchView, check_not_pipeline, expiry_warning, live_tails};
+use crate::staging::directory::Directory;
+use crate::staging::error::{invalid, unexpected};
+use crate::staging::upload_overlay::replace_uploads;
+use crate::staging::warnings::WarningSink;
+
+/// A handle to a batch or pipeline of commands. Cheap to clone. Dropping it does not affect the batch.
+///
+/// The handle dereferences to a [`Batch`], which waits, pauses, cancels, retries and changes settings. Items are counted
+/// from 0. The items of a pipeline belong to its steps, so [attach](Self::attach) to `PIPELINE:STEP` to read them.
+///
+/// # Examples
+///
+/// ```
+/// use futures_util::TryStreamExt;
+/// use phalanx_operator::CommandBatch;
+///
+/// # async fn example(batches: phalanx::Batches) -> Result<(), phalanx::BatchError> {
+/// let mut results = CommandBatch::attach(&batches, "sweep").await?.results().await?;
+/// while let Some(result) = results.try_next().await? {
+///     if let Some(failure) = &result.failure {
+///         eprintln!("{:?}: {failure}: {:?}", result.values, result.stderr().await?);
+///     }
+/// }
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct CommandBatch {
+    batches: Batches,
+    batch: Batch<()>,
+}
+
+impl CommandBatch {
+    pub(super) fn new(batches: &Batches, id: BatchId, name: String) -> Self {
+        Self { batches: batches.clone(), batch: Batch::new(batches.clone(), id, name) }
+    }
+
+    /// Returns the batch, pipeline or step with this name, which any process may have submitted.
+    ///
+    /// # Errors
+    /// Fails if there is no such batch, or if its items are not commands.
+    pub async fn attach(batches: &Batches, name: &str) -> Result<Self, BatchError> {
+        let Status { id, spec, steps, .. } = batches.find(name).await?;
+        let class = &*spec.class.name;
+        if steps.is_empty() && !matches!(class, "process" | "docker") {
+            return Err(invalid(format!("batch {name} runs tasks of class {class}: use `Batches::attach`")));
+        }
+        Ok(Self::new(batches, id, spec.name))
+    }
+
+    /// Returns the final result of each item, in the order in which they are recorded. The stream ends when the batch is
+    /// finished. It starts after a queue's expired results, which [`warnings`](Self::warnings) reports.
+    pub async fn results(&self) -> Result<BoxStream<'static, Result<CommandResult, BatchError>>, BatchError> {
+        let (batches, id) = (self.batches.clone(), self.id());
+        let pages = self.pages().await?.and_then(move |page| CommandResult::load(batches.clone(), id, page));
+        Ok(pages.map_ok(|page| stream::iter(page).map(Ok)).try_flatten().boxed())
+    }
+
+    /// Saves the files that successful items write to `{out}` or `{outdir}` until the batch is finished, and returns its
+    /// final state. Items may have failed unless that is [`BatchState::Succeeded`].
+    ///
+    /// A file appears only once it is complete and verified. An equal file is not downloaded again, and a different one of
+    /// the same name moves to the subdirectory `.replaced`.
+    ///
+    /// # Errors
+    /// Stops at the first file that cannot be saved, for example because two items have used its name.
+    pub async fn save_files(&self, directory: impl Into<PathBuf>) -> Result<BatchState, BatchError> {
+        let (this, path) = (self.clone(), directory.into());
+        on_thread(move || async move {
+            let (mut round, mut pages) = (this.status().await?.round, this.pages().await?);
+            let (directory, store) = (Directory::open(&path)?, this.batches.chunks(this.id()));
+            loop {
+                while let Some(page) = pages.try_next().await? {
+                    save(&directory, &page, &*store).await?;
+                }
+                // After a retry, the state may count results that were recorded after the last page.
+                let (state, latest) = (this.wait().await?, this.status().await?.round);
+                if latest == round {
+                    return Ok(state);
+                }
+                (round, pages) = (latest, this.pages().await?);
+            }
+        })
+        .await
+    }
+
+    /// Returns the reasons to doubt the results so far, such as items that have written no file.
+    pub async fn warnings(&self) -> Result<Vec<String>, BatchError> {
+        let status = self.status().await?;
+        let warnings = BatchView::from(&status).warnings.into_iter().map(|warning| warning.message);
+        Ok(warnings.chain(expiry_warning(&status)).collect())
+    }
+
+    /// Returns the last 64 KiB of a running item's standard output and standard error. Returns `None` if the item is not
+    /// known to run, or if its worker cannot provide the output.
+    pub async fn live_output(&self, index: u64) -> Result<Option<[Bytes; 2]>, BatchError> {
+        let request = Request::RunningItems(self.id(), index..index.saturating_add(1));
+        let Response::RunningItems(mut running) = self.batches.call(request).await? else {
+            return Err(unexpected());
+        };
+        let Some(item) = running.items.pop() else { return Ok(None) };
+        live_tails(&self.batches, self.id(), item).await
+    }
+
+    /// Replaces or adds [uploaded](crate::CommandBatchBuilder::upload) and [shared](crate::CommandBatchBuilder::share) files,
+    /// and keeps the others. Attempts that start later get the new files, for example after a [retry](Batch::retry).
+    pub async fn replace_files(&self, uploads: &[PathBuf], shared: &[PathBuf]) -> Result<(), BatchError> {
+        if uploads.is_empty() && shared.is_empty() {
+            return Ok(());
+        }
+        let (this, uploads, shared) = (self.clone(), uploads.to_vec(), shared.to_vec());
+        on_thread(move || async move {
+            let (status, warnings) = (this.status().await?, WarningSink::default());
+            let mut amendment = Amendment::new(&status, Patch::default(), None)?;
+            replace_uploads(&this.batches, &status, &mut amendment, [&uploads[..], &shared], &warnings)
+                .await?;
+            warnings.response(&this.batches.call(Request::Amend(status.id, Box::new(amendment))).await?);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn status(&self) -> Result<Status, BatchError> {
+        self.batches.find(&self.id().to_string()).await
+    }
+
+    async fn pages(&self) -> Result<BoxStream<'static, Result<Vec<ItemResult>, BatchError>>, BatchError> {
+        let status = self.status().await?;
+        check_not_pipeline(&status).map_err(invalid)?;
+        Ok(self.batches.clone().result_pages(status.id, status.totals.expired().pages))
+    }
+}
+
+impl Deref for CommandBatch {
+    type Target = Batch<()>;
+
+    fn deref(&self) -> &Batch<()> {
+        &self.batch
+    }
+}

@@ -1,0 +1,246 @@
+//! The builder that checks, submits or schedules a batch of commands.
+
+use std::ffi::OsString;
+use std::fmt;
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+
+use phalanx::{BatchError, Batches, Entropy, Resources, ScheduleStatus, SystemEntropy};
+use phalanx_batch::internal::Start;
+use phalanx_jobs::items::BatchId;
+
+use super::batch::CommandBatch;
+use super::thread::on_thread;
+use crate::api::batches::ItemValues;
+use crate::staging::content::Discard;
+use crate::staging::definition::Definition;
+use crate::staging::error::invalid;
+use crate::staging::part::{Part, expand_command};
+use crate::staging::submission::{Submission, withdraw};
+use crate::staging::warnings::WarningSink;
+
+/// The limit on [`DryRun::commands`].
+const COMMANDS_MAX: usize = 1_000;
+
+/// A builder for a batch that runs a command for each item, as `phalanx batch run` does.
+///
+/// The methods cover the common settings. For any other setting, a pipeline or a schedule, start from the
+/// [text of a batch file](Self::from_toml). Without a source of items, the command runs once. The futures of this type
+/// and of [`CommandBatch`] need a Tokio runtime.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_operator::CommandBatchBuilder;
+///
+/// # async fn example(batches: phalanx::Batches) -> Result<(), phalanx::BatchError> {
+/// let resize = CommandBatchBuilder::new(["convert", "{in}", "-resize", "200", "{out}"]);
+/// let batch = resize.each("photos").retries(2).submit(&batches).await?;
+/// let state = batch.save_files("thumbs").await?;
+/// assert_eq!(state, phalanx::BatchState::Succeeded);
+/// # Ok(()) }
+/// ```
+#[must_use = "nothing runs until the batch is submitted"]
+pub struct CommandBatchBuilder(Box<Definition>);
+
+/// The outcome of [`CommandBatchBuilder::dry_run`]. It omits the items that steps get from other steps.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct DryRun {
+    /// The number of items, including those whose results are cached.
+    pub items: u64,
+    /// The program and the arguments of the first 1,000 items.
+    pub commands: Vec<Vec<OsString>>,
+}
+
+impl CommandBatchBuilder {
+    /// Creates a builder for a program and its arguments. No shell is involved.
+    ///
+    /// The placeholders are those of `phalanx batch run`: `{}` is the item, `{in}` is its file, and `{out}` is a path for
+    /// its result.
+    pub fn new(command: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        let mut builder = Self(Box::default());
+        builder.0.form.command = command.into_iter().map(Into::into).collect();
+        builder
+    }
+
+    /// Parses the text of a batch file, whose keys are the flags of `phalanx batch run`. Paths are relative to the current
+    /// directory, and `params` overrides the file's parameters. The key `out` saves nothing: call
+    /// [`CommandBatch::save_files`].
+    ///
+    /// # Errors
+    /// Fails with the line of each invalid key or value.
+    pub fn from_toml(text: &str, params: &[(&str, &str)]) -> Result<Self, BatchError> {
+        Ok(Self(Box::new(Definition::parse("batch file", text.as_bytes(), &owned(params))?)))
+    }
+
+    /// Like [`from_toml`](Self::from_toml), but reads a file. All paths, including those that are set later, are relative
+    /// to the file's directory.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or invalid.
+    pub fn from_file(path: impl AsRef<Path>, params: &[(&str, &str)]) -> Result<Self, BatchError> {
+        Ok(Self(Box::new(Definition::read(path.as_ref(), &owned(params))?)))
+    }
+
+    /// Sets the name, which must be unique in the cluster. The default is a random one.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.0.form.name = Some(name.into());
+        self
+    }
+
+    /// Runs one item for each value.
+    pub fn items(mut self, values: impl IntoIterator<Item = impl ToString>) -> Self {
+        self.0.form.items = Some(values.into_iter().map(|it| ItemValues::One(it.to_string())).collect());
+        self
+    }
+
+    /// Runs one item for each regular file below a directory, and sends the file to the worker as `{in}`.
+    pub fn each(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.0.form.local.each = Some(directory.into());
+        self
+    }
+
+    /// Copies a file or directory into the working directory of every item. A relative path without `..` keeps its name
+    /// there, and any other path keeps its last component.
+    pub fn upload(mut self, path: impl Into<PathBuf>) -> Self {
+        self.0.form.local.upload.push(path.into());
+        self
+    }
+
+    /// Like [`upload`](Self::upload), for data that items only read. The items on a worker use one copy.
+    pub fn share(mut self, path: impl Into<PathBuf>) -> Self {
+        self.0.form.local.share.push(path.into());
+        self
+    }
+
+    /// Sets the resources that a worker reserves for each item. An item needs one core unless `needs` sets the cores.
+    #[allow(clippy::needless_pass_by_value, reason = "the signature of `BatchBuilder::needs`")]
+    pub fn needs(mut self, needs: Resources) -> Self {
+        self.0.form.needs.extend(needs.iter().map(|(name, amount)| (name.to_owned(), amount)));
+        self
+    }
+
+    /// After an out-of-memory kill, runs the item again with twice the memory that it [needs](Self::needs), up to `bytes`.
+    pub fn max_memory(mut self, bytes: u64) -> Self {
+        self.0.form.max_memory = Some(bytes);
+        self
+    }
+
+    /// Sets how often a failed item runs again. The default is 0.
+    pub fn retries(mut self, count: u32) -> Self {
+        self.0.form.retries = Some(count);
+        self
+    }
+
+    /// Turns warnings into failures. A warning about the input fails the submission, and one about a result fails the item.
+    pub fn strict(mut self) -> Self {
+        self.0.form.strict = true;
+        self
+    }
+
+    /// Sets the handler of the warnings during a submission or a dry run, such as that for a skipped symbolic link. By
+    /// default they are logged with `tracing`. [`CommandBatch::warnings`] returns the warnings about results.
+    pub fn on_warning(mut self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.0.warnings = WarningSink::new(handler);
+        self
+    }
+
+    /// Checks the batch, its local files, and that a worker could run it. Stores and runs nothing.
+    ///
+    /// # Errors
+    /// Fails if one of the checks does.
+    pub async fn dry_run(self, batches: &Batches) -> Result<DryRun, BatchError> {
+        let (batches, (id, name)) = (batches.clone(), self.identity());
+        on_thread(move || async move {
+            self.0.form.schedule().map_err(|error| self.0.locate(&error))?;
+            let mut run = DryRun { items: 0, commands: Vec::new() };
+            for part in self.prepare(id, &name).await? {
+                part.check(&batches, &self.0.warnings).await?;
+                part.visit_items::<BatchError>(self.0.form.open, |spec, command, index, item| {
+                    let words = expand_command(spec, command, index, item)?;
+                    if run.commands.len() < COMMANDS_MAX {
+                        run.commands.push(words.into_iter().map(OsString::from_vec).collect());
+                    }
+                    run.items += 1;
+                    Ok(())
+                })
+                .await?;
+            }
+            Ok(run)
+        })
+        .await
+    }
+
+    /// Stores the batch and its files in the cluster, and starts it. No item runs before all of them are stored.
+    ///
+    /// If the future is dropped earlier, the incomplete batch keeps its name until it expires or is removed.
+    ///
+    /// # Errors
+    /// Fails if the batch is invalid or refused, or if a file cannot be sent. After an outage the batch may exist all the
+    /// same. Use [`CommandBatch::attach`] to check.
+    pub async fn submit(self, batches: &Batches) -> Result<CommandBatch, BatchError> {
+        if self.0.form.every.is_some() {
+            return Err(invalid(
+                "the batch file sets `every`: call `schedule`, or remove the key to run it once",
+            ));
+        }
+        let ((id, name), start) = (self.identity(), Start { is_open: self.0.form.open });
+        self.send(batches.clone(), id, name.clone(), Some(start)).await?;
+        Ok(CommandBatch::new(batches, id, name))
+    }
+
+    /// Creates or updates the schedule that the batch file's key `every` describes. Local files are sent now, and every run
+    /// uses those copies.
+    ///
+    /// # Errors
+    /// Like [`submit`](Self::submit), and if the schedule is missing or invalid.
+    pub async fn schedule(self, batches: &Batches) -> Result<ScheduleStatus, BatchError> {
+        let schedule = self.0.form.schedule().map_err(|error| self.0.locate(&error))?;
+        let schedule =
+            schedule.ok_or_else(|| invalid("a schedule needs a batch file with the key `every`"))?;
+        let (id, _) = self.identity();
+        self.send(batches.clone(), id, format!("template-{id}"), None).await?;
+        batches.schedules().adopt(schedule, id).await
+    }
+
+    /// Returns a new ID, and the batch's name.
+    fn identity(&self) -> (BatchId, String) {
+        let id = BatchId(SystemEntropy::new().bits64());
+        (id, self.0.form.name.clone().unwrap_or_else(|| format!("batch-{id}")))
+    }
+
+    async fn prepare(&self, id: BatchId, name: &str) -> Result<Vec<Part>, BatchError> {
+        let out = self.0.form.local.out.as_ref().map(|out| self.0.directory.join(out));
+        self.0.prepare(name, id, out.as_deref(), &Discard).await
+    }
+
+    async fn send(
+        self,
+        batches: Batches,
+        id: BatchId,
+        name: String,
+        start: Option<Start>,
+    ) -> Result<(), BatchError> {
+        on_thread(move || async move {
+            let parts = self.prepare(id, &name).await?;
+            let mut submission = Submission::new(&batches, &self.0.warnings, id);
+            let sent = Box::pin(submission.send_all(parts, start)).await;
+            if sent.is_err() && submission.is_created {
+                withdraw(&batches, id).await;
+            }
+            sent
+        })
+        .await
+    }
+}
+
+impl fmt::Debug for CommandBatchBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommandBatchBuilder").field("name", &self.0.form.name).finish_non_exhaustive()
+    }
+}
+
+fn owned(params: &[(&str, &str)]) -> Vec<(String, String)> {
+    params.iter().map(|&(name, value)| (name.into(), value.into())).collect()
+}

@@ -1,0 +1,10 @@
+//! The public API for batches of commands.
+
+mod batch;
+mod builder;
+mod result;
+mod thread;
+
+pub use batch::CommandBatch;
+pub use builder::{CommandBatchBuilder, DryRun};
+pub use result::CommandResult;

@@ -1,0 +1,27 @@
+//! The client's side of a batch of commands: reading its items, sending its files, and saving its results.
+//!
+//! The CLI and [`CommandBatch`](crate::CommandBatch) share this code. Its futures read and write local files without
+//! yielding, so they must not run on an application's executor.
+//!
+//! This module is only for crates of this workspace at the same version. Its API is not stable.
+
+pub mod content;
+pub mod definition;
+pub mod directory;
+pub(crate) mod error;
+pub mod file_columns;
+pub mod lines;
+pub mod missing_inputs;
+pub mod part;
+pub mod pattern;
+mod records;
+pub mod requirements;
+pub mod source;
+pub mod submission;
+mod table;
+pub mod upload_overlay;
+pub mod upload_paths;
+pub mod uploads;
+pub mod uv;
+pub mod walk;
+pub mod warnings;

@@ -1,0 +1,132 @@
+//! A Rust program runs batches of commands, with local files in and out.
+
+use std::fs;
+use std::path::PathBuf;
+use std::sync::mpsc::sync_channel;
+
+use futures_util::TryStreamExt;
+use phalanx::{BatchErrorKind, BatchSettings, BatchState, Batches, Resources};
+use phalanx_operator::{CommandBatch, CommandBatchBuilder, CommandResult};
+use tempfile::TempDir;
+use tests::{soon, until};
+
+use super::fixture::{Fixture, policy};
+
+async fn start() -> (Fixture, Batches, TempDir) {
+    let directory = tempfile::tempdir().unwrap();
+    let fixture =
+        Fixture::start("commands-c", directory.path().into(), [("commands-w", policy(directory.path()))])
+            .await;
+    let batches = fixture.cluster.control("commands-c").batches();
+    (fixture, batches, directory)
+}
+
+fn write(directory: &TempDir, name: &str, text: &str) -> PathBuf {
+    let path = directory.path().join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(&path, text).unwrap();
+    path
+}
+
+async fn results(batch: &CommandBatch) -> Vec<CommandResult> {
+    let mut all: Vec<_> = soon("the batch ends", batch.results().await.unwrap().try_collect()).await.unwrap();
+    all.sort_by_key(|result| result.index);
+    all
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn files_go_in_and_out_and_a_failed_item_is_retried_with_a_new_script() {
+    let (fixture, batches, directory) = start().await;
+    let (path, large) = (|name: &str| directory.path().join(name), "x".repeat(600_000));
+    write(&directory, "inputs/empty", "");
+    write(&directory, "inputs/sub/large", &large);
+    let script =
+        write(&directory, "job.sh", "cat header $1 > $2; test -s $1 || { echo no data >&2; exit 3; }");
+    let builder = CommandBatchBuilder::new(["sh", "job.sh", "{in}", "{out}"])
+        .each(path("inputs"))
+        .upload(script)
+        .share(write(&directory, "header", "> "));
+    let batch = tokio::spawn(async move { builder.submit(&batches).await }).await.unwrap().unwrap();
+
+    assert_eq!(soon("the batch ends", batch.save_files(path("out"))).await, Ok(BatchState::Failed));
+    assert!(fs::read_to_string(path("out/sub/large")).unwrap() == format!("> {large}"));
+    assert!(!path("out/empty").exists());
+    let failed = results(&batch).await.remove(0);
+    assert_eq!((failed.values[0].to_str(), failed.exit_code), (Some("empty"), Some(3)));
+    assert_eq!(failed.stderr().await.unwrap(), "no data\n");
+    failed.save_files(path("partial")).await.unwrap();
+    assert_eq!(fs::read_to_string(path("partial/empty")).unwrap(), "> ");
+
+    batch.replace_files(&[write(&directory, "job.sh", "cat header header > $2")], &[]).await.unwrap();
+    batch.retry().await.unwrap();
+    assert_eq!(soon("the retry ends", batch.save_files(path("out"))).await, Ok(BatchState::Succeeded));
+    assert_eq!(fs::read_to_string(path("out/empty")).unwrap(), "> > ");
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dry_run_stores_nothing_and_warnings_reach_the_program() {
+    let (fixture, batches, directory) = start().await;
+    let input = write(&directory, "inputs/a", "");
+    std::os::unix::fs::symlink("a", input.with_file_name("link")).unwrap();
+    let builder = || {
+        CommandBatchBuilder::new(["/bin/echo", "{in}", "{out}"]).name("echo").each(input.parent().unwrap())
+    };
+    let (sender, warnings) = sync_channel(8);
+    let run = builder()
+        .on_warning(move |text| sender.send(text.to_owned()).unwrap())
+        .dry_run(&batches)
+        .await
+        .unwrap();
+    assert_eq!(run.commands, [["/bin/echo", "./in/a", "./out/a"]]);
+    assert!(warnings.try_recv().unwrap().contains("skipping 1 symbolic link"));
+    let refusal = async |builder: CommandBatchBuilder| builder.submit(&batches).await.unwrap_err().kind();
+    assert_eq!(refusal(builder().strict()).await, BatchErrorKind::Invalid);
+    // The memory can double only if the items need some.
+    assert_eq!(refusal(builder().max_memory(1 << 30)).await, BatchErrorKind::Invalid);
+    assert_eq!(refusal(builder().needs(Resources::new().cores(1e5))).await, BatchErrorKind::Unschedulable);
+
+    let batch = builder().submit(&batches).await.unwrap();
+    assert_eq!(refusal(builder()).await, BatchErrorKind::Conflict);
+    assert!(results(&batch).await[0].warning.is_some(), "the item has written no file");
+    assert_eq!(batch.warnings().await.unwrap().len(), 1);
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_file_runs_as_a_pipeline_or_a_schedule() {
+    const STEPS: &str = "
+        name = 'greet'
+        params.word = 'hello'
+        steps.names.command = ['/bin/echo', 'Ada']
+        steps.greetings = { each-line = 'names', command = ['/bin/echo', '{params.word}', '{}'] }";
+    let (fixture, batches, directory) = start().await;
+    let builder = CommandBatchBuilder::from_toml(STEPS, &[("word", "hi")]).unwrap();
+    let pipeline = builder.submit(&batches).await.unwrap();
+    assert_eq!(soon("the pipeline ends", pipeline.wait()).await, Ok(BatchState::Succeeded));
+    assert!(pipeline.results().await.is_err());
+    let step = CommandBatch::attach(&batches, "greet:greetings").await.unwrap();
+    assert_eq!(results(&step).await[0].stdout().await.unwrap(), "hi Ada\n");
+    pipeline.remove().await.unwrap();
+
+    let file = write(&directory, "nightly.toml", &format!("every = '30 2 * * *'{STEPS}"));
+    let builder = || CommandBatchBuilder::from_file(&file, &[]).unwrap();
+    assert!(builder().submit(&batches).await.is_err());
+    assert_eq!(builder().schedule(&batches).await.unwrap().schedule.name, "greet");
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_item_shows_its_output_and_can_be_cancelled() {
+    let (fixture, batches, _directory) = start().await;
+    let builder = CommandBatchBuilder::new(["sh", "-c", "echo $0; exec sleep 600", "{}"]).items([7]);
+    let batch = builder.submit(&batches).await.unwrap();
+    until("the output arrives", async || {
+        batch.live_output(0).await.unwrap().is_some_and(|[out, _]| out == "7\n")
+    })
+    .await;
+    assert!(batch.set(BatchSettings::new().max_memory(1 << 30)).await.is_err(), "the item needs no memory");
+    assert_eq!(batch.cancel_items(&[0]).await.unwrap(), [0]);
+    assert_eq!(results(&batch).await[0].exit_code, None);
+    fixture.cluster.shutdown().await;
+}
