@@ -116,6 +116,11 @@ impl Origins {
         self.members.iter().all(|(node, one)| *node == self.own.node || one.removed_at.is_some())
     }
 
+    /// Returns whether the roster has exactly one other node.
+    pub(crate) fn is_pair(&self) -> bool {
+        self.members.values().filter(|member| member.removed_at.is_none()).take(3).count() == 2
+    }
+
     pub(crate) fn has_roster(&self) -> bool {
         self.has_roster
     }

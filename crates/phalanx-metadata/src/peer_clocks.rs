@@ -3,7 +3,7 @@
 //! A wall clock may jump by hours and come back. The median of all clocks is then taken as correct. If most
 //! clocks agree, the median is one of them, and otherwise it is at least not the furthest off. This node uses
 //! the median until its own clock agrees again, so that its writes get correct timestamps. With only two
-//! clocks, the correct one cannot be determined.
+//! clocks, the correct one cannot be determined, so both nodes take their timestamps from the later one.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -99,7 +99,7 @@ impl PeerClocks {
     }
 
     /// Returns how far the median of the peers' clocks is ahead of the local one.
-    fn median(&self, now: Instant, unix_ms: u64) -> Option<i64> {
+    pub(crate) fn median(&self, now: Instant, unix_ms: u64) -> Option<i64> {
         let mut ahead: Vec<i64> = self.ahead(now, unix_ms).collect();
         let median = ahead.len() / 2;
         (!ahead.is_empty()).then(|| *ahead.select_nth_unstable(median).1)

@@ -324,7 +324,7 @@ impl Metadata {
         match self.replica.apply(delta) {
             Ok(()) => {
                 for wire in &delta.records {
-                    self.clock.observe(self.unix_ms, &wire.record(&delta.origin).timestamp);
+                    self.clock.observe(self.timestamp_ms, &wire.record(&delta.origin).timestamp);
                 }
                 Ok(Applied::Changed)
             }
@@ -337,7 +337,7 @@ impl Metadata {
     fn check_records(&self, delta: &Delta) -> Result<(), Refused> {
         for wire in &delta.records {
             let origin = || delta.origin.clone();
-            let ahead_ms = wire.record(&delta.origin).timestamp.unix_ms.saturating_sub(self.unix_ms);
+            let ahead_ms = wire.record(&delta.origin).timestamp.unix_ms.saturating_sub(self.timestamp_ms);
             match self.replica.rule(wire.key.table()) {
                 Some(Rule::Single) if !wire.key.belongs_to(&delta.origin.node) => {
                     return Err(Refused::NotItsKey { origin: origin(), key: wire.key.clone() });

@@ -85,6 +85,6 @@ impl Metadata {
     pub fn observe(&mut self, now: Instant, unix_ms: u64, time: (u64, u32)) {
         self.tick(now, unix_ms);
         let timestamp = Stamp { unix_ms: time.0, counter: time.1, writer: self.boot.node.clone() };
-        self.clock.observe(self.unix_ms, &timestamp);
+        self.clock.observe(self.timestamp_ms, &timestamp);
     }
 }

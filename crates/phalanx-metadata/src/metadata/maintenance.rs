@@ -155,7 +155,7 @@ impl Metadata {
                 self.records_dropped += 1;
                 continue;
             }
-            self.clock.observe(self.unix_ms, &record.timestamp);
+            self.clock.observe(self.timestamp_ms, &record.timestamp);
             self.append(&key, record);
         }
     }
@@ -171,7 +171,7 @@ impl Metadata {
 
     /// Returns whether a timestamp is so far in the future that peers may reject it.
     fn is_ahead(&self, unix_ms: u64) -> bool {
-        unix_ms > self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX)
+        unix_ms > self.timestamp_ms.saturating_add(WRITE_AHEAD_MS_MAX)
     }
 
     /// Returns whether other clocks have confirmed the time that this node uses.
@@ -185,6 +185,10 @@ impl Metadata {
     /// until real time reached those timestamps, peers would reject this node's log and no node could
     /// overwrite the records.
     pub(super) fn correct_timestamps(&mut self) {
+        if self.has_followed_peer && self.is_time_confirmed() {
+            self.has_followed_peer = false;
+            self.adopt_future_logs();
+        }
         if !self.is_ahead(self.latest_unix_ms) || !self.is_time_confirmed() || planted!("own-clock-only") {
             return;
         }
@@ -204,6 +208,30 @@ impl Metadata {
         self.clock.rewind(self.unix_ms);
         self.origin_ms_max = self.origin_ms;
         self.latest_unix_ms = self.unix_ms.saturating_add(WRITE_AHEAD_MS_MAX);
+    }
+
+    /// Replaces the logs that this node has accepted by a peer's wrong clock with copies of their winning records.
+    /// Otherwise their older records would beat this node's corrected ones. A peer that still runs corrects its
+    /// log itself.
+    fn adopt_future_logs(&mut self) {
+        let is_future = |(key, record): (&Key, &Record)| {
+            self.replica.rule(key.table()) == Some(Rule::LastWriter)
+                && self.is_ahead(record.timestamp.unix_ms)
+        };
+        let others = self.replica.logs().iter().filter(|(origin, _)| **origin != self.boot);
+        let future = others.filter(|(_, log)| log.records().any(is_future));
+        for origin in future.map(|(origin, _)| origin.clone()).collect::<Vec<_>>() {
+            let is_running = self.origins.live().contains(&origin.node)
+                && self.origins.retention(self.now, &origin) == Retention::Present;
+            if is_running {
+                self.has_followed_peer = true;
+            } else {
+                self.take_over(&origin, true);
+                self.replica.drop_log(&origin);
+            }
+        }
+        // The hybrid clock needs a correction even if this node has written nothing.
+        self.latest_unix_ms = self.latest_unix_ms.max(self.clock.last().0);
     }
 
     /// Compacts the local log.

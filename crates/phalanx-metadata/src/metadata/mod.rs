@@ -12,7 +12,7 @@ use bytes::Bytes;
 use phalanx_base::{Boot, NodeId, planted};
 
 use crate::changes::MetadataEvent;
-use crate::clock::HybridClock;
+use crate::clock::{HybridClock, WRITE_AHEAD_MS_MAX};
 use crate::config::{MetadataConfig, Rule};
 use crate::error::WriteError;
 use crate::origins::Origins;
@@ -141,6 +141,11 @@ pub struct Metadata {
     /// The wall-clock time that this node uses. It comes from the local clock, unless most nodes' clocks
     /// agree on a different time.
     unix_ms: u64,
+    /// The time for issuing and checking timestamps. It equals `unix_ms`, unless the clock of this node's only
+    /// peer is far ahead. That clock may be the wrong one, so nothing expires by this time.
+    timestamp_ms: u64,
+    /// Whether `timestamp_ms` has followed the peer's clock since the time was last confirmed.
+    has_followed_peer: bool,
     /// The time of the local wall clock.
     wall_unix_ms: u64,
     /// An upper bound on the timestamps of the last-writer-wins records in this node's log. It is tracked
@@ -180,6 +185,8 @@ impl Metadata {
             compact_at: now + maintenance::COMPACT_INTERVAL,
             now,
             unix_ms,
+            timestamp_ms: unix_ms,
+            has_followed_peer: false,
             wall_unix_ms: unix_ms,
             latest_unix_ms: 0,
             origin_ms: i64::MIN,
@@ -413,7 +420,11 @@ impl Metadata {
     fn tick(&mut self, now: Instant, unix_ms: u64) {
         self.advance(now);
         (self.wall_unix_ms, self.unix_ms) = (unix_ms, self.time(unix_ms));
-        let origin_ms = self.clocks.origin_ms(self.now, self.unix_ms);
+        let lead_ms = self.origins.is_pair().then(|| self.clocks.median(self.now, self.unix_ms)).flatten();
+        let lead_ms = lead_ms.filter(|lead_ms| *lead_ms > WRITE_AHEAD_MS_MAX as i64);
+        self.timestamp_ms = self.unix_ms.saturating_add_signed(lead_ms.unwrap_or(0));
+        self.has_followed_peer |= lead_ms.is_some();
+        let origin_ms = self.clocks.origin_ms(self.now, self.timestamp_ms);
         if !peer_clocks::agree(origin_ms, self.origin_ms) {
             // Logs that were rejected for their timestamps may be acceptable now.
             self.peers.clear_declined();
@@ -508,9 +519,9 @@ impl Metadata {
     fn write(&mut self, key: &Key, order: Option<Order>, content: Content) -> Result<Stamp, WriteError> {
         let rule = self.check_write(key, order, &content)?;
         if let Some((_, winner)) = self.replica.winner(key) {
-            self.clock.observe(self.unix_ms, &winner.timestamp);
+            self.clock.observe(self.timestamp_ms, &winner.timestamp);
         }
-        let timestamp = self.clock.tick(self.unix_ms);
+        let timestamp = self.clock.tick(self.timestamp_ms);
         let record = Record { timestamp: timestamp.clone(), order: order.unwrap_or_default(), content };
         let beaten = self.replica.winner(key).is_some_and(|(origin, winner)| {
             record.compare(&self.boot, winner, origin, rule) == Ordering::Less

@@ -188,21 +188,41 @@ fn node_with_a_wrong_clock_gets_in_sync_with_its_peers() {
     }
 }
 
-/// In a cluster of two nodes whose clocks disagree, there is no majority to decide which clock is right. The
-/// node with the wrong clock must stay out of sync until that clock is corrected.
+/// Two nodes cannot decide which clock is right, but must replicate before and after its correction.
 #[test]
-fn node_that_rejects_its_only_peer_for_skew_is_not_in_sync_until_the_clock_is_set() {
-    let (mut cluster, key) = (cluster(2), key("jobs", "1"));
-    set(&mut cluster, "b", &key, "before");
-    cluster.kill("a");
-    cluster.start("a", 2, -16 * HOUR_MS);
-    cluster.notify();
-    cluster.run_for(LISTEN * 6);
-    assert!(!cluster.core("a").is_whole() && cluster.core("b").is_whole());
-    assert!(cluster.core("a").has_asked(), "the node must stop waiting and work with the data that it has");
-    cluster.set_clock("a", 0);
-    cluster.run_for(Duration::from_secs(5));
-    assert!(cluster.core("a").is_whole() && all_see(&cluster, &key, "before"), "{}", cluster.describe());
+fn pair_replicates_although_its_clocks_differ() {
+    for (hours, restarts) in [(-16, false), (-16, true), (16, false), (16, true)] {
+        let (mut cluster, keys) = (cluster(2), ["0", "1", "2"].map(|name| key("jobs", name)));
+        set(&mut cluster, "b", &keys[0], "before");
+        cluster.kill("a");
+        cluster.start("a", 2, hours * HOUR_MS);
+        cluster.notify();
+        cluster.run_for(LISTEN * 6);
+        assert!(cluster.core("a").is_whole() && cluster.core("b").is_whole());
+        assert!(cluster.core("a").clock_ahead_ms().is_some());
+        let write_in_turns = |cluster: &mut Cluster| {
+            for (node, key) in [("a", &keys[1]), ("b", &keys[1]), ("b", &keys[2]), ("a", &keys[2])] {
+                set(cluster, node, key, node);
+                cluster.run_for(Duration::from_secs(1));
+                assert!(all_see(cluster, key, node), "{hours} h, {restarts}: {}", cluster.describe());
+            }
+        };
+        write_in_turns(&mut cluster);
+        if restarts {
+            let stored = cluster.with("a", |core, _, unix_ms| core.snapshot(unix_ms));
+            cluster.kill("a");
+            cluster.start("a", 3, 0);
+            cluster.with("a", |core, now, unix_ms| core.restore(now, unix_ms, &stored)).unwrap();
+            cluster.notify();
+        }
+        cluster.set_clock("a", 0);
+        cluster.run_for(Duration::from_secs(90));
+        for (key, expected) in keys.iter().zip(["before", "b", "a"]) {
+            assert!(all_see(&cluster, key, expected), "{hours} h, {restarts}: {}", cluster.describe());
+            assert!(cluster.core("b").value(key).unwrap().stamp.unix_ms <= cluster.unix_ms(&id("b")));
+        }
+        write_in_turns(&mut cluster);
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -47,6 +47,9 @@ fn write_from_a_clock_far_ahead_is_rejected_and_reported() {
     let mut cluster = Cluster::new(config(), 1);
     cluster.start("a", 1, 0);
     cluster.start("b", 1, 2 * 3_600_000);
+    // A pair would follow the later clock.
+    cluster.start("c", 1, 0);
+    cluster.kill("c");
     cluster.notify();
     set(&mut cluster, "b", "mine");
     set(&mut cluster, "a", "mine");
