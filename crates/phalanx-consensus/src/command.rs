@@ -129,16 +129,30 @@ pub(crate) enum Command {
     RemoveVoter(RaftId),
     /// Makes each replica announce the hash of its map.
     Compare,
+    /// Chooses this history, and orders that decision after one with this time.
+    Overrule(u64),
+    Inventory(Inventory),
 }
 
 impl Command {
     pub(crate) fn needs_epochs(&self) -> bool {
-        matches!(self, Self::MakeStrict | Self::Keep(_) | Self::RemoveVoter(_) | Self::Compare)
+        matches!(
+            self,
+            Self::MakeStrict
+                | Self::Keep(_)
+                | Self::RemoveVoter(_)
+                | Self::Compare
+                | Self::Overrule(_)
+                | Self::Inventory(_)
+        )
     }
 
     /// Returns whether the command resolves a fork or lets a node join, and so is accepted while other writes are refused.
     pub(crate) fn may_unblock(&self) -> bool {
-        matches!(self, Self::Keep(_) | Self::Absorb(_) | Self::Import(_))
+        matches!(
+            self,
+            Self::Keep(_) | Self::Absorb(_) | Self::Overrule(_) | Self::Import(_) | Self::Inventory(_)
+        )
     }
 }
 
@@ -160,6 +174,20 @@ pub(crate) struct Import {
     pub(crate) is_first: bool,
     pub(crate) rows: Vec<Row>,
     pub(crate) merge: Option<Merge>,
+}
+
+/// All root keys in one range of a replica that has dropped tombstones since the fork. The winning group infers the
+/// deletions from the missing keys, and adds them to the staged [`Import`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) source: String,
+    /// The winner's epoch for which `shared_revision` was computed. A restored leader lacks it, and reuses revisions.
+    pub(crate) epoch: u64,
+    pub(crate) shared_revision: u64,
+    /// The first key of the range, and of the next range if there is one.
+    pub(crate) start: String,
+    pub(crate) end: Option<String>,
+    pub(crate) roots: BTreeSet<String>,
 }
 
 /// The parameters of an import's last chunk.

@@ -8,6 +8,7 @@ use crate::command::{Ballot, LogEntry, Outcome, Proposal};
 use crate::rules::announcement::{Announcement, Extra};
 use crate::rules::group::{GroupId, Position, RaftId};
 use crate::rules::history::Outline;
+use crate::rules::tally::Tally;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {
@@ -52,6 +53,7 @@ pub(crate) enum Request {
         to: RaftId,
         rpc: Rpc,
         log: Outline,
+        tally: Option<Tally>,
     },
 }
 
@@ -144,6 +146,8 @@ pub(crate) enum Response {
     },
     /// Like `Done`, for an append with epochs. The member has sent no read or write lately, so it awaits no commit.
     DoneAndPassive,
+    /// The append was refused, because its [`Tally`] has decreased.
+    SenderReverted,
 }
 
 /// The reason why a request got no response.

@@ -1,5 +1,6 @@
 //! The commands with which an operator creates, checks and chooses a history.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
@@ -11,14 +12,34 @@ use crate::error::{HistoryError, StateError};
 use crate::handle::Consensus;
 use crate::message::{Request, Response};
 use crate::network::REQUEST_TIMEOUT;
-use crate::rules::anchor::Lineage;
+use crate::rules::anchor::{Anchor, Lineage};
 use crate::rules::group::GroupId;
 use crate::transaction::Transaction;
 
 /// How long a comparison waits for the hashes of the other replicas.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// How far a follower's decision may be ahead of this history's: about 280 years. A false anchor therefore cannot use
+/// up the range of times.
+const WITNESS_AHEAD_MS_MAX: u64 = 1 << 43;
+
 impl Consensus {
+    /// Records the anchor of a worker or a login. Its holder then accepts the next decision that an operator makes on
+    /// this node, whatever the clocks show.
+    pub fn witness(&self, anchor: Option<Anchor>) {
+        let limit = self.shared.storage.header().borrow().history.decided_ms + WITNESS_AHEAD_MS_MAX;
+        if let Some(anchor) = anchor.filter(|anchor| anchor.decided_ms <= limit) {
+            self.shared.witnessed_ms.fetch_max(anchor.decided_ms, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns the command that orders a decision after those of other histories, unless it is known to be later.
+    pub(crate) fn overrule(&self) -> Option<Command> {
+        let witnessed_ms = self.shared.witnessed_ms.load(Ordering::Relaxed);
+        let is_later = witnessed_ms >= self.shared.storage.header().borrow().history.decided_ms.max(1);
+        (is_later && self.has_epochs()).then_some(Command::Overrule(witnessed_ms))
+    }
+
     /// Returns this node's knowledge of the history. It changes before requests reach a new leader or group.
     #[must_use]
     pub fn lineage(&self) -> watch::Receiver<Lineage> {
@@ -120,7 +141,8 @@ impl Consensus {
     }
 
     /// Sends commands straight to the leader, because the queue of writes is blocked until they take effect.
-    async fn decide(&self, commands: Vec<Command>) -> Result<(), StateError> {
+    async fn decide(&self, mut commands: Vec<Command>) -> Result<(), StateError> {
+        commands.extend(self.overrule());
         let route = self.shared.route.borrow().facts.clone();
         let (leader, group) = route.leader.zip(route.group).ok_or_else(|| self.local_status().no_quorum())?;
         let proposal = Proposal { client: self.shared.entropy.bits64(), sequence: 1, commands };

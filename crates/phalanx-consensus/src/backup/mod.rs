@@ -231,6 +231,10 @@ impl Consensus {
         let Upload { decoder, chunk, .. } = *self.upload(cursor)?;
         let info = decoder.finish()?;
         let revision = self.commit_chunk(Restore { finish: Some((info.revision, rules)), ..chunk }).await?;
+        if let Some(command) = self.overrule() {
+            // The map has changed, so only a repeated restore completes this one.
+            self.execute(command).await.map_err(|_| StateError::Unknown)?;
+        }
         // A login that has refused this history accepts it once the driver has published the restore.
         self.shared.wake.notify_one();
         Ok((info, revision))

@@ -30,7 +30,7 @@ use crate::command::Command;
 use crate::error::{HistoryError, RecoverError, StateError};
 use crate::message::{Bulletin, Request, RequestError, Response};
 use crate::network::{Client, ControlNodes, Network};
-use crate::raft::Progress;
+use crate::raft::{HEARTBEAT_MS, Progress};
 use crate::rules::anchor::Lineage;
 use crate::rules::announcement::{Announcement, Standing};
 use crate::rules::group::{Group, GroupId};
@@ -58,9 +58,6 @@ const ELECTION_OVERDUE: Duration = Duration::from_secs(4);
 /// The time limit for handing over this node's duties.
 const DEPART_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The timeout of an exchange of announcements.
-const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The delay before a failed import is repeated.
 const IMPORT_RETRY: Duration = Duration::from_millis(500);
 
@@ -71,8 +68,8 @@ const COMPACT_BYTES_MIN: u64 = 32 << 10;
 /// The interval at which the leader compares the replicas, if the state has changed.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(600);
 
-/// A voter without a leader stretches its timeouts by [`SLOW_SCALE`] if the round-trip time is above this range, and
-/// restores them if it is below.
+/// A voter without a leader stretches its timeouts by at least [`SLOW_SCALE`] if the round-trip time is above this
+/// range, and restores them if it is below.
 const SLOW_ROUND_TRIP: std::ops::Range<Duration> = Duration::from_millis(200)..Duration::from_millis(400);
 const SLOW_SCALE: u32 = 4;
 
@@ -95,7 +92,7 @@ pub struct Settings {
     pub quota: u64,
     /// The factor by which the heartbeat interval and the timeouts that depend on it are stretched.
     pub time_scale: u32,
-    /// The place of the node's database.
+    /// The disk that stores the node's database.
     pub disk: Arc<dyn Disk>,
     /// The in-memory copy of the framework's keys.
     pub mirror: Option<Arc<dyn Mirror>>,
@@ -136,6 +133,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         wake: Default::default(),
         wants_group: Default::default(),
         handover_epoch: Default::default(),
+        witnessed_ms: Default::default(),
         contact: Default::default(),
         requested_at: Default::default(),
     });
@@ -332,6 +330,9 @@ impl Driver {
         if self.replica.failure.as_ref().is_some_and(|failure| failure.retry_at <= Instant::now()) {
             self.replica.open(false).await;
         }
+        if self.replica.member.as_ref().is_some_and(|(member, _)| member.is_reverted()) {
+            self.abdicate().await;
+        }
         self.observe();
         while self.step().await {
             self.observe();
@@ -348,6 +349,23 @@ impl Driver {
             .is_some_and(|(deadline, _)| *deadline <= Instant::now() || self.may_depart())
         {
             let _ = self.departure.take().map(|(_, reply)| reply.send(()));
+        }
+    }
+
+    /// Gives up the membership of a leader that has forgotten messages that it sent.
+    async fn abdicate(&mut self) {
+        tracing::warn!(
+            "this node has forgotten writes to the cluster state, as after resuming from a memory snapshot; \
+             giving up its lead and its vote"
+        );
+        match self.replica.group().filter(|_| self.own.announcement.extra.is_sole_voter) {
+            // A sole voter may have acknowledged writes since, and no epoch shows where its log diverges.
+            Some(mut group) => {
+                group.detach(0);
+                let (id, formed_ms) = (self.shared.entropy.bits64(), group.formed_ms + 1);
+                self.replica.secede(Group { id, formed_ms, is_quorum: group.is_strict, ..group }).await;
+            }
+            None => self.replica.detach().await,
         }
     }
 
@@ -440,6 +458,7 @@ impl Driver {
             is_strict: (is_empty && self.own.announcement.extra.is_strict_node)
                 || replaces.as_ref().is_some_and(|lost| lost.is_strict),
             is_ordered,
+            witnessed_ms: self.shared.witnessed_ms.load(Ordering::Relaxed),
             replaces,
         };
         self.export_error = None;
@@ -506,7 +525,12 @@ impl Driver {
             self.peers.measure(name, Instant::now());
         }
         let scale = match self.round_trip() {
-            Some(time) if time > SLOW_ROUND_TRIP.end => SLOW_SCALE.max(self.time_scale_min),
+            Some(time) if time > SLOW_ROUND_TRIP.end => {
+                // A heartbeat interval covers the round trip. Jitter around a boundary must not keep restarting Raft.
+                let heartbeats = time.as_millis().div_ceil(HEARTBEAT_MS.into()) as u32;
+                let needed = heartbeats.next_power_of_two().max(SLOW_SCALE).max(self.time_scale_min);
+                self.shared.time_scale.load(Ordering::Relaxed).clamp(needed, needed * 2)
+            }
             Some(time) if !time.is_zero() && time < SLOW_ROUND_TRIP.start => self.time_scale_min,
             _ => return,
         };
@@ -606,12 +630,12 @@ impl Driver {
 
     fn announce(&mut self) {
         let number = self.own.number;
-        for to in self.peers.start_exchanges(number, Instant::now()) {
+        for (to, limit) in self.peers.start_exchanges(number, Instant::now()) {
             let request = match self.peers.get(to.node.as_str()).is_some_and(|peer| peer.is_outdated) {
                 true => Request::Announce(self.own.clone().into()),
                 false => Request::AnnounceHistory(self.own.clone().split()),
             };
-            let response = self.shared.client.request(&to.node, &request, EXCHANGE_TIMEOUT);
+            let response = self.shared.client.request(&to.node, &request, limit);
             self.exchanges.push(Box::pin(async move { (to, number, response.await) }));
         }
     }

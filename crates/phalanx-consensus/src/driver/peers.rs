@@ -19,6 +19,9 @@ pub(super) const GONE_AFTER: Duration = Duration::from_secs(30);
 /// The bounds of the backoff after a failed exchange.
 const BACKOFF: std::ops::Range<Duration> = Duration::from_millis(20)..Duration::from_secs(1);
 
+/// The bounds of the timeout of an exchange, which is twice the duration of the previous one.
+const TIMEOUT: std::ops::Range<Duration> = Duration::from_secs(2)..Duration::from_secs(8);
+
 /// The interval at which a voter without a leader measures the round-trip time.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -51,6 +54,7 @@ pub(super) struct Peer {
     /// The earliest time for the next exchange, or `None` while one is in flight.
     send_at: Option<Instant>,
     backoff: Duration,
+    timeout: Duration,
 }
 
 impl Peer {
@@ -69,6 +73,7 @@ impl Peer {
             sent: 0,
             send_at,
             backoff,
+            timeout: TIMEOUT.start,
         }
     }
 
@@ -194,8 +199,9 @@ impl Peers {
         true
     }
 
-    /// Returns the nodes to which announcement `number` must be sent now, and marks those exchanges as in flight.
-    pub(super) fn start_exchanges(&mut self, number: u64, now: Instant) -> Vec<Boot> {
+    /// Returns the nodes to which announcement `number` must be sent now, each with a timeout, and marks those
+    /// exchanges as in flight.
+    pub(super) fn start_exchanges(&mut self, number: u64, now: Instant) -> Vec<(Boot, Duration)> {
         let due = self.peers.iter_mut().filter(|(_, peer)| peer.needs_exchange(number));
         due.filter_map(|(name, peer)| {
             peer.send_at.take_if(|at| *at <= now)?;
@@ -204,7 +210,7 @@ impl Peers {
                 return None;
             }
             (peer.started_at, peer.is_measured) = (now, true);
-            Some(Boot { node: name.clone(), generation: peer.generation })
+            Some((Boot { node: name.clone(), generation: peer.generation }, peer.timeout))
         })
         .collect()
     }
@@ -232,6 +238,7 @@ impl Peers {
         };
         let Some(peer) = self.current(to) else { return };
         peer.is_outdated |= is_outdated;
+        peer.timeout = ((now - peer.started_at) * 2).clamp(TIMEOUT.start, TIMEOUT.end);
         if is_recorded {
             peer.round_trips = [now - peer.started_at, peer.round_trips[0], peer.round_trips[1]];
             (peer.sent, peer.send_at, peer.backoff) = (peer.sent.max(number), Some(now), BACKOFF.start);

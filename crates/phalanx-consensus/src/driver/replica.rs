@@ -23,6 +23,9 @@ use crate::storage::{Result, Storage, StorageError, Writer, checkpoint};
 /// The bounds of the backoff between attempts to use a failed disk. Each attempt checks the whole file.
 const REOPEN_BACKOFF: std::ops::Range<Duration> = Duration::from_secs(1)..Duration::from_secs(10);
 
+/// Within those bounds, the backoff is this multiple of the time that the last check took.
+const REOPEN_COST_FACTOR: u32 = 50;
+
 pub(super) struct Replica {
     shared: Arc<Shared>,
     /// The handle whose clones the current member writes through.
@@ -33,6 +36,8 @@ pub(super) struct Replica {
     pub(super) failure: Option<Failure>,
     /// The wall-clock time at which the node found damage that it has yet to report.
     pub(super) damaged_at: Option<u64>,
+    /// The duration of the last attempt to open the database.
+    open_time: Duration,
 }
 
 /// A lasting storage error.
@@ -40,7 +45,6 @@ pub(super) struct Failure {
     pub(super) error: StorageError,
     pub(super) state: StorageState,
     pub(super) retry_at: Instant,
-    backoff: Duration,
 }
 
 impl Replica {
@@ -52,6 +56,7 @@ impl Replica {
             member: None,
             failure: None,
             damaged_at: None,
+            open_time: Duration::ZERO,
         }
     }
 
@@ -66,11 +71,14 @@ impl Replica {
     pub(super) async fn open(&mut self, discards: bool) {
         self.stop();
         let (me, must_probe) = (self.shared.client.me.clone(), self.failure.is_some());
+        let began_at = Instant::now();
         let opened = self.storage.run(move |storage| {
             storage.reopen(discards)?;
             Ok((storage.read(identity::read)?, storage.read(checkpoint::has_loss)?))
         });
-        match opened.await {
+        let opened = opened.await;
+        self.open_time = began_at.elapsed();
+        match opened {
             Ok((identity, has_loss)) => {
                 if has_loss && self.damaged_at.is_none() {
                     tracing::error!(
@@ -93,7 +101,10 @@ impl Replica {
         }
         match self.identity.as_ref().filter(|identity| identity.node != me) {
             Some(copied) => {
-                tracing::warn!(from = %copied.node, "the cluster state on disk belongs to another node name; rejoining with it");
+                tracing::warn!(
+                    from = %copied.node,
+                    "the cluster state on disk was written under another node name; rejoining with that state"
+                );
                 self.detach().await;
             }
             None => self.resume().await,
@@ -121,9 +132,8 @@ impl Replica {
         if self.failure.is_none() {
             tracing::error!(%error, "cannot use this node's replica of the cluster state; retrying");
         }
-        let backoff = self.failure.as_ref().map_or(REOPEN_BACKOFF.start, |last| last.backoff * 2);
-        let backoff = backoff.min(REOPEN_BACKOFF.end);
-        self.failure = Some(Failure { error, state, retry_at: Instant::now() + backoff, backoff });
+        let backoff = (self.open_time * REOPEN_COST_FACTOR).clamp(REOPEN_BACKOFF.start, REOPEN_BACKOFF.end);
+        self.failure = Some(Failure { error, state, retry_at: Instant::now() + backoff });
     }
 
     pub(super) async fn detach(&mut self) {
@@ -270,8 +280,8 @@ pub(super) async fn import(
         let source = shared.client.me.to_string();
         let (chunk, rest) =
             shared.storage.run(move |_| Ok((export.next_chunk(source)?, export))).await.ok()?;
-        let is_last = chunk.merge.is_some();
-        let proposal = Proposal { client, sequence, commands: vec![Command::Import(chunk)] };
+        let is_last = matches!(&chunk, Command::Import(import) if import.merge.is_some());
+        let proposal = Proposal { client, sequence, commands: vec![chunk] };
         match shared.request(&leader, Request::Propose { group, proposal }).await.ok()? {
             Response::Committed { outcomes, .. } if outcomes.is_empty() => return None,
             Response::Committed { .. } if is_last => break,

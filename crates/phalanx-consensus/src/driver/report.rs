@@ -1,6 +1,7 @@
 //! Publishes the driver's view: the route of requests, and the status that operators see.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use phalanx_base::NodeId;
 
@@ -39,6 +40,9 @@ impl Driver {
             is_blocked: obstacle.is_some(),
             compared: members.map(|node| Some(node.extra.history.compared?.0)).min().flatten(),
         };
+        for node in situation.nodes.values().chain(situation.forks.iter().map(|(_, node, _)| node)) {
+            self.shared.witnessed_ms.fetch_max(node.extra.history.decided_ms, Ordering::Relaxed);
+        }
         let failing = situation.nodes.iter().filter(|(_, node)| !node.is_healthy());
         let lenient = situation.nodes.iter().filter(|(_, node)| !node.extra.is_strict_node);
         let status = StateStatus {
@@ -84,7 +88,7 @@ impl Driver {
         let failure = self.replica.failure.as_ref().map(|failure| failure.error.to_string());
         let hang = || self.is_hung.then(|| format!("its disk has not completed a write for {HUNG_AFTER:?}"));
         let export =
-            self.export_error.as_ref().map(|error| format!("cannot save it before it is replaced: {error}"));
+            self.export_error.as_ref().map(|error| format!("cannot save the outgoing replica: {error}"));
         failure.or_else(hang).or(export)
     }
 

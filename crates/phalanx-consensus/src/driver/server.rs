@@ -16,6 +16,7 @@ use crate::network::REQUEST_TIMEOUT;
 use crate::raft::{Member, NotCommitted};
 use crate::rules::group::{GroupId, RaftId};
 use crate::rules::history::{Admission, Outline};
+use crate::rules::tally::Tally;
 
 /// The time without reads and writes after which a member lets the leader delay its commit notices.
 const PASSIVE_AFTER: Duration = Duration::from_millis(200);
@@ -42,11 +43,11 @@ impl Shared {
                     self.ask(|reply| Input::Announced(Bulletin::joined(*whole).into(), reply)).await;
                 response.or(Some(Response::Unknown))
             }
-            Request::RaftWithEpochs { from, group, to, rpc, log } => {
-                self.serve_raft(from, (group, to), rpc, log).await
+            Request::RaftWithEpochs { from, group, to, rpc, log, tally } => {
+                self.serve_raft(from, (group, to), rpc, log, tally).await
             }
             Request::Raft { from, group, to, rpc } => {
-                self.serve_raft(from, (group, to), rpc, Outline::default()).await
+                self.serve_raft(from, (group, to), rpc, Outline::default(), None).await
             }
             Request::Propose { group, proposal } => self.commit(group, &proposal).await,
             Request::ReadIndex { group } => self.read_index(group).await,
@@ -66,9 +67,13 @@ impl Shared {
         (group, to): (GroupId, RaftId),
         rpc: Rpc,
         log: Outline,
+        tally: Option<Tally>,
     ) -> Option<Response> {
         let member = self.route.borrow().member.clone();
         let member = member.filter(|member| (member.group, member.id) == (group, to))?;
+        if tally.is_some_and(|tally| !member.tallies().record(tally)) {
+            return Some(Response::SenderReverted);
+        }
         let is_from_leader = matches!(rpc, Rpc::Append { .. } | Rpc::Snapshot { .. });
         match member.admit(&log) {
             _ if self.route.borrow().facts.forked.contains(&from) => return None,

@@ -37,6 +37,8 @@ pub(crate) struct Shared {
     pub(crate) wants_group: AtomicBool,
     /// The ID of the epoch of the leader to which this node last handed over its replica.
     pub(super) handover_epoch: AtomicU64,
+    /// The time of the latest decision of an operator that any peer, worker or login has reported, in any history.
+    pub(crate) witnessed_ms: AtomicU64,
     /// The node that last replicated to this one, and when.
     pub(super) contact: Mutex<Option<(NodeId, Instant)>>,
     /// When this node last sent a read or a write to a leader.

@@ -10,8 +10,8 @@ mod transport;
 mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use crate::message::{Response, Rpc};
 use crate::network::Client;
 use crate::rules::group::{GroupId, Position, RaftId};
 use crate::rules::history::{Admission, Outline};
+use crate::rules::tally::Tallies;
 use crate::storage::{Storage, StorageError};
 use log_store::LogStore;
 use runtime::Scope;
@@ -38,7 +39,7 @@ use types::{Encoded, Types};
 type Raft = openraft::Raft<Types, StateMachine>;
 
 /// The leader's heartbeat interval in milliseconds.
-const HEARTBEAT_MS: u64 = 300;
+pub(crate) const HEARTBEAT_MS: u64 = 300;
 
 /// A voter starts an election after the leader's lease, which lasts as long as the upper bound, and a random time
 /// in this range. A dead leader is therefore replaced after about two seconds.
@@ -56,6 +57,8 @@ pub(crate) struct Member {
     storage: Storage,
     log: LogStore,
     is_muted: Arc<AtomicBool>,
+    is_reverted: Arc<AtomicBool>,
+    tallies: std::sync::Mutex<Tallies>,
     /// The bytes that this member has appended to its log.
     appended: Arc<AtomicU64>,
     /// The ID of the snapshot that is being received, and the number of its next chunk.
@@ -96,7 +99,7 @@ impl Member {
         let scope = Scope::new(client.spawn.clone(), entropy.clone());
         let log = LogStore::open(storage.clone()).await?;
         let (appended, has_entries) = (log.appended(), !log.is_blank());
-        let is_muted = Arc::<AtomicBool>::default();
+        let [is_muted, is_reverted]: [Arc<AtomicBool>; 2] = Default::default();
         let transport = Transport {
             group,
             client,
@@ -104,6 +107,8 @@ impl Member {
             log: log.clone(),
             entropy,
             is_muted: is_muted.clone(),
+            is_reverted: is_reverted.clone(),
+            channels: Arc::default(),
         };
         let start = async {
             let raft = Raft::new(
@@ -125,7 +130,8 @@ impl Member {
         };
         let failed = || StorageError::Failed("Raft cannot start on the stored log".to_owned());
         let raft = scope.run(Box::pin(start)).await.flatten().ok_or_else(failed)?;
-        Ok(Self { group, id, raft, scope, storage, log, is_muted, appended, incoming: Mutex::default() })
+        let (tallies, incoming) = Default::default();
+        Ok(Self { group, id, raft, scope, storage, log, is_muted, is_reverted, tallies, appended, incoming })
     }
 
     /// Stops Raft. Calls in flight fail.
@@ -136,6 +142,15 @@ impl Member {
     /// Stops or resumes sending messages. This does not involve Raft, which may be waiting for the disk.
     pub(crate) fn mute(&self, is_muted: bool) {
         self.is_muted.store(is_muted, Ordering::Relaxed);
+    }
+
+    /// Returns whether another member has shown that this one has forgotten messages that it sent as the leader.
+    pub(crate) fn is_reverted(&self) -> bool {
+        self.is_reverted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn tallies(&self) -> MutexGuard<'_, Tallies> {
+        self.tallies.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Decides whether Raft may see a message from a member with this log.

@@ -1,7 +1,7 @@
 //! Sends the messages of openraft to the other members.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -26,13 +26,15 @@ use crate::command::Ballot;
 use crate::message::{Request, RequestError, Response, Rpc};
 use crate::network::{Client, REQUEST_TIMEOUT};
 use crate::rules::group::{GroupId, Position, RaftId};
+use crate::rules::history::{Epoch, hash};
+use crate::rules::tally::Tally;
 use crate::storage::Storage;
 use crate::storage::snapshot::Snapshot;
 
 /// The interval of heartbeats that bring a learner no news. Learners start no elections, and there may be hundreds.
 const LEARNER_HEARTBEAT: Duration = Duration::from_millis(800);
 
-/// The least timeout of a heartbeat, which limits the round-trip time between voters.
+/// The least timeout of a heartbeat.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(1_100);
 
 /// The timeout of an append. A frozen link fails sooner than a slow disk answers.
@@ -48,6 +50,10 @@ pub(super) struct Transport {
     pub(super) entropy: Arc<dyn Entropy>,
     /// Whether the member sends nothing, so that the others elect a leader without it.
     pub(super) is_muted: Arc<AtomicBool>,
+    /// Whether another member has refused a [`Tally`]. This member then sends nothing either.
+    pub(super) is_reverted: Arc<AtomicBool>,
+    /// The number of channels so far.
+    pub(super) channels: Arc<AtomicU64>,
 }
 
 impl Transport {
@@ -58,6 +64,8 @@ impl Transport {
             to,
             node,
             is_heartbeat,
+            number: self.channels.fetch_add(1, Ordering::Relaxed),
+            acknowledgements: 0,
             acknowledged: None,
             may_abridge: false,
             is_passive: Arc::default(),
@@ -83,6 +91,8 @@ pub(super) struct Channel {
     to: RaftId,
     node: Option<NodeId>,
     is_heartbeat: bool,
+    number: u64,
+    acknowledgements: u64,
     /// The last append that the member has accepted on this channel.
     acknowledged: Option<Acknowledged>,
     /// Whether the member has accepted the previous append.
@@ -105,8 +115,9 @@ fn unreachable(error: RequestError) -> Unreachable<Types> {
 
 impl Channel {
     async fn send(&self, rpc: Rpc, limit: Duration) -> Result<Response, Unreachable<Types>> {
-        let Transport { group, client, log, is_muted, .. } = &self.transport;
-        let node = self.node.as_ref().filter(|_| !is_muted.load(Ordering::Relaxed));
+        let Transport { group, client, log, is_muted, is_reverted, .. } = &self.transport;
+        let may_send = !is_muted.load(Ordering::Relaxed) && !is_reverted.load(Ordering::Relaxed);
+        let node = self.node.as_ref().filter(|_| may_send);
         let node = node.ok_or_else(|| unreachable(RequestError::NotSent))?;
         let (from, group, to, mut log) = (client.me.clone(), *group, self.to, log.outline().0);
         let request = match log.epochs.last().copied() {
@@ -115,10 +126,17 @@ impl Channel {
                 if self.may_abridge && self.acknowledged.is_some_and(|known| known.last >= Some(last.first)) {
                     (log.epochs, log.is_abridged) = (vec![last], true);
                 }
-                Request::RaftWithEpochs { from, group, to, rpc, log }
+                Request::RaftWithEpochs { from, group, to, tally: self.tally(&rpc, last), rpc, log }
             }
         };
         client.request(node, &request, limit).await.map_err(unreachable)
+    }
+
+    /// Returns the tally of an append, once the leader's random number makes the channel's ID unique.
+    fn tally(&self, rpc: &Rpc, epoch: Epoch) -> Option<Tally> {
+        let Rpc::Append { vote, .. } = rpc else { return None };
+        (epoch.is_unique && (epoch.first.term, epoch.first.leader) == (vote.term, vote.leader))
+            .then(|| Tally { channel: hash(&(epoch.id, self.number)), count: self.acknowledgements })
     }
 
     /// Returns whether a heartbeat to a learner would only repeat a recent one.
@@ -191,16 +209,19 @@ impl RaftNetworkV2<Types> for Channel {
         let has_previous = self.is_heartbeat
             || self.acknowledged.is_some_and(|known| known.vote == vote && known.last >= previous);
         // openraft sends no heartbeat while one is in flight, so a lost one must fail before an election starts.
-        let limit = if self.is_heartbeat { option.hard_ttl().max(HEARTBEAT_TIMEOUT) } else { APPEND_TIMEOUT };
+        let limit =
+            if self.is_heartbeat { (option.hard_ttl() * 2).max(HEARTBEAT_TIMEOUT) } else { APPEND_TIMEOUT };
         let response = self.send(Rpc::Append { vote, previous, entries, committed }, limit).await?;
         self.may_abridge = matches!(response, Response::Done | Response::DoneAndPassive);
         self.is_passive.store(response == Response::DoneAndPassive, Ordering::Relaxed);
         match response {
             Response::Done | Response::DoneAndPassive => {
                 self.acknowledged = Some(Acknowledged { sent_at, vote, last, committed });
+                self.acknowledgements += 1;
                 return Ok(Ok(last.map(types::log_id)));
             }
             Response::Ballot(vote) => return Ok(Err(AppendError::HigherVote(types::vote(vote)))),
+            Response::SenderReverted => self.transport.is_reverted.store(true, Ordering::Relaxed),
             Response::Conflict if has_previous => drop(self.send(Rpc::LogReverted, limit).await),
             Response::Conflict if let Some(log_id) = request.prev_log_id => {
                 return Ok(Err(AppendError::Conflict { log_id, hint: None }));

@@ -11,7 +11,7 @@ pub struct Anchor {
     /// The number of epochs before this one, and its ID.
     epoch: (u64, u64),
     /// The time of the latest decision of an operator that the holder has seen.
-    decided_ms: u64,
+    pub(crate) decided_ms: u64,
 }
 
 /// A control node's response to an [`Anchor`].

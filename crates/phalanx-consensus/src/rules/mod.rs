@@ -8,6 +8,7 @@ pub(crate) mod group;
 pub(crate) mod handover;
 pub(crate) mod history;
 pub(crate) mod lifecycle;
+pub(crate) mod tally;
 pub(crate) mod voters;
 
 #[cfg(test)]

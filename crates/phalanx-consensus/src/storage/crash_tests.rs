@@ -59,6 +59,7 @@ const STEPS: &[fn(&Storage) -> Result<()>] = &[
 fn files_after(steps: usize) -> File {
     let (storage, file) = open(File::default()).unwrap();
     let founding = Founding {
+        witnessed_ms: 0,
         node: NodeId::new("a").unwrap(),
         group: 1,
         raft_id: 1,

@@ -44,6 +44,8 @@ pub(crate) struct Founding {
     pub(crate) is_strict: bool,
     /// Whether an operator has asked for the group.
     pub(crate) is_ordered: bool,
+    /// The time of the latest known decision of an operator, which a recovery must follow.
+    pub(crate) witnessed_ms: u64,
 }
 
 pub(crate) fn read(reader: &ReadTransaction) -> Result<Option<Identity>> {
@@ -108,8 +110,9 @@ impl Writer {
     /// The log begins after a purged entry. A learner therefore always starts with a snapshot, which brings it the
     /// inherited state and replaces whatever it had before.
     pub(crate) fn found(&mut self, founding: Founding) -> Result<()> {
-        let Founding { node, group: id, raft_id, unix_ms, replaces, has_epochs, is_strict, is_ordered } =
-            founding;
+        let Founding {
+            node, group: id, raft_id, unix_ms, replaces, has_epochs, is_strict, is_ordered, ..
+        } = founding;
         let first = Position { term: 0, leader: raft_id, index: 0 };
         let names = BTreeMap::from([(raft_id, node.to_string())]);
         let group = self.edit(|map| {
@@ -127,7 +130,7 @@ impl Writer {
             (history.is_strict, history.awaits_voters) = (group.is_strict, is_strict && !is_ordered);
             (history.removed, history.compared, history.has_seceded) = Default::default();
             if is_recovery {
-                history.decide(unix_ms);
+                history.decide(unix_ms.max(founding.witnessed_ms + 1));
             }
             map.header.inherited = map.header.newest;
             map.raise_revision(0, unix_ms);

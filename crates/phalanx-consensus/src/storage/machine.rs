@@ -108,6 +108,8 @@ impl Map<'_> {
             (Command::Transaction(transaction), _) => return self.transact(&transaction, stamp),
             (Command::Restore(chunk), _) => return self.restore(&chunk, stamp),
             (Command::Import(import), _) => self.import(&import, stamp.unix_ms)?,
+            (Command::Inventory(inventory), _) => self.stage_deletions(&inventory)?,
+            (Command::Overrule(decided_ms), _) => history.decide(decided_ms + 1),
             (Command::EnterQuorumMode, Some(group)) => group.is_quorum = true,
             (Command::Absorb(rival), Some(group)) => {
                 group.absorb(rival);

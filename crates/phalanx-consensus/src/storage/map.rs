@@ -8,6 +8,7 @@
 //! | `h` | | the [`Header`], followed by the hash of the map once there are epochs |
 //! | `k` | a key of the map | its [`Version`] and value |
 //! | `t` | the name of a deleted object | its [`Version`] |
+//! | `p` | | the greatest revision of a dropped tombstone |
 //! | `s` | a client ID | the client's last proposal |
 //! | `i` | a node name, a zero byte and a key | a staged row of that node's import |
 //! | `r` | a key | its value in the staged restore |
@@ -44,14 +45,15 @@ pub const CONFLICTS: &str = "conflict/";
 
 const HISTORY: &[u8] = b"e";
 pub(super) const HEADER: &[u8] = b"h";
+const PRUNED: &[u8] = b"p";
 pub(crate) const KEY: u8 = b'k';
 pub(super) const TOMBSTONE: u8 = b't';
 pub(super) const SESSION: u8 = b's';
 pub(super) const STAGED: u8 = b'i';
 pub(super) const RESTORED: u8 = b'r';
 
-/// The number of tombstones at which the older half is dropped. Without its tombstone, a deleted object returns
-/// if the other side of a fork has changed it.
+/// The number of tombstones at which the older half is dropped. A merge then infers those deletions from an
+/// [`Inventory`](crate::command::Inventory).
 const TOMBSTONES_MAX: u64 = 100_000;
 
 /// The number of changed keys above which a change is reported as [`Changes::Everything`].
@@ -148,6 +150,11 @@ impl Header {
             self.digest ^= u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
         }
     }
+}
+
+/// Returns the greatest revision of a dropped tombstone, or 0. Replicas of one group may differ in it.
+pub(super) fn pruned_revision(rows: &impl Rows) -> Result<u64> {
+    rows.get(PRUNED)?.map_or(Ok(0), |row| decode(row.value()))
 }
 
 /// Returns the version and the value of a key.
@@ -325,6 +332,9 @@ impl Map<'_> {
         let (older, newer) = rows.split_at(rows.len() / 2);
         for (_, key) in older {
             self.rows.remove(key.as_slice())?;
+        }
+        if let (TOMBSTONE, Some((revision, _))) = (kind, older.last()) {
+            self.rows.insert(PRUNED, encode(revision).as_ref())?;
         }
         Ok(newer.len() as u64)
     }

@@ -8,11 +8,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use redb::{ReadOnlyTable, ReadTransaction};
+use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::map::{self, CLAIMS, CONFLICTS, KEY, Map, Rows, STAGED, TOMBSTONE, root_of, row_key, scan, text};
 use super::{Result, STATE, decode};
-use crate::command::{Import, Merge, Row, Version, encode};
+use crate::command::{Command, Import, Inventory, Merge, Row, Version, encode};
 use crate::network::CHUNK_BYTES;
 use crate::rules::group::Group;
 use crate::rules::handover::Handover;
@@ -38,6 +38,8 @@ pub(crate) struct Export {
     object: VecDeque<Row>,
     merge: Merge,
     is_first: bool,
+    /// The winner's epoch and the next key to list, while an [`Inventory`] is due.
+    inventory: Option<(u64, String)>,
     pub(crate) handover: Handover,
     /// The time of the last write.
     pub(crate) timestamp: u64,
@@ -72,7 +74,10 @@ impl Export {
             is_parent: winner.parent() == Some(group.id) && !is_fork,
             has_claims: !claims.is_empty(),
         };
+        // Without epochs, a restored disk may have reused the shared revisions.
+        let lacks_tombstones = header.history.has_epochs() && map::pruned_revision(&rows)? > shared_revision;
         Ok(Some(Self {
+            inventory: history.epochs.last().filter(|_| lacks_tombstones).map(|it| (it.id, String::new())),
             rows,
             roots,
             object: VecDeque::new(),
@@ -93,7 +98,10 @@ impl Export {
     }
 
     /// Returns the next chunk. The last one has the parameters of the merge. Blocks.
-    pub(crate) fn next_chunk(&mut self, source: String) -> Result<Import> {
+    pub(crate) fn next_chunk(&mut self, source: String) -> Result<Command> {
+        if let Some((epoch, start)) = self.inventory.take_if(|_| !self.is_first) {
+            return self.next_inventory(source, epoch, start).map(Command::Inventory);
+        }
         let (mut rows, mut bytes) = (Vec::new(), 0);
         while bytes < CHUNK_BYTES {
             if let Some(row) = self.object.pop_front() {
@@ -105,8 +113,25 @@ impl Export {
                 break;
             }
         }
-        let merge = (self.object.is_empty() && self.roots.is_empty()).then_some(self.merge);
-        Ok(Import { source, is_first: std::mem::take(&mut self.is_first), rows, merge })
+        let merge = (self.object.is_empty() && self.roots.is_empty() && self.inventory.is_none())
+            .then_some(self.merge);
+        Ok(Command::Import(Import { source, is_first: std::mem::take(&mut self.is_first), rows, merge }))
+    }
+
+    fn next_inventory(&mut self, source: String, epoch: u64, start: String) -> Result<Inventory> {
+        let (mut roots, mut bytes, mut end) = (BTreeSet::new(), 0, None);
+        map::scan_from(&self.rows, &[KEY], Bound::Included(&row_key(KEY, &start)), |key, _| {
+            let key = text(&key[1..])?;
+            if bytes >= CHUNK_BYTES {
+                end = Some(key.to_owned());
+            } else if root_of(key) == key {
+                bytes += weight(key, &[]);
+                roots.insert(key.to_owned());
+            }
+            Ok(end.is_none())
+        })?;
+        self.inventory = end.clone().map(|next| (epoch, next));
+        Ok(Inventory { source, epoch, shared_revision: self.merge.shared_revision, start, end, roots })
     }
 }
 
@@ -166,6 +191,32 @@ impl Map<'_> {
         // any holder on either side.
         if has_replaced || merge.has_claims {
             self.void_claims()?;
+        }
+        Ok(())
+    }
+
+    /// Stages a tombstone for each root from before the fork that the other side no longer has.
+    pub(super) fn stage_deletions(&mut self, inventory: &Inventory) -> Result<()> {
+        let Inventory { source, epoch, shared_revision, start, end, roots } = inventory;
+        if self.header.history.epochs.iter().all(|it| it.id != *epoch) {
+            return Ok(());
+        }
+        let mut deleted = Vec::new();
+        map::scan_from(&self.rows, &[KEY], Bound::Included(&row_key(KEY, start)), |key, row| {
+            let (key, Version { revision, timestamp }) = (text(&key[1..])?, decode(row)?);
+            let is_in_range = end.as_deref().is_none_or(|end| key < end);
+            let was_shared = revision <= *shared_revision && root_of(key) == key && !key.starts_with(CLAIMS);
+            if is_in_range && was_shared && !roots.contains(key) {
+                let version = Version { revision: shared_revision + 1, timestamp: timestamp + 1 };
+                deleted.push(Row { key: key.to_owned(), version, value: None });
+            }
+            Ok(is_in_range)
+        })?;
+        for row in deleted {
+            let staged = row_key(STAGED, format!("{source}\0{}", row.key));
+            if self.rows.get(staged.as_slice())?.is_none() {
+                self.rows.insert(staged.as_slice(), encode(&row).as_ref())?;
+            }
         }
         Ok(())
     }

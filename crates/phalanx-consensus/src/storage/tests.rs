@@ -40,6 +40,7 @@ impl Replica {
             has_epochs: false,
             is_strict: false,
             is_ordered: false,
+            witnessed_ms: 0,
             node,
             group: id,
             raft_id: id,
@@ -74,10 +75,11 @@ impl Replica {
     fn import(&mut self, loser: &Self) {
         let winner = self.storage.header().borrow().group.clone().unwrap();
         loser.storage.write(|writer| writer.detach(NodeId::new("a").unwrap())).unwrap();
-        if let Some(mut export) =
-            loser.storage.read(|reader| Export::new(reader, &winner, &Default::default())).unwrap()
-        {
-            self.execute(0, Command::Import(export.next_chunk("a".to_owned()).unwrap()));
+        let history = self.storage.header().borrow().history.clone();
+        let mut export = loser.storage.read(|reader| Export::new(reader, &winner, &history)).unwrap();
+        while let Some(chunk) = export.as_mut().map(|it| it.next_chunk("a".to_owned()).unwrap()) {
+            export.take_if(|_| matches!(&chunk, Command::Import(import) if import.merge.is_some()));
+            self.execute(0, chunk);
         }
     }
 
@@ -191,6 +193,29 @@ fn change_beats_the_version_before_the_fork_even_if_the_clock_went_back() {
     loser.commit(1, Transaction::new().put("changed", "new").delete("deleted"));
     winner.import(&loser);
     assert_eq!(winner.entries(""), [("changed".to_owned(), "new".into())].into());
+}
+
+#[test]
+fn deletion_survives_a_merge_without_its_tombstone() {
+    // The remaining keys need two chunks of the inventory.
+    let keys: Vec<_> = (0..600).map(|number| format!("k{number:03}{}", "x".repeat(4_000))).collect();
+    let mut loser = Replica::found(1, None);
+    loser.execute(5, Command::BeginEpoch { nonce: 1, voters: 1 });
+    loser.commit(10, keys.iter().fold(put_all("q=1 q\0old=1 rewritten=1"), |all, key| all.put(key, "1")));
+    let mut winner = Replica::found(2, Some(&loser));
+    let deletion = put_all("recent=1").delete_prefix("q").delete("rewritten");
+    loser.commit(20, keys.iter().step_by(2).fold(deletion, |all, key| all.delete(key)));
+    loser.commit(20, Transaction::new().delete("recent"));
+    while loser.storage.write(|it| it.edit(|map| map.drop_older_half(map::TOMBSTONE))).unwrap() > 1 {}
+    winner.commit(30, put_all("q\0new=2 recreated=2 rewritten=2"));
+    for _ in 0..2 {
+        winner.import(&loser);
+        assert!(winner.entries("k").keys().eq(keys.iter().skip(1).step_by(2)));
+        assert_eq!(Vec::from_iter(winner.entries("re")), pairs("recreated=2 rewritten=2"));
+        assert!(winner.entries("q").is_empty());
+        assert_eq!(winner.entries("conflict/")["conflict/30/q\0new"], "2");
+        assert_eq!(winner.storage.header().borrow().conflicts, 1);
+    }
 }
 
 #[test]

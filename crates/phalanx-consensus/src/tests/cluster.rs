@@ -42,6 +42,8 @@ pub(super) struct World {
     pub(super) quota: u64,
     pub(super) clock_offsets_ms: BTreeMap<char, i64>,
     pub(super) requests: BTreeMap<char, u64>,
+    /// The requests and their recipients, while a test records them.
+    pub(super) recording: Option<Vec<(char, Bytes)>>,
 }
 
 struct Running {
@@ -101,6 +103,7 @@ impl Cluster {
             quota: DEFAULT_QUOTA,
             clock_offsets_ms: BTreeMap::new(),
             requests: BTreeMap::new(),
+            recording: None,
         })));
         let detector = cluster.clone();
         tokio::spawn(async move {
@@ -338,6 +341,7 @@ impl Network for Links {
             let (consensus, process) = {
                 let mut world = cluster.world();
                 *world.requests.entry(link.1).or_default() += 1;
+                world.recording.iter_mut().for_each(|all| all.push((link.1, request.clone())));
                 let target = world.running.get(&link.1).filter(|_| !world.is_cut_for(link, LINK_TIMEOUT));
                 target
                     .map(|target| (target.consensus.clone(), target.process.clone()))

@@ -8,6 +8,7 @@ use super::cluster::{Cluster, letters, voters};
 use super::world::File;
 use crate::command::{Command, LogEntry, Payload, Proposal, Stamp, encode};
 use crate::internal::{CONFLICTS, SnapshotDecoder};
+use crate::message::{Request, Rpc};
 use crate::rules::group::Position;
 use crate::{StateError, Transaction};
 
@@ -188,11 +189,11 @@ async fn hung_disk_of_a_leader_or_a_learner_does_not_stop_writes() {
 
 #[tokio::test(start_paused = true)]
 async fn slow_links_keep_and_elect_a_leader() {
-    for round_trip_ms in [350, 600, 1_000] {
+    for round_trip_ms in [350, 600, 1_000, 1_200, 1_500, 2_500, 4_000] {
         let cluster = Cluster::formed("abc").await;
         cluster.world().delay = Duration::from_millis(round_trip_ms / 2);
         for _ in 0..2 {
-            sleep(Duration::from_secs(40)).await;
+            sleep(Duration::from_secs(40).max(Duration::from_millis(round_trip_ms * 40))).await;
             let follower = cluster.others(cluster.leader()).chars().next().unwrap();
             for number in 0..10 {
                 let written = cluster.put(follower, "key", &number.to_string()).await;
@@ -236,6 +237,62 @@ async fn replica_with_other_contents_is_a_fork() {
         cluster.settle().await;
         assert_eq!([cluster.contents('c').await, voters(&cluster.status('c'))], ["first=1", "abc"]);
     }
+}
+
+/// Writes `key`, and returns the appends that the leader sends for it, with their recipients.
+async fn record_appends(cluster: &Cluster) -> Vec<(char, Request)> {
+    cluster.world().recording = Some(Vec::new());
+    cluster.put('a', "key", "1").await.unwrap();
+    sleep(Duration::from_secs(1)).await;
+    let recorded = cluster.world().recording.take().unwrap().into_iter();
+    let requests = recorded.map(|(to, bytes)| (to, postcard::from_bytes(&bytes).unwrap()));
+    requests.filter(|(_, it)| matches!(it, Request::RaftWithEpochs { .. })).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_that_is_reverted_with_its_memory_overwrites_nothing() {
+    for (nodes, is_strict) in [("abc", false), ("abc", true), ("ab", false), ("ab", true)] {
+        let cluster = if is_strict { Cluster::strict(nodes).await } else { Cluster::formed(nodes).await };
+        sleep(Duration::from_secs(1)).await;
+        // The members receive the appends that the leader would send next, so the leader has forgotten those.
+        for (to, mut request) in record_appends(&cluster).await {
+            if let Request::RaftWithEpochs {
+                rpc: Rpc::Append { previous, entries, committed, .. },
+                tally: Some(tally),
+                ..
+            } = &mut request
+                && let Some(last) = entries.pop()
+            {
+                let next = Position { index: last.position.index + 1, ..last.position };
+                let put = Command::Transaction(Transaction::new().put("app/forgotten", "1"));
+                (*previous, *entries, *committed) = (Some(last.position), vec![entry(next, put)], Some(next));
+                tally.count += 4;
+                cluster.consensus(to).serve(&encode(&request)).await;
+            }
+        }
+        let _ = cluster.put('a', "later", "1").await;
+        if is_strict && nodes == "ab" {
+            sleep(Duration::from_secs(10)).await;
+            cluster.consensus('b').recover().await.unwrap();
+            cluster.until("the learner leads", || cluster.status('b').leader.is_some()).await;
+            assert_eq!(cluster.consensus('b').absorb_rivals().await, Ok(1));
+        }
+        cluster.settle().await;
+        cluster.put('a', "later", "1").await.unwrap();
+        for node in nodes.chars() {
+            assert_eq!(cluster.contents(node).await, "first=1 forgotten=1 key=1 later=1", "{nodes}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn delayed_appends_do_not_depose_the_leader() {
+    let cluster = Cluster::formed("abc").await;
+    for (to, request) in record_appends(&cluster).await {
+        cluster.consensus(to).serve(&encode(&request)).await;
+    }
+    cluster.put('a', "key", "2").await.unwrap();
+    assert_eq!(cluster.leader(), 'a');
 }
 
 fn entry(position: Position, command: Command) -> LogEntry {

@@ -184,6 +184,44 @@ async fn reinstalled_node_is_neither_followed_nor_merged() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn decision_overrules_one_that_was_made_with_a_faster_clock() {
+    for command in ["keep", "merge", "restore", "recover"] {
+        let cluster = Cluster::strict("a").await;
+        revert_first_node(&cluster).await;
+        cluster.world().clock_offsets_ms.insert('a', 86_400_000);
+        cluster.restore('a', &File::default());
+        cluster.consensus('a').create().await.unwrap();
+        cluster.put('a', "stray", "1").await.unwrap();
+        cluster.consensus('a').keep().await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let (worker, chosen) = (anchor(&cluster, 'a'), cluster.consensus('b'));
+        let mut false_anchor = worker.unwrap();
+        false_anchor.decided_ms = u64::MAX;
+        chosen.witness(Some(false_anchor));
+        // In a merge, the rival announces its decision.
+        if command == "merge" {
+            cluster.heal()
+        } else {
+            chosen.witness(worker)
+        }
+        cluster.kill(if command == "recover" { "c" } else { "" });
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(judge(&cluster, 'b', worker), Verdict::Refuse);
+        match command {
+            "keep" => assert_eq!(chosen.keep().await, Ok(0)),
+            "merge" => assert_eq!(chosen.absorb_rivals().await, Ok(1)),
+            "recover" => assert_eq!(chosen.recover().await, Ok(id('b'))),
+            _ => {
+                let (file, _) = chosen.read_snapshot(chosen.start_save("test").await.unwrap()).await.unwrap();
+                let cursor = chosen.stage_snapshot(chosen.start_restore(None).unwrap(), &file).await.unwrap();
+                chosen.finish_restore(cursor, Default::default()).await.unwrap();
+            }
+        }
+        cluster.until(command, || matches!(judge(&cluster, 'b', worker), Verdict::Follow(Some(_)))).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn worker_follows_a_lagging_node_and_a_recovery() {
     let cluster = Cluster::strict("abc").await;
     cluster.kill("a");

@@ -146,6 +146,7 @@ impl Node {
         let (mut anchor, mut sent) =
             (timeout(FIRST_MESSAGE_TIMEOUT, receive(&mut stream)).await.ok()??, None);
         loop {
+            self.control().state.witness(anchor);
             let verdict = lineage.borrow_and_update().judge(anchor);
             if link.peer().role == Role::Worker && !self.admit_worker(link, anchor, verdict) {
                 return None;

@@ -8,7 +8,7 @@ use super::{Facts, Finding, name_list};
 /// The share of the quota above which the cluster state counts as nearly full.
 const FULL_RATIO: f64 = 0.9;
 
-/// The longest round-trip time, in seconds, that the heartbeats allow.
+/// The round-trip time, in seconds, above which the links between the voters are reported as slow.
 const ROUND_TRIP_MAX: f64 = 1.0;
 
 /// The results of the checks that the queried node runs on request.
@@ -139,7 +139,7 @@ pub(super) fn waiting(facts: &Facts) -> Vec<Finding> {
     empty.into_iter().chain(few).collect()
 }
 
-/// Reports voters that are too far apart to keep a leader.
+/// Reports voters whose distance slows the cluster state.
 pub(super) fn slow_links(facts: &Facts) -> Vec<Finding> {
     let (leaderless, mut nodes, mut longest) = (leaderless_nodes(facts), Vec::new(), 0.0);
     for (node, measured) in facts.sums("phalanx_state_slow_round_trip_seconds", &[]) {
@@ -157,7 +157,7 @@ pub(super) fn slow_links(facts: &Facts) -> Vec<Finding> {
         "state-slow-links",
         &nodes,
         &format!("The round trip to the voters takes up to {longest:.1} s from these control nodes"),
-        "The cluster state allows one second. Reduce the network delay, or run the control nodes closer together.",
+        "Every write and election is slow. Reduce the network delay, or run the control nodes closer together.",
     ))
 }
 
