@@ -60,7 +60,7 @@ pub use audit::{AuditEntry, AuditLog, AuditResult};
 pub use calls::Calls;
 pub use client::{AskError, Client, ConnectError, EventStream, MessageStream, Told};
 #[cfg(feature = "commands")]
-pub use commands::{CommandBatch, CommandBatchBuilder, CommandResult, DryRun};
+pub use commands::{CacheForecast, CommandBatch, CommandBatchBuilder, CommandResult, DryRun};
 pub use compat::Denied;
 pub use doctor::{Facts, Finding, JobFacts, examine};
 pub use event::{EventKind, TaskTold, ToldEvent};

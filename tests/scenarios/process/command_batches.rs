@@ -130,3 +130,19 @@ async fn running_item_shows_its_output_and_can_be_cancelled() {
     assert_eq!(results(&batch).await[0].exit_code, None);
     fixture.cluster.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forecast_counts_the_cached_items_until_the_cache_is_cleared() {
+    let (fixture, batches, directory) = start().await;
+    write(&directory, "inputs/large", &"x".repeat(600_000));
+    let builder =
+        || CommandBatchBuilder::new(["cat", "{in}"]).each(directory.path().join("inputs")).cache("1");
+    results(&builder().submit(&batches).await.unwrap()).await;
+    write(&directory, "inputs/new", &"y".repeat(600_000));
+    let counts = async || builder().forecast(&batches).await.map(|it| (it.cached, it.would_run)).unwrap();
+    until("the result is cached", async || counts().await == (1, 1)).await;
+    assert_eq!(batches.cache_usage(false).await.unwrap().len(), 1);
+    batches.clear_cache(false).await.unwrap();
+    assert_eq!(counts().await, (0, 2));
+    fixture.cluster.shutdown().await;
+}

@@ -11,10 +11,11 @@ use phalanx_jobs::items::BatchId;
 
 use super::batch::CommandBatch;
 use super::thread::on_thread;
-use crate::api::batches::ItemValues;
+use crate::api::batches::{CacheSetting, ItemValues};
 use crate::staging::content::Discard;
 use crate::staging::definition::Definition;
 use crate::staging::error::invalid;
+use crate::staging::forecast::{finished, is_complete, make_temporary};
 use crate::staging::part::{Part, expand_command};
 use crate::staging::submission::{Submission, withdraw};
 use crate::staging::warnings::WarningSink;
@@ -51,6 +52,18 @@ pub struct DryRun {
     pub items: u64,
     /// The program and the arguments of the first 1,000 items.
     pub commands: Vec<Vec<OsString>>,
+}
+
+/// The outcome of [`CommandBatchBuilder::forecast`], summed over the steps of a pipeline.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct CacheForecast {
+    /// The number of items that have a cached result.
+    pub cached: u64,
+    /// The number of items that would run.
+    pub would_run: u64,
+    /// Whether all items are counted. Otherwise more may run, depending on the results of earlier steps.
+    pub is_complete: bool,
 }
 
 impl CommandBatchBuilder {
@@ -133,6 +146,13 @@ impl CommandBatchBuilder {
         self
     }
 
+    /// Reuses the results of earlier items with the same command, values, files and `salt`. The cache does not notice
+    /// changes of installed programs, so change the salt with them.
+    pub fn cache(mut self, salt: &str) -> Self {
+        self.0.form.cache = Some(CacheSetting::Salt(salt.to_owned()));
+        self
+    }
+
     /// Turns warnings into failures. A warning about the input fails the submission, and one about a result fails the item.
     pub fn strict(mut self) -> Self {
         self.0.form.strict = true;
@@ -168,6 +188,36 @@ impl CommandBatchBuilder {
                 .await?;
             }
             Ok(run)
+        })
+        .await
+    }
+
+    /// Counts the items that have a [cached](Self::cache) result, and runs none. The lookup uses a temporary batch, which
+    /// stays until it expires if the future is dropped.
+    ///
+    /// # Errors
+    /// Like [`submit`](Self::submit), and if the batch does not use the cache.
+    pub async fn forecast(self, batches: &Batches) -> Result<CacheForecast, BatchError> {
+        let (batches, (id, name)) = (batches.clone(), self.identity());
+        on_thread(move || async move {
+            let mut parts = self.prepare(id, &name).await?;
+            if !parts.iter().any(|part| part.spec.is_cached()) {
+                return Err(invalid("the batch does not use the cache: set `cache`, or call `dry_run`"));
+            }
+            make_temporary(&batches, &mut parts).await?;
+            let mut submission = Submission::new(&batches, &self.0.warnings, id);
+            let status = match Box::pin(submission.send_all(parts, Some(Start { is_open: false }))).await {
+                Ok(()) => finished(&batches, id).await,
+                Err(error) => Err(error),
+            };
+            withdraw(&batches, id).await;
+            let status = status?;
+            let steps = if status.steps.is_empty() { std::slice::from_ref(&status) } else { &status.steps };
+            Ok(CacheForecast {
+                cached: steps.iter().map(|step| step.totals.cached()).sum(),
+                would_run: steps.iter().map(|step| step.totals.failed).sum(),
+                is_complete: steps.iter().all(is_complete),
+            })
         })
         .await
     }

@@ -6,5 +6,5 @@ mod result;
 mod thread;
 
 pub use batch::CommandBatch;
-pub use builder::{CommandBatchBuilder, DryRun};
+pub use builder::{CacheForecast, CommandBatchBuilder, DryRun};
 pub use result::CommandResult;

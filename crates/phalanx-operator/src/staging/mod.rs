@@ -10,6 +10,7 @@ pub mod definition;
 pub mod directory;
 pub(crate) mod error;
 pub mod file_columns;
+pub mod forecast;
 pub mod lines;
 pub mod missing_inputs;
 pub mod part;

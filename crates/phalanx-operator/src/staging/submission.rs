@@ -7,11 +7,11 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind, Batches};
-use phalanx_batch::internal::{Change, Items, PAGE_BYTES_MAX, Request, Response, Spec, Start};
+use phalanx_batch::internal::{Change, DryRun, Items, PAGE_BYTES_MAX, Request, Response, Spec, Start};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 use tokio::time::timeout;
 
-use super::content::send_pages;
+use super::content::{Discard, send_pages};
 use super::error::unexpected;
 use super::missing_inputs::warn_of_untracked_file;
 use super::part::{Part, refuse_empty};
@@ -128,6 +128,7 @@ impl<'a> Submission<'a> {
         if has_files || uploads.stored_bytes() > 0 {
             self.uplink.batches().prepare_transfers();
         }
+        let is_forecast = spec.has::<DryRun>();
         self.create(spec, empty, None).await?;
         let store = self.uplink.store(id);
         let chunks = &*store;
@@ -138,8 +139,11 @@ impl<'a> Submission<'a> {
         uploads.send(chunks).await?;
         let Some(first) = first else { return Ok(()) };
         let rest = second.map(|second| stream::iter([Ok(second)]).chain(source.pages.into_stream()));
+        // A forecast needs only the hashes of the inputs. A store of whole files sends none anyway.
+        let inputs: &dyn ChunkStore =
+            if is_forecast && chunks.whole_files().is_none() { &Discard } else { chunks };
         let mut pages = send_pages(
-            chunks,
+            inputs,
             (root, source.file_columns.as_ref()),
             stream::iter([Ok(first)]).chain(stream::iter(rest).flatten()),
         );

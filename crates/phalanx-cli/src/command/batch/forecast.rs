@@ -1,15 +1,11 @@
 //! `phalanx batch run --dry-run --cache`: prints the commands of the items that have no cached result.
-//!
-//! The command submits a temporary batch whose scheduler cancels every miss, so steps receive their items as in a real
-//! run. Input files are hashed, and not sent.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use phalanx::BatchState;
-use phalanx_batch::internal::{DryRun, Filter, Request, Response, Spec, Start, Status, WAIT_MAX};
-use phalanx_jobs::items::{BatchId, Command};
+use phalanx_batch::internal::{Filter, Request, Response, Spec, Start, Status, WAIT_MAX};
+use phalanx_jobs::items::Command;
 use phalanx_operator::api::batches::items;
+use phalanx_operator::staging::forecast::{finished, is_complete, make_temporary};
 use phalanx_operator::staging::part::Part;
 use phalanx_operator::staging::submission::withdraw;
 use serde_json::json;
@@ -22,31 +18,18 @@ use crate::exit::Failure;
 use crate::local_files::LocalFiles;
 use crate::output::{Format, plural, print_json_while_read, print_while_read};
 
-/// How long the temporary batch may be stalled, for example by a missing secret.
-const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-
 pub(super) async fn run(
     mut connection: Connection,
     mut parts: Vec<Part>,
     format: Format,
 ) -> Result<(), Failure> {
     connection.local_files.get_or_insert_with(|| Arc::new(LocalFiles::hashing(None)));
-    let id = parts[0].spec.step.as_ref().map_or(parts[0].id, |step| step.pipeline_id);
-    let (name, mut commands) = (format!("dry-run-{id}"), Vec::new());
-    for Part { spec, command, uploads, .. } in &mut parts {
-        connection.call(Request::Check(Box::new(spec.clone()))).await?;
-        spec.fields.set(&DryRun).map_err(|error| Failure::usage(error.to_string()))?;
-        (spec.name, spec.max_failures) = (name.clone(), None);
-        if let Some(step) = &mut spec.step {
-            (step.pipeline, spec.name) = (name.clone(), format!("{name}:{}", step.name));
-        }
-        uploads.omit_files();
-        commands.push((spec.clone(), command.clone()));
-    }
+    let (id, name) = make_temporary(&connection.batches, &mut parts).await?;
+    let commands: Vec<_> = parts.iter().map(|part| (part.spec.clone(), part.command.clone())).collect();
     let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: false }));
     submit(&connection, (id, &name), (parts, start), format, &mut interrupts).await?;
     let report = async {
-        let status = finished(&connection, id).await?;
+        let status = finished(&connection.batches, id).await?;
         let steps = if status.steps.is_empty() { std::slice::from_ref(&status) } else { &status.steps };
         for (step, (spec, command)) in steps.iter().zip(&commands) {
             print_step(&connection, step, (spec, command), format).await?;
@@ -64,22 +47,6 @@ pub(super) async fn run(
     result
 }
 
-async fn finished(connection: &Connection, id: BatchId) -> Result<Status, Failure> {
-    let mut last = None;
-    loop {
-        let status = connection.status(id, STALL_TIMEOUT).await?;
-        if status.state.is_finished() {
-            return Ok(status);
-        }
-        let fault = status.activity.into_iter().flat_map(|it| it.waiting).find(|reason| reason.is_stalled);
-        let current = fault.map(|reason| (reason.text, status.totals));
-        if let Some((reason, _)) = current.as_ref().filter(|_| current == last) {
-            return Err(Failure::failed(format!("cannot look up the items in the cache: {reason}")));
-        }
-        last = current;
-    }
-}
-
 /// Prints the counts of a batch or step, and the commands of its misses.
 async fn print_step(
     connection: &Connection,
@@ -88,10 +55,7 @@ async fn print_step(
     format: Format,
 ) -> Result<(), Failure> {
     let (id, cached, misses) = (status.id, status.totals.cached(), status.totals.failed);
-    let (step, is_known) = (
-        spec.step.as_ref().map(|step| &step.name),
-        !status.is_open && status.state != BatchState::UpstreamFailed,
-    );
+    let (step, is_known) = (spec.step.as_ref().map(|step| &step.name), is_complete(status));
     let counts = format!("{} would run, {cached} cached", plural(misses, "item"));
     let text = match (is_known, cached + misses) {
         (true, _) => counts,
