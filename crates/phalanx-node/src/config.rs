@@ -35,12 +35,13 @@ impl Config {
     }
 
     /// Returns a configuration for control nodes that are far apart: the WAN membership preset, a keep-alive
-    /// every 3 s, and a dial timeout of 10 s.
+    /// every 3 s, a handshake timeout of 10 s, and a dial timeout of 20 s.
     #[must_use]
     pub fn wan() -> Self {
         let mut config = Self { membership: phalanx_membership::Config::wan(), ..Self::default() };
         config.endpoint.keep_alive_interval = Duration::from_secs(3);
-        config.endpoint.dial_timeout = Duration::from_secs(10);
+        config.endpoint.handshake_timeout = Duration::from_secs(10);
+        config.endpoint.dial_timeout = Duration::from_secs(20);
         config
     }
 
