@@ -71,10 +71,13 @@ const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_GROWTH: u32 = 4;
-/// The maximum backoff between attempts of a call. Retries must not be too frequent, because each attempt may
-/// query every control node, and thousands of calls retry after a control node fails. A caller that has a
-/// directory of worker locations learns the worker's new location sooner.
+/// The limit of that growth. Retries must not be too frequent, because each attempt may query every control node. A
+/// caller that has a directory of worker locations learns the worker's new location sooner.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
+
+/// During a failover, each waiting call adds this much to the backoff of the others. Otherwise the lookups of
+/// thousands of calls would take the CPU time that the control nodes need for the workers' handshakes.
+const BACKOFF_PER_WAITING_CALL: Duration = Duration::from_millis(10);
 
 /// The cap on the deadline and the retry timeout, which prevents clock overflow.
 const CALL_TIME_MAX: Duration = Duration::from_secs(24 * 60 * 60);
@@ -127,7 +130,11 @@ pub(crate) struct Attempts {
     progress_at: Option<Instant>,
     /// When the last attempt ended.
     ended_at: Instant,
+    /// When the current attempt began, as far as the driver has reported it.
+    began_at: Instant,
     backoff: Duration,
+    /// The number of other calls of this node that wait for their workers, or 0 unless this one waits for a failover.
+    other_waiting: u32,
     used_new_id: bool,
     /// The trace that the call belongs to.
     pub(crate) trace: CallTrace,
@@ -150,7 +157,9 @@ impl Attempts {
             host_is_alive: false,
             progress_at: None,
             ended_at: now,
+            began_at: now,
             backoff: BACKOFF_MIN,
+            other_waiting: 0,
             used_new_id: false,
             trace: CallTrace::default(),
             forms: Vec::new(),
@@ -216,6 +225,17 @@ impl Attempts {
         }
     }
 
+    /// Lengthens the next backoff according to the number of calls that already wait. The driver must end that
+    /// backoff early when the worker gets a new owner.
+    pub(crate) fn note_waiting_calls(&mut self, count: usize) {
+        self.other_waiting = u32::try_from(count).unwrap_or(u32::MAX);
+    }
+
+    /// Records the end of a backoff, so that a long one is not mistaken for an attempt that reached the worker.
+    pub(crate) fn resume(&mut self, now: Instant) {
+        self.began_at = now;
+    }
+
     /// Sets a new deadline for further attempts, keeping what is known about an ongoing failover or handover.
     pub(crate) fn begin_round(&mut self, deadline: Instant) {
         self.deadline = deadline;
@@ -253,10 +273,11 @@ impl Attempts {
             Outcome::Unknown(reason) => (reason, true),
         };
         self.in_doubt |= doubtful && !planted!("forgotten-doubt");
-        if now.saturating_duration_since(self.ended_at) >= SETTLED_AFTER {
+        if now.saturating_duration_since(self.began_at) >= SETTLED_AFTER {
             (self.disrupted_since, self.backoff) = (None, BACKOFF_MIN);
         }
-        self.ended_at = now;
+        (self.ended_at, self.began_at) = (now, now);
+        let shared_backoff = BACKOFF_PER_WAITING_CALL * std::mem::take(&mut self.other_waiting);
         if has_ended || is_disruption(&reason) {
             self.disrupted_since.get_or_insert(now);
         }
@@ -271,8 +292,8 @@ impl Attempts {
         }
         if let Some(until) = self.retry_until(&reason).filter(|until| now < *until) {
             // Make the last attempt exactly when the retry timeout expires.
-            let mut backoff = self.backoff.min(until - now);
-            if self.progress_at.is_some() {
+            let mut backoff = self.backoff.max(shared_backoff.min(DEFAULT_RETRY_TIMEOUT)).min(until - now);
+            if self.progress_at.is_some() || !shared_backoff.is_zero() {
                 // The worker is expected, so a long backoff must not end the call before its deadline.
                 backoff = backoff.min((self.deadline.saturating_duration_since(now) / 2).max(BACKOFF_MIN));
             }

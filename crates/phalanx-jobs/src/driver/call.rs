@@ -25,6 +25,9 @@ use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
 
+/// A control node counts as losing its workers for this long after one of them got a new owner.
+const DEPARTURE_RECENT: Duration = Duration::from_secs(2);
+
 /// The route by which the calls of a worker handle enter the cluster: a local control node or a gateway.
 #[derive(Clone)]
 pub(super) enum EntryPoint {
@@ -292,6 +295,9 @@ impl ControlService {
                 return self.fail_forgotten(id, verb, attempts);
             }
             self.record_progress(worker, &outcome, attempts);
+            if matches!(outcome, Outcome::NotExecuted(_)) && self.awaits_failover(worker) {
+                attempts.note_waiting_calls(self.0.forgotten.waiting_calls());
+            }
             let next = attempts.handle(ended_at, outcome);
             self.0.callers.record(&next);
             self.invalidate_location_on_failure(worker, &next);
@@ -303,6 +309,7 @@ impl ControlService {
                 // Boxed because most calls never wait for their worker.
                 Next::Retry { backoff } => {
                     known = Some(Box::pin(self.wait_for_worker(worker, known, ended_at, backoff)).await);
+                    attempts.resume(now());
                 }
                 Next::RetryWithNewId => (id, target_generation) = (self.new_id(), bound),
             }
@@ -356,6 +363,14 @@ impl ControlService {
         {
             attempts.note_progress(at);
         }
+    }
+
+    /// Returns whether the directory lists the worker at a control node that is down or is losing its workers, as
+    /// after a restart. The directory will then report the worker's new owner.
+    fn awaits_failover(&self, worker: &NodeId) -> bool {
+        let directory = &self.0.directory;
+        directory.location(worker).is_some_and(|host| self.owners().is_down(&host))
+            || directory.last_departure(worker).is_some_and(|at| now() < at + DEPARTURE_RECENT)
     }
 
     /// Waits up to `backoff` until the worker directory lists the worker at a control node other than

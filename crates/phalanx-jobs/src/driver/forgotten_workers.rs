@@ -7,7 +7,7 @@ use phalanx_base::NodeId;
 use tokio::sync::watch;
 
 /// The maximum length of the list of workers that operators have declared dead. An entry is needed only
-/// briefly, because a call that waits for a worker checks the list at least every two seconds.
+/// briefly, because a call that waits for a worker checks the list whenever it changes.
 const FORGOTTEN_MAX: usize = 1_024;
 
 /// The workers that operators have declared dead, with the times, oldest first.
@@ -32,6 +32,11 @@ impl ForgottenWorkers {
     /// Returns whether `worker` was declared dead at or after `since`.
     pub(super) fn has(&self, worker: &NodeId, since: Instant) -> bool {
         is_among(&self.0.borrow(), worker, since)
+    }
+
+    /// Returns the number of calls that are in [`wait`](Self::wait).
+    pub(super) fn waiting_calls(&self) -> usize {
+        self.0.receiver_count()
     }
 
     /// Waits until `worker` has been declared dead at or after `since`.
