@@ -23,6 +23,7 @@ use super::{INBOX_MAX, mass, now, peers, shard};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
 use crate::control::{LinkEnd, LossCounts};
+use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
 use crate::ownership::{Directory, Owners};
 use crate::registry::EventHandlers;
@@ -255,6 +256,20 @@ impl ControlService {
             self.0.forgotten.insert(now(), worker);
         }
         forgotten
+    }
+
+    /// Returns this node's counters since it started, and its current gauges. Cancellation safe.
+    pub async fn counts(&self) -> ControlCounts {
+        let requests = self.0.local.shards().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
+            shard.send(shard::Input::Counts(reply)).await.ok()?;
+            response.await.ok()
+        });
+        let mut counts = ControlCounts::default();
+        join_all(requests).await.into_iter().flatten().for_each(|shard| counts.add(shard));
+        counts.lookups = self.locations_asked();
+        self.0.callers.report(&mut counts);
+        counts
     }
 
     /// Returns how many times this node has asked another control node whether that node hosts a given

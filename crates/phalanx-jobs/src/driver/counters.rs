@@ -1,14 +1,9 @@
-//! Collection of a control node's metrics, and the counters of its callers.
+//! The counters of a control node's callers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-use futures_util::future::join_all;
-use tokio::sync::oneshot;
-
-use super::control::ControlService;
-use super::shard;
 use crate::attempts::Next;
 use crate::counts::{ControlCounts, REASONS, reason_label};
 use crate::outcome::Outcome;
@@ -39,22 +34,11 @@ impl CallerCounts {
             *failures.entry(reason_label(reason)).or_default() += 1;
         }
     }
-}
 
-impl ControlService {
-    /// Returns this node's counters since it started, and its current gauges. Cancellation safe.
-    pub async fn counts(&self) -> ControlCounts {
-        let requests = self.0.local.shards().map(|shard| async move {
-            let (reply, response) = oneshot::channel();
-            shard.send(shard::Input::Counts(reply)).await.ok()?;
-            response.await.ok()
-        });
-        let mut counts = ControlCounts::default();
-        join_all(requests).await.into_iter().flatten().for_each(|shard| counts.add(shard));
-        counts.lookups = self.locations_asked();
-        counts.repeats = self.0.callers.retries.load(Ordering::Relaxed);
+    /// Copies these counters into the node's metrics.
+    pub(super) fn report(&self, counts: &mut ControlCounts) {
+        counts.repeats = self.retries.load(Ordering::Relaxed);
         counts.failures = REASONS.iter().map(|reason| (*reason, 0)).collect();
-        counts.failures.extend(&*self.0.callers.failures.lock().unwrap_or_else(PoisonError::into_inner));
-        counts
+        counts.failures.extend(&*self.failures.lock().unwrap_or_else(PoisonError::into_inner));
     }
 }

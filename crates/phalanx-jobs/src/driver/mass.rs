@@ -14,10 +14,6 @@ use crate::control::{LossCounts, MassChange, MassFailure};
 /// The interval at which a node with a mass failure looks for its lost workers on the other control nodes.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The latest counts of lost workers from each shard of the control node. A watch channel keeps only the
-/// newest values, so no shard waits for the reader.
-pub(super) type ShardLosses = watch::Sender<Vec<LossCounts>>;
-
 /// During each mass failure, reports to the shards which of their lost workers other control nodes host.
 ///
 /// A node that was frozen or cut off loses all its workers at once. Those that it no longer owns never reconnect to it.

@@ -5,12 +5,11 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
-use tokio::sync::{broadcast, mpsc, oneshot};
+use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::alarm::Alarm;
 use super::event_dispatch::{HandledBatch, HandlerStates};
 use super::exit_statuses::ExitStatuses;
-use super::mass::ShardLosses;
 use super::pages::{ShardChanges, ShardPage};
 use super::reply::Reply;
 use super::streams::{StreamEvent, Streams};
@@ -32,6 +31,10 @@ use crate::spans::Tracer;
 use crate::wire::{
     CallId, Declined, HostedWorker, Hosting, Instance, Kind, Message, Offer, Opening, TaskId, Wanted,
 };
+
+/// The latest counts of lost workers from each shard of the control node. A watch channel keeps only the
+/// newest values, so no shard waits for the reader.
+type ShardLosses = watch::Sender<Vec<LossCounts>>;
 
 /// A message in a shard driver's inbox.
 pub(super) enum Input {
