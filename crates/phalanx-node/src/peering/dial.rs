@@ -28,6 +28,10 @@ use crate::runtime::stored;
 /// How often a worker without an owner updates its report of why it has none.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// Replaces [`REPORT_INTERVAL`] once the worker has had an owner. Such a worker knows its standbys, and no startup
+/// error waits for the report.
+const FAILOVER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// Logs a failed dial, as a warning if the peer refused for an unexpected reason and `is_new` is set, and
 /// otherwise at debug level. `is_new` means that this failure has not been reported before.
 pub(crate) fn log_failure(dial_target: DialTarget, error: &DialError, is_new: bool) {
@@ -233,7 +237,7 @@ impl WorkerPeers {
 
     /// Passes discovered addresses to `worker` until it stops, and persists them.
     pub(crate) async fn feed(mut self, worker: WorkerService, follower: Follower) {
-        let mut view = worker.view();
+        let (mut view, mut interval) = (worker.view(), REPORT_INTERVAL);
         let mut stored = if follower.has_rejoined { AddressList::default() } else { self.stored() };
         worker.discovered(stored.iter().cloned().collect()).await;
         loop {
@@ -262,9 +266,10 @@ impl WorkerPeers {
                     let connected = view.borrow_and_update().owner.is_some();
                     if self.connected.send_if_modified(|current| std::mem::replace(current, connected) != connected) {
                         self.report_connectivity(connected);
+                        interval = FAILOVER_REPORT_INTERVAL;
                     }
                 }
-                () = sleep(REPORT_INTERVAL), if !*self.connected.borrow() => {
+                () = sleep(interval), if !*self.connected.borrow() => {
                     self.report_connectivity(false);
                     // The configured addresses get a head start, because advertised ones may be out of reach.
                     let learned = follower.bookmark.borrow().controls.iter().cloned().collect();

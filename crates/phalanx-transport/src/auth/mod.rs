@@ -70,6 +70,12 @@ pub(crate) enum AuthError {
     Lost(DialError),
 }
 
+impl From<DialError> for AuthError {
+    fn from(error: DialError) -> Self {
+        Self::Lost(error)
+    }
+}
+
 impl From<AuthError> for DialError {
     fn from(error: AuthError) -> Self {
         match error {

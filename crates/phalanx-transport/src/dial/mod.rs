@@ -18,9 +18,10 @@ use quinn::ConnectError;
 use tokio::sync::{Mutex as AsyncMutex, Notify, SetOnce};
 use tokio::time::{Instant, sleep_until};
 
-use crate::auth::Authenticator;
+use crate::auth::{AuthError, Authenticator};
 use crate::canonical::canonical;
 use crate::dial_error::DialError;
+use crate::handshake::HandshakeError;
 use crate::link::Link;
 use crate::tcp::TcpSide;
 use crate::tls::SERVER_NAME;
@@ -164,8 +165,15 @@ impl Dialler {
                         }
                         return Ok(link);
                     }
-                    Err(error) if !is_path_error(&error) => return Err(error),
+                    // The peer's report has arrived, so the path works. Another transport would only add load.
+                    Err(AuthError::Remote(HandshakeError::TimedOut)) if attempts.is_empty() => {
+                        return Err(DialError::TimedOut);
+                    }
                     Err(error) => {
+                        let error = DialError::from(error);
+                        if !is_path_error(&error) {
+                            return Err(error);
+                        }
                         tracing::debug!(%address, %kind, %error, "cannot connect over this transport");
                         failed.get_or_insert(error);
                         (has_responded, next_at) = (false, Instant::now());
@@ -193,7 +201,7 @@ impl Dialler {
         auth_lock: &AsyncMutex<()>,
         on_response: &(dyn Fn() + Sync),
         on_connected: &(dyn Fn() + Sync),
-    ) -> (TransportKind, Result<Link, DialError>) {
+    ) -> (TransportKind, Result<Link, AuthError>) {
         // Boxed because dials are rare and these futures would otherwise enlarge the future of every caller.
         let outcome = match kind {
             TransportKind::Quic => Box::pin(self.over_quic(secret, address, auth_lock, on_response)).await,
@@ -210,7 +218,7 @@ impl Dialler {
         address: SocketAddr,
         auth_lock: &AsyncMutex<()>,
         on_response: &(dyn Fn() + Sync),
-    ) -> Result<Link, DialError> {
+    ) -> Result<Link, AuthError> {
         let long = self.authenticator.long_datagrams.as_ref().and_then(|long| long.client(address));
         let settings = long.unwrap_or_else(|| self.client.clone());
         let connecting = self.quinn.connect_with(settings, address, SERVER_NAME);
@@ -221,15 +229,15 @@ impl Dialler {
         let mut watch = self.authenticator.evidence.watch_dial(address);
         let connection = tokio::select! {
             biased;
-            connection = connecting => connection?,
+            connection = connecting => connection.map_err(DialError::from)?,
             () = watch.unreachable(on_response) => {
                 let why = "its host reports that no process listens on that port".to_owned();
-                return Err(DialError::Unreachable { address, why });
+                return Err(DialError::Unreachable { address, why }.into());
             }
         };
         drop(watch);
         let _guard = auth_lock.lock().await;
-        Ok(self.authenticator.outgoing(connection, secret).await?)
+        self.authenticator.outgoing(connection, secret).await
     }
 
     async fn over_tcp(
@@ -240,15 +248,15 @@ impl Dialler {
         auth_lock: &AsyncMutex<()>,
         on_response: &(dyn Fn() + Sync),
         on_connected: &(dyn Fn() + Sync),
-    ) -> Result<Link, DialError> {
+    ) -> Result<Link, AuthError> {
         let Some(tcp) = &self.tcp else {
             let why = format!("this network has no TCP, which {kind} needs");
-            return Err(DialError::Unreachable { address, why });
+            return Err(DialError::Unreachable { address, why }.into());
         };
         let secured = tcp.connect(address, kind, on_connected).await?;
         on_response();
         let _guard = auth_lock.lock().await;
-        Ok(self.authenticator.outgoing_tcp(secured, &tcp.links, secret).await?)
+        self.authenticator.outgoing_tcp(secured, &tcp.links, secret).await
     }
 }
 

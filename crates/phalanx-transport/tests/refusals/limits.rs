@@ -76,6 +76,22 @@ async fn listener_that_stalls_at_any_step_times_out() {
     }
 }
 
+#[tokio::test]
+async fn handshake_that_the_listener_times_out_is_not_repeated_over_tcp() {
+    const TIMED_OUT: u32 = 0x17;
+    let victim = Victim::new();
+    let (raw, tcp) = loop {
+        let raw = RawEndpoint::new();
+        if let Ok(tcp) = std::net::TcpListener::bind(raw.address()) {
+            break (raw, tcp);
+        }
+    };
+    let listen = async { raw.accept().await.connection.close(TIMED_OUT.into(), &[]) };
+    assert_eq!(tokio::join!(victim.dial_fails(raw.address()), listen).0, DialError::TimedOut);
+    tcp.set_nonblocking(true).unwrap();
+    assert!(tcp.accept().is_err(), "the dialler also connected over TCP");
+}
+
 /// An oversized message is refused from its length prefix, before any of its body is sent. A message of the
 /// maximum length is accepted.
 #[tokio::test]

@@ -61,6 +61,10 @@ const DIALS_MAX: usize = 3;
 /// thousands connect at once, as after a control node fails.
 const STAGGER: Duration = Duration::from_secs(2);
 
+/// For this many rounds, a control node that responds but completes no handshake counts as busy. Afterwards it counts
+/// as unreachable, because the network may be at fault. The worker backs off in both cases.
+const STALLED_ROUNDS_MAX: u32 = 2;
+
 /// The maximum number of discovered addresses to keep. Each round tries all of them.
 const DISCOVERED_MAX: usize = 64;
 
@@ -216,6 +220,7 @@ impl Finder {
     pub fn handle_answered(&mut self, target: &Target, is_answered: bool) {
         if let Some(dialling) = self.dialling.iter_mut().find(|dialling| dialling.target == *target) {
             dialling.is_answered = is_answered;
+            dialling.was_answered |= is_answered;
         }
     }
 
@@ -225,12 +230,15 @@ impl Finder {
 
     /// Records the outcome of a finished dial.
     pub fn handle_dialled(&mut self, now: Instant, target: &Target, outcome: Dialled) {
+        let has_stalled = outcome == Dialled::Failed && self.has_stalled(now, target);
+        let outcome = if has_stalled && self.rounds <= STALLED_ROUNDS_MAX { Dialled::Busy } else { outcome };
         self.dialling.retain(|dialling| dialling.target != *target);
         self.staggered_until = None;
-        if outcome != Dialled::Failed {
+        if outcome != Dialled::Failed || has_stalled {
             // End the round now, because the new link may be reported only after the dial's outcome.
             self.is_reached = true;
-            let delay = if outcome == Dialled::Busy { self.backoff(now) } else { self.config.attach_timeout };
+            let delay =
+                if outcome == Dialled::Reached { self.config.attach_timeout } else { self.backoff(now) };
             self.next_round_at = self.unowned_since.map(|_| now + delay);
         }
         if outcome == Dialled::Busy && target.node.is_some() && self.is_initial_phase(now) {
@@ -241,6 +249,12 @@ impl Finder {
         if outcome == Dialled::Failed {
             self.reach.handle_dial_failed(target.node.as_ref());
         }
+    }
+
+    /// Returns whether `target` has responded to a dial that then took long, as an overloaded node does.
+    fn has_stalled(&self, now: Instant, target: &Target) -> bool {
+        let dial = self.dialling.iter().find(|dial| dial.target == *target);
+        dial.is_some_and(|dial| dial.was_answered && now >= dial.began_at + self.config.attach_timeout)
     }
 
     fn record_failed(&mut self, target: &Target) {
@@ -297,7 +311,12 @@ impl Finder {
         // Avoid opening two links to the same node.
         let next_owner = self.next_owner.take().filter(|owner| !self.is_dialling(owner));
         let target = next_owner.or_else(|| self.next_from_queue(now))?;
-        self.dialling.push(PendingDial { target: target.clone(), is_answered: false });
+        self.dialling.push(PendingDial {
+            target: target.clone(),
+            is_answered: false,
+            was_answered: false,
+            began_at: now,
+        });
         Some(target)
     }
 

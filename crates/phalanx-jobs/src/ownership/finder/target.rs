@@ -1,5 +1,7 @@
 //! The target and the outcome of a dial to a control node.
 
+use std::time::Instant;
+
 use phalanx_base::{Address, NodeId};
 
 use crate::wire::Standby;
@@ -38,6 +40,9 @@ pub(super) struct PendingDial {
     /// Whether the dialled peer has responded. If it has, this attempt will end with the peer either
     /// admitting or rejecting the worker.
     pub(super) is_answered: bool,
+    /// Whether the peer has responded at any time during this dial.
+    pub(super) was_answered: bool,
+    pub(super) began_at: Instant,
 }
 
 /// The outcome of a dial to a control node.

@@ -314,6 +314,26 @@ fn finder_does_not_wait_for_silent_address_after_another_responded() {
 }
 
 #[test]
+fn stalled_handshake_causes_a_backoff_and_is_retried_before_another_node() {
+    let mut now = Instant::now();
+    let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
+    finder.handle_owned(vec![standby("a", 1), standby("b", 2)]);
+    finder.handle_orphaned(now);
+    for expected in ["a", "a", "a", "b"] {
+        now = finder.poll_timeout().unwrap();
+        finder.handle_timeout(now);
+        let target = finder.poll_dial(now).unwrap();
+        assert_eq!(target.node, Some(id(expected)));
+        finder.handle_answered(&target, true);
+        now += Duration::from_secs(12);
+        finder.handle_answered(&target, false);
+        finder.handle_dialled(now, &target, Dialled::Failed);
+        finder.handle_timeout(now);
+        assert_eq!(dialled(&mut finder, now), []);
+    }
+}
+
+#[test]
 fn busy_standby_is_dialled_again_for_a_minute_before_another_node() {
     let now = Instant::now();
     let config = FinderConfig::default();
