@@ -108,10 +108,16 @@ impl Workers {
     ) -> Result<Measurement, Failure> {
         let begin = Instant::now();
         loop {
+            let is_late = begin.elapsed() > ATTACH_MAX;
             let (all, owned) = {
                 let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
-                let owners = workers.iter().filter_map(Worker::owner);
-                (workers.len(), owners.filter(|owner| matches(owner.as_str())).count())
+                let is_owned = |worker: &&Worker| worker.owner().is_some_and(|owner| matches(owner.as_str()));
+                let owned = match count {
+                    // One worker without its owner settles the poll.
+                    None if !is_late => workers.iter().take_while(is_owned).count(),
+                    _ => workers.iter().filter(is_owned).count(),
+                };
+                (workers.len(), owned)
             };
             if owned >= count.unwrap_or(all) {
                 return Ok(Measurement {
@@ -120,7 +126,7 @@ impl Workers {
                     ..Measurement::default()
                 });
             }
-            if begin.elapsed() > ATTACH_MAX {
+            if is_late {
                 return Err(
                     format!("timed out: only {owned} of {all} workers have the expected owner").into()
                 );
