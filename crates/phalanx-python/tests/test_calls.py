@@ -19,6 +19,17 @@ import phalanx
 from phalanx._program import find_program
 
 
+def test_only_discarded_files_cause_a_warning(cluster: DevCluster, tmp_path: Path) -> None:
+    for call, count in [
+        ("Executor().submit(touch)", 1),
+        ("Executor(initializer=touch).submit(int)", 0),
+        ("Executor.local().submit(touch)", 0),
+    ]:
+        script = f"import pathlib, phalanx; touch = pathlib.Path('res.txt').touch; phalanx.{call}.result()"
+        ended = subprocess.run([sys.executable, "-c", script], cwd=tmp_path, capture_output=True, check=True)
+        assert ended.stderr.count(b"discarded") == count, call
+
+
 def test_script_runs_as_with_a_process_pool() -> None:
     subprocess.run([sys.executable, Path(__file__).with_name("scripts") / "idioms.py"], check=True)
 

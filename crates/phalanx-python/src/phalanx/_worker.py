@@ -20,6 +20,7 @@ import resource
 import signal
 import struct
 import sys
+import time
 import traceback
 import types
 import weakref
@@ -47,6 +48,9 @@ _UNFIT = 0xFFFFFFFF
 
 _INITIALIZER = 0xFFFFFFFD
 """The position that stands for the initializer, so that the agent reports its crash like that of a call."""
+
+_LISTING_SECONDS = 0.001
+"""The shortest time between two searches for discarded files, so that short calls share one."""
 
 _REQUEST = struct.Struct(">IQI")
 _RESPONSE = struct.Struct(">IQB")
@@ -193,6 +197,33 @@ def _encode(results: list[_wire.Entry], failures: dict[int, _Failure]) -> list[_
     return _wire.pack(_wire.RESULTS, [report, *_wire.dump_entries(results)])
 
 
+class _Scratch:
+    """The working directory that is removed with the interpreter. Calls in the user's directory have none."""
+
+    def __init__(self, path: str) -> None:
+        self.path, self.due = path, 0.0
+        self.expected: set[str] = set()
+
+    def names(self) -> set[str]:
+        try:
+            return set(os.listdir(self.path))
+        except OSError:
+            return set()
+
+    def report(self) -> None:
+        """Warns once of files that calls have left. The text names none, so the client can drop repeats."""
+        if (now := time.monotonic()) < self.due:
+            return
+        self.due = now + _LISTING_SECONDS
+        if self.names() - self.expected:
+            self.due = float("inf")
+            os.write(
+                2,
+                b"phalanx: warning: calls wrote files that are discarded with their working directory: "
+                b"return the data or write it to shared storage, and delete temporary files\n",
+            )
+
+
 class _Worker:
     """Runs items one at a time. `directory` is the slot's directory."""
 
@@ -209,6 +240,7 @@ class _Worker:
         _values.blobs = _values.BlobFiles(directory, self.request_blob)
         # Every call starts in this directory.
         self.start = os.open(".", os.O_PATH)
+        self.scratch = _Scratch(f"{directory}/work")
         self.initializer: bytes | None = None
         with suppress(OSError):
             self.initializer = zipimport.zipimporter(sys.argv[0]).get_data("initializer.pickle")
@@ -239,6 +271,7 @@ class _Worker:
             return _describe(error, "initializer")
         finally:
             self.progress[0] = self.progress[1] = 0
+        self.scratch.expected = self.scratch.names()
         os.close(self.start)
         self.initializer, self.start = None, os.open(".", os.O_PATH)
         return None
@@ -327,6 +360,7 @@ class _Worker:
         for stream in self.streams:
             stream.flush()
         self.report_imports()
+        self.scratch.report()
         if failures:
             self.progress[0] = _UNFIT if any(it[0] == "unfit" for it in failures.values()) else 0
             # The agent shows the last line as the item's error.
