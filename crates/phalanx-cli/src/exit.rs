@@ -84,6 +84,10 @@ impl Failure {
         Self { message: format!("{}\n{hint}", self.message), ..self }
     }
 
+    pub(crate) fn with_optional_hint(self, hint: Option<&str>) -> Self {
+        hint.into_iter().fold(self, Self::with_hint)
+    }
+
     /// Returns whether no node could be reached, in which case a retry may succeed.
     pub(crate) fn is_unreachable(&self) -> bool {
         self.exit == Exit::Unreachable

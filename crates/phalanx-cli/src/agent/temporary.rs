@@ -93,12 +93,17 @@ fn stop_request(ends_with_stdin: bool) -> Result<impl Future<Output = &'static s
     })
 }
 
+/// Returns how long a worker that starts now can run items, if `limit` or a Slurm allocation bounds that.
+pub(crate) async fn working_time(limit: Option<Duration>) -> Option<Duration> {
+    let limit = allocation::time_left().await.into_iter().chain(limit).min()?;
+    Some(limit - END_MARGIN.min(limit / 4))
+}
+
 impl Lifetime {
     /// Returns the time from now until the worker must stop.
     async fn period(&self) -> Option<Range<Instant>> {
         let start = Instant::now();
-        let limit = allocation::time_left().await.into_iter().chain(self.limit).min()?;
-        Some(start..start.checked_add(limit - END_MARGIN.min(limit / 4))?)
+        Some(start..start.checked_add(working_time(self.limit).await?)?)
     }
 
     /// Waits until the worker has a reason of its own to exit.

@@ -40,6 +40,8 @@ mod hardening;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod health;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod hints;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod http;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod invitations;

@@ -67,7 +67,7 @@ fn warn_of_mistakes(
     let texts = [
         ignores_file.then(|| format!("the {key} does not use {input}, the file's path on the worker")),
         words.iter().find_map(|word| spelling_warning(word, values)),
-        form.script_warning(&source.columns),
+        form.script_warning(&source.columns).or_else(|| form.unread_item_warning(values)),
         (form.retry_delay.is_some() && form.retries.is_none() && form.max_memory.is_none())
             .then(|| "failed items do not run again: add --retries to --retry-delay".to_owned()),
     ];

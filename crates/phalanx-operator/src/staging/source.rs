@@ -257,6 +257,10 @@ impl SourceOptions {
     }
 
     fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
+        if root.is_file() || (!root.exists() && root.to_string_lossy().contains('*')) {
+            let remedy = "select files with a pattern, as in --each DIR --include '*.txt'";
+            return Err(format!("{} is not a directory: {remedy}", root.display()));
+        }
         for pattern in self.include.iter().chain(&self.exclude) {
             let path = Path::new(pattern.trim_start_matches("./"));
             let is_root = |it: &&Path| root.ends_with(it) && (it.is_absolute() || !root.join(it).exists());

@@ -10,6 +10,8 @@ use clap::Args;
 use futures_util::future::BoxFuture;
 use phalanx_batch::internal::{Change, Request, Status};
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
+use phalanx_operator::api::batches::BatchForm;
+use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::staging::content::Discard;
 use phalanx_operator::staging::part::Part;
 use rustix::process::{Signal, getpid, kill_process};
@@ -18,6 +20,7 @@ use tokio::runtime::{Builder, Handle};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
+use crate::agent::temporary::working_time;
 use crate::agent::{Embedded, docker_socket};
 use crate::command::hosts::{Host, SshArguments, Workers, allocated_nodes};
 use crate::command::interrupts::Interrupts;
@@ -73,12 +76,29 @@ pub(super) struct HostArguments {
     ssh: SshArguments,
     /// Run the batch without a cluster on all nodes of the current Slurm allocation
     #[arg(long, conflicts_with = "ssh")]
-    slurm: bool,
+    pub(super) slurm: bool,
 }
 
 impl HostArguments {
     pub(super) fn is_given(&self) -> bool {
         self.slurm || self.ssh.is_given()
+    }
+
+    /// Refuses a timeout that no worker of the allocation would accept.
+    pub(super) async fn check_timeout(&self, form: &BatchForm) -> Result<(), Failure> {
+        if self.slurm
+            && let Ok(steps) = form.plan()
+            && let Some(longest) = steps.iter().flat_map(|(_, step)| &step.timeout).map(|it| it.0.0).max()
+            && let Some(left) = working_time(None).await.filter(|left| *left < longest)
+        {
+            return Err(Failure::failed(format!(
+                "the timeout of {} exceeds the {} that workers have left in this allocation: lower --timeout, or \
+                 raise Slurm's --time",
+                TimeSpan(longest),
+                TimeSpan(Duration::from_secs(left.as_secs()))
+            )));
+        }
+        Ok(())
     }
 
     /// Like [`Local::prepare`], but the items run on these hosts, if there are any.

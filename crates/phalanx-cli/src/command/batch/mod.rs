@@ -17,6 +17,7 @@ mod live;
 mod local;
 mod login_node;
 mod meter;
+mod mistakes;
 mod name_list;
 mod order;
 mod printer;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
+use phalanx_jobs::items::Cause;
 use phalanx_operator::api::batches::{BatchView, attempts, find, item_index, items};
 use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::staging::directory::{Directory, REPLACED, Totals};
@@ -93,6 +94,12 @@ pub(super) async fn summarize(
     for (step, line) in status.steps.iter().zip(steps) {
         lines.push(line);
         lines.extend(failures(connection, step).await.iter().map(|line| format!("    {line}")));
+    }
+    let mut groups = status.steps.iter().chain([status]).flat_map(|it| &it.totals.failures);
+    if groups.any(|group| group.cause == Cause::Exit(141)) {
+        let hint = "exit code 141 usually means SIGPIPE: a reader such as `head` closed its pipe early; if that is \
+                    intended, put `set +o pipefail` before that line of the script";
+        lines.push(hint.to_owned());
     }
     // A batch that has lost items in a merge fails without anything to retry.
     let is_spent = status.state == BatchState::Failed && !status.is_open && batch.succeeded == batch.items;

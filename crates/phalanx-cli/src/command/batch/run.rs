@@ -28,6 +28,7 @@ use super::follow::{Reader, is_final};
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
 use super::login_node::pin_directory;
+use super::mistakes::{file_hint, program_hint, refuse_flag_as_item};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
@@ -96,7 +97,7 @@ pub(crate) struct Run {
     #[arg(long)]
     dry_run: bool,
     /// Save the files that items write to {out} or {outdir} in this directory
-    #[arg(long, value_name = "DIR", conflicts_with = "every")]
+    #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Print outputs in the order of the items, instead of the order in which they end
     #[arg(short, long, conflicts_with_all = ["detach", "every"])]
@@ -132,7 +133,25 @@ impl Run {
         self.hosts.is_given()
     }
 
-    pub(super) async fn run(mut self) -> Result<(), Failure> {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        refuse_flag_as_item::<Self>(&self.command)?;
+        if self.schedule.every.is_some() && self.out.is_some() {
+            return Err(Failure::usage(
+                "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run",
+            ));
+        }
+        let hint = program_hint(&self.command);
+        let ignores_allocation = !self.has_hosts() && std::env::var_os("SLURM_JOB_ID").is_some();
+        Box::pin(self.start()).await.map_err(|failure| match failure.exit() {
+            Exit::Usage | Exit::Failed => failure.with_optional_hint(hint.as_deref()),
+            Exit::Unreachable if ignores_allocation => {
+                failure.with_hint("to run without a cluster in this Slurm allocation, add --slurm")
+            }
+            _ => failure,
+        })
+    }
+
+    async fn start(mut self) -> Result<(), Failure> {
         let definition = self.definition()?;
         self.local |= self.has_hosts();
         if !self.local {
@@ -151,6 +170,7 @@ impl Run {
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
+        self.hosts.check_timeout(form).await?;
         let local = self.hosts.prepare(&mut self.target, &options)?;
         local.run(Box::pin(self.execute(&definition, Some(&local)))).await
     }
@@ -217,14 +237,17 @@ impl Run {
         }
         let connection = Connection::open(&self.target).await?;
         pin_directory(&self.target, &connection, &mut parts).await?;
+        let has_directory = parts.iter().any(|part| part.command.directory.is_some());
+        let hint = file_hint(&parts, has_directory || self.hosts.slurm || store.0.is_some());
         let directory = self.out.as_deref().map(Directory::open).transpose()?;
         let directory = directory.map(|it| it.with_local_files(store.0.map(|files| files as _)));
         let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
+            let (directory, hint) = (directory.as_ref(), hint.as_deref());
             let following =
-                Box::pin(self.attach(&connection, (id, &name), form, directory.as_ref(), &mut interrupts));
+                Box::pin(self.attach(&connection, (id, &name), form, directory, hint, &mut interrupts));
             return match local {
                 Some(local) => local.follow(&connection, id, following).await,
                 None => following.await,
@@ -276,13 +299,14 @@ impl Run {
         }
     }
 
-    /// Prints and saves results until the batch has finished.
+    /// Prints and saves results until the batch has finished. `hint` is shown if items fail and none succeeds.
     async fn attach(
         &self,
         connection: &Connection,
         (id, name): (BatchId, &str),
         form: &BatchForm,
         directory: Option<&Directory>,
+        hint: Option<&str>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
         let (format, progress) = (self.format.output, Progress::new(self.format.output));
@@ -331,6 +355,8 @@ impl Run {
             (Format::Table, None) => {}
         }
         let summary = summarize(connection, &status, format).await.and(check_downloads(connection, errors));
+        let hint = hint.filter(|_| status.totals.succeeded == 0 && status.totals.failed > 0);
+        let summary = summary.map_err(|failure| failure.with_optional_hint(hint));
         summary.and(self.warnings.results(&BatchView::from(&status), replaced.as_deref()))
     }
 }

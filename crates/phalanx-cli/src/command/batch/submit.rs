@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::LocalBoxFuture;
-use phalanx::{BatchError, Batches};
+use phalanx::{BatchError, BatchErrorKind, Batches};
 use phalanx_batch::internal::{Request, Response, Start, StorageRequest};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 use phalanx_operator::staging::part::Part;
@@ -12,6 +12,7 @@ use phalanx_operator::staging::submission::{CLEANUP_TIMEOUT, Submission, Uplink,
 use tokio::time::timeout;
 
 use super::connection::Connection;
+use super::mistakes::file_hint;
 use super::progress::Progress;
 use super::warnings;
 use crate::command::interrupts::Interrupts;
@@ -35,10 +36,15 @@ pub(super) async fn submit(
     let (progress, warnings) = (Progress::new(format), warnings::sink());
     let uplink = MeteredUplink { connection, progress: &progress };
     let mut submission = Submission::new(&uplink, &warnings, id);
+    let hint = file_hint(&parts, false).filter(|_| connection.local_files.is_none());
+    let explain = |error: BatchError| {
+        let hint = hint.as_deref().filter(|_| error.kind() == BatchErrorKind::Unschedulable);
+        Failure::from(error).with_optional_hint(hint)
+    };
     let send = Box::pin(submission.send_all(parts, start));
     let (sent, is_interrupted) = tokio::select! {
         biased;
-        sent = progress.transfer("uploaded", send) => (sent.map_err(Failure::from), false),
+        sent = progress.transfer("uploaded", send) => (sent.map_err(explain), false),
         signal = interrupts.next() => (Err(signalled(signal, "the submission was interrupted")), true),
     };
     let Submission { items, is_created, .. } = submission;

@@ -108,7 +108,17 @@ async fn status(batches: &Batches, request: Request) -> Result<Status, ApiError>
 /// # Errors
 /// Fails if the batch does not exist, or the node is unreachable.
 pub async fn find(cx: &Context, name: &str) -> Result<Status, ApiError> {
-    let status = status(&cx.batches(), Request::Find(name.to_owned())).await?;
+    let status = status(&cx.batches(), Request::Find(name.to_owned())).await;
+    if status.as_ref().is_err_and(|error| error.code == Code::NotFound)
+        && let Ok(schedule) = Box::pin(cx.batches().schedules().describe(name)).await
+    {
+        let remedy = match schedule.runs.into_iter().filter(|run| run.is_kept).find_map(|run| run.batch) {
+            Some(run) => format!("its latest run is the batch {run}"),
+            None => format!("start a run with `phalanx schedule run {name}`"),
+        };
+        return Err(ApiError::new(Code::NotFound, format!("{name} is a schedule, not a batch; {remedy}")));
+    }
+    let status = status?;
     if status.is_stale {
         cx.notify(Notice::Stale);
     }

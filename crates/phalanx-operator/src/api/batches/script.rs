@@ -23,6 +23,10 @@ const RESERVED: &str = "_ CDPATH ENV EUID GLOBIGNORE GROUPS HOME IFS LINENO OLDP
                         RANDOM SECONDS SHELLOPTS SHLVL UID";
 const RESERVED_PREFIXES: [&str; 3] = ["BASH", "LD_", "PHALANX_"];
 
+/// The programs that have placeholders of their own, and the words that suggest a regular expression.
+const BRACE_PROGRAMS: [&str; 5] = ["fd", "find", "parallel", "phalanx", "xargs"];
+const REGEX_WORDS: [&str; 7] = ["=~", "awk", "egrep", "grep", "perl", "rg", "sed"];
+
 fn is_name_character(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || letter == '_'
 }
@@ -78,6 +82,10 @@ fn named_variables(script: &str, values: Values<'_>) -> Result<BTreeMap<String, 
     Ok(variables)
 }
 
+fn placeholder_warning(placeholder: &str, name: &str) -> String {
+    format!("a script has no placeholders, so {placeholder} stays as it is: write \"${}\"", variable(name))
+}
+
 impl BatchForm {
     /// Makes `command` run the script, if there is one.
     pub(super) fn add_script(&self, command: &mut Command, values: Values<'_>) -> Result<(), String> {
@@ -124,9 +132,30 @@ impl BatchForm {
         let (placeholder, name) = names.chain(params).find(|(placeholder, _)| {
             code(script).any(|line| line.match_indices(placeholder).any(|(at, _)| !line[..at].ends_with('$')))
         })?;
-        Some(format!(
-            "a script has no placeholders, so {placeholder} stays as it is: write \"${}\"",
-            variable(name)
-        ))
+        Some(placeholder_warning(&placeholder, name))
+    }
+
+    /// Returns a warning if the script has `{}` or `{1}` outside single quotes, and does not read its item otherwise.
+    pub(crate) fn unread_item_warning(&self, values: Values<'_>) -> Option<String> {
+        let script = self.script.as_ref().filter(|_| values.count > 0 && self.pool.is_none())?;
+        let script = code(script).collect::<Vec<_>>().join("\n");
+        let positions = (1..=values.count).map(|position| position.to_string());
+        let names = ["item", "in", "indir", "@", "*", "PHALANX_INDEX"].map(String::from).into_iter();
+        let mut names = names.chain(positions.clone()).chain(values.columns.iter().map(|it| variable(it)));
+        let has_any = |words: &[&str]| words.iter().any(|word| occurrences(&script, word).next().is_some());
+        if names.any(|name| expands(&script, &name))
+            || self.env.values().any(|value| value.contains('{'))
+            || has_any(&BRACE_PROGRAMS)
+        {
+            return None;
+        }
+        let numbered = positions.filter(|_| !has_any(&REGEX_WORDS)).map(|it| (format!("{{{it}}}"), it));
+        let (placeholder, name) =
+            numbered.chain([("{}".into(), "item".into())]).find(|(placeholder, _)| {
+                script
+                    .match_indices(placeholder)
+                    .any(|(at, _)| script[..at].matches('\'').count().is_multiple_of(2))
+            })?;
+        Some(placeholder_warning(&placeholder, &name))
     }
 }
