@@ -40,14 +40,13 @@ fn script_that_ignores_its_item_warns_of_braces() {
 }
 
 #[test]
-fn flag_is_an_item_only_after_two_dashes() {
+fn flag_as_an_item_warns_unless_two_dashes_precede_the_command() {
     let env = TestEnv::new();
-    env.write("x", "").unwrap();
-    for line in ["--local rm {} ::: x --dry-run", "--local rm -- {} ::: x --help"] {
-        assert_hint(run(&env, &[], line), 2, "would be an item");
+    for line in ["--local echo {} ::: x --dry-run", "--local echo -- {} ::: x --help"] {
+        assert_hint(run(&env, &[], line), 0, "so it is an item");
     }
-    assert!(env.path("x").exists());
-    assert_eq!(run(&env, &[], "--local -- echo ::: --dry-run").out, "--dry-run\n");
+    let quiet = run(&env, &[], "--local -- echo ::: --dry-run");
+    assert!(quiet.out == "--dry-run\n" && !quiet.err.contains("so it is an item"), "{quiet:?}");
     assert_eq!(run(&env, &[], "--local echo --out ::: --other").out, "--out --other\n");
 }
 

@@ -11,27 +11,26 @@ use phalanx_operator::staging::part::Part;
 use phalanx_operator::staging::uploads::as_path;
 
 use super::views::quote;
-use crate::exit::Failure;
 
 /// Returns the arguments of this process that precede `command`. Clap does not report whether it has seen `--`.
 fn arguments_before(command: &[OsString]) -> Vec<OsString> {
     env::args_os().take(env::args_os().len().saturating_sub(command.len())).collect()
 }
 
-/// Refuses a value of a `:::` list that is a long flag of `A`, unless `--` precedes the command.
-pub(super) fn refuse_flag_as_item<A: Args>(command: &[OsString]) -> Result<(), Failure> {
+/// Returns a warning if a value of a `:::` list is a long flag of `A`, unless `--` precedes the command.
+pub(super) fn flag_warning<A: Args>(command: &[OsString]) -> Option<String> {
     let values = command.iter().skip_while(|word| *word != ":::");
     let mut names = values.filter_map(|word| word.to_str()?.strip_prefix("--")).peekable();
     if names.peek().is_none() || arguments_before(command).last().is_some_and(|word| word == "--") {
-        return Ok(());
+        return None;
     }
     let parser = A::augment_args(Command::new("run"));
     let flags: Vec<_> = parser.get_arguments().filter_map(Arg::get_long).chain(["help"]).collect();
-    names.find(|name| flags.contains(name)).map_or(Ok(()), |name| {
-        Err(Failure::usage(format!(
-            "--{name} follows :::, so it would be an item: move it before the command, or write -- before the \
-             command if it is an item"
-        )))
+    names.find(|name| flags.contains(name)).map(|name| {
+        format!(
+            "--{name} follows :::, so it is an item: move it before the command, or write -- before the \
+             command to silence this warning"
+        )
     })
 }
 

@@ -28,7 +28,7 @@ use super::follow::{Reader, is_final};
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
 use super::login_node::pin_directory;
-use super::mistakes::{file_hint, program_hint, refuse_flag_as_item};
+use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
@@ -134,7 +134,9 @@ impl Run {
     }
 
     pub(super) async fn run(self) -> Result<(), Failure> {
-        refuse_flag_as_item::<Self>(&self.command)?;
+        if let Some(warning) = flag_warning::<Self>(&self.command) {
+            errln!("phalanx: warning: {warning}");
+        }
         if self.schedule.every.is_some() && self.out.is_some() {
             return Err(Failure::usage(
                 "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run",
