@@ -20,6 +20,8 @@ const DEFAULT: &[&str] = &[
     "state_1",
     "state_failover",
     // Batches and Python
+    "batch_values",
+    "batch_files",
     "batch_cpu/hyperqueue",
     "batch_pool/dask",
     "batch_first",

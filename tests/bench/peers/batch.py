@@ -7,6 +7,7 @@ import tempfile
 import time
 from itertools import pairwise
 
+import commands
 from harness import (
     CONTROLS,
     SLOTS,
@@ -114,7 +115,8 @@ def failover(program: str) -> None:
 
 
 if __name__ == "__main__":
+    groups = {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, million, busy, failover]}
     main(
-        {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, million, busy, failover]},
-        {"hyperqueue": lambda: [hyperqueue_cpu()], "dask": lambda: [dask_seconds()]},
+        {**commands.GROUPS, **groups},
+        {**commands.BASELINES, "hyperqueue": lambda: [hyperqueue_cpu()], "dask": lambda: [dask_seconds()]},
     )

@@ -69,7 +69,7 @@ class Cluster:
                 if node in self.controls
                 else f"role = 'worker'\nworker-credential-file = 'credential'\npeer-transfers = true\n"
                 f"resources = {{ cores = {SLOTS // len(WORKERS)} }}\n[drivers.process]\n"
-                f"programs = ['true', 'cat', 'echo', 'sleep', 'sh']\nroots = ['{self.directory / node}']\n"
+                f"programs = ['true', 'cat', 'echo', 'gzip', 'sleep', 'sh']\nroots = ['{self.directory / node}']\n"
                 f"[drivers.python]\ninterpreter = '{sys.executable}'"
             )
             (self.directory / f"{node}.toml").write_text(

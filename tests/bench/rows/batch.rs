@@ -1,10 +1,16 @@
-//! Compares batches with `xargs`, HyperQueue and Dask.
+//! Compares batches with `xargs`, GNU parallel, HyperQueue and Dask.
 
 use super::script::{self, DASK, Target};
 use crate::arguments::Arguments;
 use crate::report::{Bar, Row, Unit};
 
-const ROWS: [Target; 10] = [
+const ROWS: [Target; 16] = [
+    ("batch_values/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::Reported),
+    ("batch_values/parallel", "parallel", Unit::ItemsPerSecond, Bar::Reported),
+    ("batch_values/dask", "dask", Unit::ItemsPerSecond, Bar::Reported),
+    ("batch_files/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::Reported),
+    ("batch_files/parallel", "parallel", Unit::ItemsPerSecond, Bar::Reported),
+    ("batch_files/dask", "dask", Unit::ItemsPerSecond, Bar::Reported),
     ("batch_cpu/hyperqueue", "hyperqueue", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.75)),
     ("batch_cpu/xargs", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(2.5)),
     ("batch_pool/rate", "", Unit::ItemsPerSecond, Bar::ValueMin(20_000.0)),
