@@ -62,7 +62,7 @@ pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
     }
     let (_, users) = largest(&sizes, "users");
     let description = format!(
-        "The files of batches take {percent:.0}% of their disk space on {}.{users}",
+        "The files of batches take {percent:.0}% of the disk space that other files leave them on {}.{users}",
         name_list(&nodes)
     );
     let remedy = "Remove old batches with `phalanx batch rm`, free disk space, or add storage workers. The largest \
