@@ -97,7 +97,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let replaced = fs::remove_file(&installed).and_then(|()| fs::copy(&program, &installed));
     replaced.map_err(|error| format!("cannot replace {}: {error}", installed.display()))?;
     execute(environment.module("pip check --disable-pip-version-check").current_dir(&package))?;
-    execute(environment.module("ruff check --no-cache").current_dir(&package))?;
+    execute(environment.module("ruff check --no-cache crates tests").current_dir(&workspace.root))?;
     let cache = environment.directory.join("mypy-cache");
     execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
     let mut pytest = environment.module("pytest --quiet --durations 5");

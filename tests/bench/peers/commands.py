@@ -46,7 +46,9 @@ class Workload:
         seconds = timed(lambda: output.append(run(items)))[0]
         if self.has_files:
             results = (gzip.decompress(result_path(directory, item).read_bytes()) for item in items)
-            is_correct = all(result == Path(item).read_bytes() for item, result in zip(items, results, strict=True))
+            is_correct = all(
+                result == Path(item).read_bytes() for item, result in zip(items, results, strict=True)
+            )
         else:
             is_correct = sorted(output[0].split()) == sorted(items)
         if not is_correct:
@@ -79,9 +81,16 @@ def with_hyperqueue(work: Workload, directory: Path) -> float:
 
 
 def with_parallel(work: Workload, directory: Path) -> float:
-    command = ["parallel", "--will-cite", f"-j{SLOTS}", *work.command, "{} > out/{/}" if work.has_files else "{}"]
+    command = [
+        "parallel",
+        "--will-cite",
+        f"-j{SLOTS}",
+        *work.command,
+        "{} > out/{/}" if work.has_files else "{}",
+    ]
     return work.rate(
-        directory, lambda items: subprocess.check_output(command, input="\n".join(items), text=True, cwd=directory)
+        directory,
+        lambda items: subprocess.check_output(command, input="\n".join(items), text=True, cwd=directory),
     )
 
 

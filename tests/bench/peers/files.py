@@ -15,7 +15,18 @@ from pathlib import Path
 
 from delayed_link import FAR, NEAR, delayed_link
 from harness import CONTROLS, report, timed
-from hosts import SLOTS_PER_WORKER, TIMEOUT, Cluster, Skipped, background, cluster, limited, require, shell, wait_until
+from hosts import (
+    SLOTS_PER_WORKER,
+    TIMEOUT,
+    Cluster,
+    Skipped,
+    background,
+    cluster,
+    limited,
+    require,
+    shell,
+    wait_until,
+)
 
 MB = 1_000_000
 SLOTS = 3 * SLOTS_PER_WORKER
@@ -114,7 +125,7 @@ def cpu_large(program: str, rounds: int) -> None:
     if not (released := os.environ.get("BENCH_RELEASED")):
         raise Skipped("name the executable of version 0.1.13 with --released")
     ours = list(cpu_per_item(program, rounds, 10, 10 * MB, storing=3))
-    for pair in zip(ours, list(cpu_per_item(released, rounds, 10, 10 * MB))):
+    for pair in zip(ours, list(cpu_per_item(released, rounds, 10, 10 * MB)), strict=False):
         report("files_cpu/large", *pair)
 
 

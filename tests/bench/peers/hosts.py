@@ -99,7 +99,7 @@ class Cluster:
             raise Skipped("network namespaces need root and iproute2")
         self.program, self.workers = shlex.quote(program), [f"w{number + 1}" for number in range(workers)]
         self.client, *hosts = (Host(*line.split()) for line in os.environ["BENCH_HOSTS"].splitlines())
-        self.hosts = dict(zip(CONTROLS + self.workers, hosts))
+        self.hosts = dict(zip(CONTROLS + self.workers, hosts, strict=False))
         self.agents: dict[str, subprocess.Popen[bytes]] = {}
 
     def agent(self, node: str, storing: int) -> str:

@@ -14,10 +14,10 @@ from datetime import datetime, timedelta
 from croniter import CroniterBadDateError, croniter
 
 CASES = 10_000
-ZONES = "UTC Europe/Berlin America/New_York America/Santiago Asia/Kolkata Australia/Lord_Howe Africa/Cairo".split()
-MONTHS = "jan feb mar apr may jun jul aug sep oct nov dec".split()
-DAYS = "sun mon tue wed thu fri sat".split()
-MACROS = "@hourly @daily @midnight @weekly @monthly @yearly @annually".split()
+ZONES = ["UTC", "Europe/Berlin", "America/New_York", "America/Santiago", "Asia/Kolkata", "Australia/Lord_Howe", "Africa/Cairo"]
+MONTHS = ["jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"]
+DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat"]
+MACROS = ["@hourly", "@daily", "@midnight", "@weekly", "@monthly", "@yearly", "@annually"]
 
 # The machine's own database may be old.
 zoneinfo.reset_tzpath([])

@@ -73,10 +73,9 @@ def main():
     for subscriber in subscribers:
         assert subscriber.is_subscribed.wait(TIMEOUT_SECONDS), f"no SUBACK from {subscriber.port}"
     report(ready=len(subscribers))
-    acknowledged, rounds = [], 0
-    for line in sys.stdin:
+    acknowledged = []
+    for rounds, line in enumerate(sys.stdin, 1):
         command = line.split()
-        rounds += 1
         if command[0] == "publish":
             names = [(ports[number % len(ports)], f"publisher-{rounds}-{number}") for number in range(PUBLISHERS)]
             threads = [threading.Thread(target=publish, args=(port, name, int(command[1]), acknowledged)) for port, name in names]

@@ -163,7 +163,10 @@ class Fleet:
             for at in range(0, ROAMING_CLIENTS, 10):
                 batch = self.roamers[at : at + 10]
                 before = [self.move_to_next_port(roamer) for roamer in batch]
-                self.run(lambda: all(len(client.sessions) > sessions for client, sessions in zip(batch, before)))
+                self.await_new_sessions(batch, before)
+
+    def await_new_sessions(self, clients: list, before: list[int]) -> None:
+        self.run(lambda: all(len(it.sessions) > count for it, count in zip(clients, before, strict=True)))
 
     def remove_node(self, port, is_killed):
         affected = [member for member in self.members if member.port == port]
@@ -177,7 +180,7 @@ class Fleet:
                 self.left_behind.add(member)
         reconnecting = [member for member in affected if not member.is_stopped]
         before = [len(member.sessions) for member in reconnecting]
-        self.run(lambda: all(len(client.sessions) > sessions for client, sessions in zip(reconnecting, before)))
+        self.await_new_sessions(reconnecting, before)
 
     def check(self):
         for publisher in self.publishers:
