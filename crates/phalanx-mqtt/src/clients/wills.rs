@@ -109,7 +109,7 @@ impl Clients {
                 }
                 if let Some(tag) = tag.filter(|_| will.retain) {
                     exchange.tag_will(now, &will.topic, tag);
-                    self.migrations.will_time = Some(exchange.retained_time());
+                    self.migrations.retained_time = Some(exchange.retained_time());
                 }
                 true
             }

@@ -31,6 +31,8 @@ pub(crate) struct Cluster {
     partitioned: Option<usize>,
     /// The percentage of requests and responses that are lost.
     pub(crate) loss_percent: u64,
+    /// A node whose requests about topics fail, so that it cannot replicate its retained messages.
+    pub(crate) unreplicated: Option<usize>,
     random: u64,
 }
 
@@ -51,6 +53,7 @@ impl Cluster {
             down,
             partitioned: None,
             loss_percent: 0,
+            unreplicated: None,
             random: seed,
         };
         cluster.update_membership();
@@ -158,7 +161,7 @@ impl Cluster {
             (self.random(100) < self.loss_percent, self.random(100) < self.loss_percent);
         match self.in_transit.swap_remove(next) {
             Envelope::TopicsRequest { from, to, body } => {
-                let answer = if is_lost || !self.reaches(from, to) {
+                let answer = if is_lost || !self.reaches(from, to) || self.unreplicated == Some(from) {
                     None
                 } else {
                     self.handle_topics_request(to, &body)

@@ -236,6 +236,23 @@ fn device_that_moves_publishes_after_its_will_whatever_the_clocks_show() {
 }
 
 #[test]
+fn device_that_moves_replaces_its_unreplicated_message_whatever_the_clocks_show() {
+    let mut cluster = Cluster::new(3, 0);
+    let mut device = Device::new(&mut cluster, 0, transient("d"));
+    wait_for_connack(&mut cluster, &mut device);
+    cluster.nodes[0].now.unix_ms += 60_000;
+    cluster.unreplicated = Some(0);
+    device.send(&mut cluster, retain("status", "old"));
+    device.reconnect(&mut cluster, 1);
+    wait_for_connack(&mut cluster, &mut device);
+    assert_eq!(retained(&cluster.nodes[1], "status"), None);
+    device.send(&mut cluster, retain("status", "new"));
+    cluster.unreplicated = None;
+    cluster.run(500);
+    assert_status(&cluster, Some("new"));
+}
+
+#[test]
 fn subscriptions_survive_a_restart_that_is_too_quick_to_be_seen_as_a_failure() {
     for at in 0..3 {
         let mut cluster = Cluster::new(3, at as u64);

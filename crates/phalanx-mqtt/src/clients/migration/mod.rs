@@ -73,9 +73,9 @@ pub(super) struct Migrations {
     pub(super) replies: VecDeque<(u64, Bytes)>,
     /// The node whose messages are being delivered, or `None` for this node.
     pub(super) sender: Option<NodeId>,
-    /// The logical time of the last retained will that this node published. Replies carry it, so that
-    /// whatever a client publishes on its next node is ordered after its will.
-    pub(super) will_time: Option<(u64, u32)>,
+    /// The logical time of this node's latest retained message. Replies carry it, so that whatever a client publishes
+    /// on its next node is ordered after its will and after its messages that are not replicated yet.
+    pub(super) retained_time: Option<(u64, u32)>,
 }
 
 impl Migrations {
@@ -85,7 +85,7 @@ impl Migrations {
     }
 
     fn reply(&mut self, request: u64, reply: &Reply) {
-        self.replies.push_back((request, wire::encode_reply(reply, self.will_time)));
+        self.replies.push_back((request, wire::encode_reply(reply, self.retained_time)));
     }
 
     /// Returns the other live nodes that support migration.
@@ -214,8 +214,8 @@ impl Clients {
     pub fn handle_answer(&mut self, now: Now, exchange: &mut Exchange, number: u64, answer: &Answer) {
         let Some(pending) = self.migrations.in_flight.remove(&number) else { return };
         let reply = match answer {
-            Answer::Reply(bytes) => wire::decode_reply(bytes).map(|(reply, will_time)| {
-                will_time.into_iter().for_each(|time| exchange.observe_retained_time(now, time));
+            Answer::Reply(bytes) => wire::decode_reply(bytes).map(|(reply, retained_time)| {
+                retained_time.into_iter().for_each(|time| exchange.observe_retained_time(now, time));
                 reply
             }),
             Answer::Failed => None,
@@ -233,6 +233,7 @@ impl Clients {
     #[must_use]
     pub fn handle_question(&mut self, now: Now, exchange: &mut Exchange, number: u64, body: &[u8]) -> bool {
         let Some(request) = wire::decode::<Request>(body) else { return false };
+        self.migrations.retained_time = Some(exchange.retained_time()).filter(|time| *time != (0, 0));
         match request {
             Request::Claim(claim) => {
                 let id = claim.client.clone();

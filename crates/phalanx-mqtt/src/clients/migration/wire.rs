@@ -155,10 +155,10 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     }
 }
 
-/// Encodes a reply, followed by the logical time of the sender's last retained will. Releases up to 0.1.12
+/// Encodes a reply, followed by the logical time of the sender's last retained message. Releases up to 0.1.12
 /// neither write nor read that time.
-pub(crate) fn encode_reply(reply: &Reply, will_time: Option<(u64, u32)>) -> Bytes {
-    will_time.map_or_else(|| encode(reply), |time| encode(&(reply, time)))
+pub(crate) fn encode_reply(reply: &Reply, retained_time: Option<(u64, u32)>) -> Bytes {
+    retained_time.map_or_else(|| encode(reply), |time| encode(&(reply, time)))
 }
 
 /// Decodes the output of [`encode_reply`].
