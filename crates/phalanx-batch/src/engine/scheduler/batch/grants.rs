@@ -17,32 +17,21 @@ const GRANTS_MAX: usize = 256;
 
 impl Batch {
     pub(super) fn is_active(&self) -> bool {
-        let is_aborted = self
-            .header
-            .spec
-            .max_failures
-            .is_some_and(|max| self.journal.live.failures() >= max.max(1));
+        let is_aborted =
+            self.header.spec.max_failures.is_some_and(|max| self.journal.live.failures() >= max.max(1));
         self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
     }
 
     /// Returns the number of items that may be granted now.
     pub(super) fn allowance(&self) -> u64 {
-        let spare = self
-            .quota
-            .as_ref()
-            .map_or(u64::MAX, |share| share.ceiling.saturating_sub(self.held));
+        let spare = self.quota.as_ref().map_or(u64::MAX, |share| share.ceiling.saturating_sub(self.held));
         self.own_allowance().min(spare)
     }
 
     /// Returns the allowance without regard to the owner's quota.
     pub(super) fn own_allowance(&self) -> u64 {
         match self.header.spec.max_running {
-            _ if !self.is_active()
-                || self.commit_error.is_some()
-                || self.journal.bytes > BACKLOG_BYTES =>
-            {
-                0
-            }
+            _ if !self.is_active() || self.commit_error.is_some() || self.journal.bytes > BACKLOG_BYTES => 0,
             Some(_) if !self.awaited.is_empty() => 0,
             Some(max) => u64::from(max).saturating_sub(self.held),
             None => u64::MAX,
@@ -51,22 +40,12 @@ impl Batch {
 
     /// Returns the lowest index that no earlier scheduler can have granted to a worker that has not reported.
     pub(super) fn floor(&self) -> u64 {
-        if self.awaited.is_empty() {
-            0
-        } else {
-            self.fence
-        }
+        if self.awaited.is_empty() { 0 } else { self.fence }
     }
 
     pub(super) fn due_retries(&self, now: Instant) -> impl Iterator<Item = (Instant, u64)> {
-        let due = self
-            .pool
-            .retries
-            .iter()
-            .copied()
-            .take_while(move |(due, _)| *due <= now);
-        due.take(GRANTS_MAX)
-            .filter(|(_, index)| *index >= self.floor())
+        let due = self.pool.retries.iter().copied().take_while(move |(due, _)| *due <= now);
+        due.take(GRANTS_MAX).filter(|(_, index)| *index >= self.floor())
     }
 
     pub(super) fn next_fresh(&self) -> Option<Range<u64>> {
@@ -78,11 +57,7 @@ impl Batch {
     }
 
     fn is_suspect(&self, index: u64) -> bool {
-        self.journal
-            .live
-            .retries
-            .get(&index)
-            .is_some_and(|retry| retry.losses + 1 >= LOSSES_MAX)
+        self.journal.live.retries.get(&index).is_some_and(|retry| retry.losses + 1 >= LOSSES_MAX)
     }
 
     /// Returns the next items for a worker.
@@ -95,22 +70,15 @@ impl Batch {
             return None;
         }
         let retries = &self.journal.live.retries;
-        let has_suspect = || {
-            post.held
-                .iter()
-                .flat_map(|held| retries.range(held))
-                .any(|(at, _)| self.is_suspect(*at))
-        };
+        let has_suspect =
+            || post.held.iter().flat_map(|held| retries.range(held)).any(|(at, _)| self.is_suspect(*at));
         let fits = |due: Instant, index: u64| {
             let is_better_elsewhere = self.is_better_elsewhere(index, now - due, (worker, post));
             !(is_better_elsewhere || (self.is_suspect(index) && has_suspect()))
         };
-        let retry = self
-            .due_retries(now)
-            .find(|(due, index)| !self.is_postponed(*index) && fits(*due, *index));
-        let regular = retry
-            .map(|(_, index)| single(index))
-            .or_else(|| self.next_regular());
+        let retry =
+            self.due_retries(now).find(|(due, index)| !self.is_postponed(*index) && fits(*due, *index));
+        let regular = retry.map(|(_, index)| single(index)).or_else(|| self.next_regular());
         regular.or_else(|| self.next_postponed(now, post.held.len(), fits).map(single))
     }
 
@@ -120,10 +88,7 @@ impl Batch {
         while self.grant(now, worker).is_some() {
             is_changed = true;
         }
-        let Some(has_demand) = self
-            .posts
-            .get(worker)
-            .map(|post| self.offer(now, worker, post).is_some())
+        let Some(has_demand) = self.posts.get(worker).map(|post| self.offer(now, worker, post).is_some())
         else {
             return;
         };
@@ -140,32 +105,16 @@ impl Batch {
     }
 
     fn grant(&mut self, now: Instant, worker: &NodeId) -> Option<()> {
-        let post = self
-            .posts
-            .get(worker)
-            .filter(|post| post.is_enlisted && post.wanted > 0)?;
-        let space = PAYLOAD_BYTES
-            .checked_sub(post.grant_bytes)
-            .filter(|_| post.grants.len() < GRANTS_MAX)?;
-        let may_start = self
-            .permits
-            .as_ref()
-            .is_none_or(|it| it.allows_grants(now, self.header.spec.lost_after));
+        let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
+        let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
+        let may_start =
+            self.permits.as_ref().is_none_or(|it| it.allows_grants(now, self.header.spec.lost_after));
         let offer = self.offer(now, worker, post).filter(|_| may_start)?;
         let is_trial = post.backoff_until.is_some() || self.suspicion(now, post).is_some();
-        let wanted = if is_trial {
-            u64::from(post.held.is_empty())
-        } else {
-            post.wanted
-        };
+        let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
         let Range { start, end } = self.localize(now, worker, offer)?;
-        let end = end
-            .min(start.saturating_add(wanted.min(self.allowance())))
-            .min(self.journal.limit);
-        let end = self
-            .reuse
-            .as_ref()
-            .map_or(end, |reuse| end.min(reuse.frontier));
+        let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
+        let end = self.reuse.as_ref().map_or(end, |reuse| end.min(reuse.frontier));
         let end = self.record_ahead(worker, start..end);
         if end <= start {
             return None;
@@ -178,11 +127,7 @@ impl Batch {
         let mut ticket = Ticket {
             indexes: start..start + count,
             round: live.round,
-            attempt: live
-                .retries
-                .get(&start)
-                .map_or(0, |retry| retry.attempts)
-                .saturating_add(1),
+            attempt: live.retries.get(&start).map_or(0, |retry| retry.attempts).saturating_add(1),
             is_suspect: self.is_suspect(start),
             mac: [0; 16],
         };
@@ -196,11 +141,8 @@ impl Batch {
             post.outcomes.start_trial(now);
         }
         post.grant_bytes += size(&items);
-        self.reuse
-            .iter_mut()
-            .for_each(|reuse| reuse.note_grant(&ticket));
-        post.tickets
-            .insert(ticket.mac, (ticket.clone(), Verdict::Valid));
+        self.reuse.iter_mut().for_each(|reuse| reuse.note_grant(&ticket));
+        post.tickets.insert(ticket.mac, (ticket.clone(), Verdict::Valid));
         post.grants.push((ticket, items));
         self.grant_memory(worker, start);
         Some(())
@@ -209,17 +151,11 @@ impl Batch {
     /// Serves the workers that any change may concern.
     pub(in crate::engine::scheduler) fn dispatch(&mut self, now: Instant) {
         // A worker that has left an item to a later one may take the next item.
-        for worker in self
-            .wanting
-            .iter()
-            .chain(self.deferred.keys())
-            .cloned()
-            .collect::<Vec<_>>()
-        {
+        for worker in self.wanting.iter().chain(self.deferred.keys()).cloned().collect::<Vec<_>>() {
             self.serve(now, &worker);
         }
-        let has_offer = self.allowance() > 0
-            && (self.next_fresh().is_some() || self.due_retries(now).next().is_some());
+        let has_offer =
+            self.allowance() > 0 && (self.next_fresh().is_some() || self.due_retries(now).next().is_some());
         let concerned = match has_offer {
             true => self.idle.clone(),
             false => &std::mem::take(&mut self.reserving) | &std::mem::take(&mut self.surplus),
@@ -227,8 +163,7 @@ impl Batch {
         for worker in concerned {
             self.serve(now, &worker);
         }
-        self.deferred
-            .retain(|worker, _| self.wanting.contains(worker));
+        self.deferred.retain(|worker, _| self.wanting.contains(worker));
         self.limit_reservations();
         self.advance_conclusion();
     }
