@@ -71,7 +71,7 @@ def with_hyperqueue(work: Workload, directory: Path) -> float:
         client.wait_for_jobs([client.submit(job)])
         return "" if work.has_files else "".join(result_path(directory, item).read_text() for item in items)
 
-    with LocalCluster(directory) as server:
+    with LocalCluster(str(directory)) as server:
         for _ in WORKERS:
             server.start_worker(WorkerConfig(cores=SLOTS // len(WORKERS)))
         client, warm_up = server.client(), Job()
