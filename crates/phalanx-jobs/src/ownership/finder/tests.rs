@@ -289,11 +289,17 @@ fn answered() -> (Finder, Instant, Target) {
 
 #[test]
 fn finder_waits_for_node_that_has_responded() {
-    let (mut finder, now, first) = answered();
+    let (mut finder, now, _) = answered();
     assert_eq!(finder.poll_timeout(), None);
     let later = now + Duration::from_secs(11);
     finder.handle_timeout(later);
     assert_eq!(finder.poll_dial(later), None);
+}
+
+#[test]
+fn prompt_refusal_causes_no_backoff() {
+    let (mut finder, now, first) = answered();
+    let later = now + Duration::from_secs(1);
     finder.handle_dialled(later, &first, Dialled::Failed);
     finder.handle_timeout(later);
     assert_eq!(
