@@ -4,6 +4,10 @@
 //! clocks agree, the median is one of them, and otherwise it is at least not the furthest off. This node uses
 //! the median until its own clock agrees again, so that its writes get correct timestamps. With only two
 //! clocks, the correct one cannot be determined, so both nodes take their timestamps from the later one.
+//!
+//! Clocks that agree can still differ by minutes. Every node therefore timestamps its writes by the fastest of
+//! them, even while that clock's node is unreachable. Otherwise, a write on the fast node would beat later writes
+//! on the other side of a partition. Nodes report their time without this adjustment, so it cannot accumulate.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -45,11 +49,13 @@ struct Reading {
 pub(crate) struct PeerClocks {
     begin: Instant,
     readings: BTreeMap<NodeId, Reading>,
+    /// The last known [`Reading::origin_ms`] of each peer, including the unreachable ones.
+    last_origins_ms: BTreeMap<NodeId, i64>,
 }
 
 impl PeerClocks {
     pub(crate) fn new(begin: Instant) -> Self {
-        Self { begin, readings: BTreeMap::new() }
+        Self { begin, readings: BTreeMap::new(), last_origins_ms: BTreeMap::new() }
     }
 
     /// Returns the time that a clock showed when this node started, given that it shows `unix_ms` at `now`.
@@ -71,6 +77,23 @@ impl PeerClocks {
             before.is_some_and(|before| reported_unix_ms.abs_diff(before.reported_unix_ms) > RUNNING_MIN_MS);
         let origin_ms = (is_running || agree(own, theirs)).then_some(theirs);
         self.readings.insert(from.clone(), Reading { reported_unix_ms, origin_ms });
+        if origin_ms.is_some() {
+            let last = self.last_origins_ms.entry(from.clone()).or_insert(theirs);
+            // A fixed time is only a lower bound of the peer's clock.
+            *last = if is_running { theirs } else { theirs.max(*last) };
+        }
+    }
+
+    /// Stops following the clocks of nodes that have left the cluster.
+    pub(crate) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        self.last_origins_ms.retain(|node, _| is_member(node));
+    }
+
+    /// Returns the time of the fastest clock that agrees with `unix_ms`. The result is at least `unix_ms`.
+    pub(crate) fn fastest(&self, now: Instant, unix_ms: u64) -> u64 {
+        let own = self.origin_ms(now, unix_ms);
+        let agreeing = self.last_origins_ms.values().copied().filter(|theirs| agree(own, *theirs));
+        unix_ms.saturating_add(agreeing.fold(own, i64::max).abs_diff(own))
     }
 
     /// Discards the last reading of a peer's clock. Call this when a link to the peer comes up or its last

@@ -348,6 +348,7 @@ impl Metadata {
         self.advance(now);
         self.origins.set_roster(now, known, live);
         self.peers.clear_declined();
+        self.clocks.retain(|node| self.origins.is_member(node));
         self.resume_exchanges();
         self.update_sync_status();
     }
@@ -521,7 +522,7 @@ impl Metadata {
         if let Some((_, winner)) = self.replica.winner(key) {
             self.clock.observe(self.timestamp_ms, &winner.timestamp);
         }
-        let timestamp = self.clock.tick(self.timestamp_ms);
+        let timestamp = self.clock.tick(self.clocks.fastest(self.now, self.timestamp_ms));
         let record = Record { timestamp: timestamp.clone(), order: order.unwrap_or_default(), content };
         let beaten = self.replica.winner(key).is_some_and(|(origin, winner)| {
             record.compare(&self.boot, winner, origin, rule) == Ordering::Less

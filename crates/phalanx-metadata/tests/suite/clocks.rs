@@ -74,6 +74,35 @@ fn clock_that_is_briefly_hours_ahead_loses_no_write() {
 }
 
 #[test]
+fn later_write_wins_a_partition_although_the_clocks_differ_by_minutes() {
+    for (first, second) in [("a", "b"), ("a", "c"), ("b", "a"), ("b", "c"), ("c", "a"), ("c", "b")] {
+        let (mut cluster, key) = (cluster(3), key("jobs", "1"));
+        cluster.set_clock("a", 240_000);
+        cluster.set_clock("b", -240_000);
+        cluster.run_for(Duration::from_secs(15));
+        cluster.split(|node| u8::from(*node == id(first)));
+        for node in [first, second] {
+            cluster.run_for(Duration::from_secs(1));
+            set(&mut cluster, node, &key, node);
+        }
+        cluster.split(|_| 0);
+        cluster.run_for(Duration::from_secs(15));
+        assert!(all_see(&cluster, &key, second), "{first} wrote before {second}");
+    }
+}
+
+#[test]
+fn timestamps_follow_a_fast_clock_only_until_it_is_corrected() {
+    let (mut cluster, key) = (cluster(3), key("jobs", "1"));
+    for ahead_ms in [20_000, 0] {
+        cluster.set_clock("a", ahead_ms);
+        cluster.run_for(Duration::from_secs(60));
+        let timestamp = cluster.with("b", |core, now, unix_ms| core.set(now, unix_ms, &key, Bytes::new()));
+        assert!(timestamp.unwrap().unix_ms.abs_diff(cluster.unix_ms(&id("a"))) < 500, "{ahead_ms}");
+    }
+}
+
+#[test]
 fn clock_that_is_briefly_hours_behind_loses_no_write() {
     let (mut cluster, key) = (cluster(2), key("jobs", "1"));
     set(&mut cluster, "b", &key, "before");
