@@ -36,18 +36,28 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let started = Instant::now();
-        let status = match self.wait {
+        let mut status = match self.wait {
             None => self.target.local().invoke(GetStatus {}).await?,
             Some(limit) => self.wait_for(limit).await?,
         };
+        let mut outcome = self.check_ready(&status);
+        if self.writable && outcome.is_ok() {
+            outcome = self.check_writable(started).await;
+            // The write may have waited for an election, which the first status does not show.
+            status = self.target.local().invoke(GetStatus {}).await.unwrap_or(status);
+        }
         self.format.print(&status, |status| print(&text(status, terminal_width())))?;
+        outcome
+    }
+
+    fn check_ready(&self, status: &StatusView) -> Result<(), Failure> {
         if (self.ready || self.wait.is_some()) && !status.ready {
             return Err(Failure::new(
                 Exit::Failed,
                 format!("not ready: {}", status.explanation.trim_start_matches("ready: ")),
             ));
         }
-        if self.writable { self.check_writable(started).await } else { Ok(()) }
+        Ok(())
     }
 
     /// Tests a write. Repeats a failed test until the time limit of `--wait`, which began at `started`.
