@@ -28,7 +28,7 @@ mod storage_model;
 mod timetable;
 
 pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, ItemError, Schedules};
-pub use client::{BatchSettings, Pipeline, PipelineBuilder, PipelineStep};
+pub use client::{BatchSettings, BatchSummary, Pipeline, PipelineBuilder, PipelineStep};
 pub use error::{BatchError, BatchErrorKind};
 pub use model::BatchState;
 pub use quota_model::{Quota, UsageReport, UserUsage};

@@ -49,9 +49,9 @@ pub use phalanx_base::{
 #[doc(inline)]
 pub use phalanx_batch::{
     Batch, BatchBuilder, BatchError, BatchErrorKind, BatchProgress, BatchResults, BatchSettings, BatchState,
-    Batches, CacheUsage, ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder, PipelineStep,
-    Quota, RunOutcome, Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun, ScheduleState,
-    ScheduleStatus, ScheduleTotals, Schedules, UsageReport, UserUsage,
+    BatchSummary, Batches, CacheUsage, ItemError, MissedPolicy, OverlapPolicy, Pipeline, PipelineBuilder,
+    PipelineStep, Quota, RunOutcome, Schedule, ScheduleProblem, ScheduleProblemKind, ScheduleRun,
+    ScheduleState, ScheduleStatus, ScheduleTotals, Schedules, UsageReport, UserUsage,
 };
 #[doc(inline)]
 pub use phalanx_broker::{

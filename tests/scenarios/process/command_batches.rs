@@ -61,6 +61,10 @@ async fn files_go_in_and_out_and_a_failed_item_is_retried_with_a_new_script() {
     batch.retry().await.unwrap();
     assert_eq!(soon("the retry ends", batch.save_files(path("out"))).await, Ok(BatchState::Succeeded));
     assert_eq!(fs::read_to_string(path("out/empty")).unwrap(), "> > ");
+    let attempts = batch.attempts(0).await.unwrap();
+    assert_eq!(attempts.iter().map(|it| it.exit_code).collect::<Vec<_>>(), [Some(3), Some(0)]);
+    assert_eq!(attempts[0].stderr().await.unwrap(), "no data\n");
+    assert_eq!(batch.attempts(2).await.unwrap_err().kind(), BatchErrorKind::Invalid);
     fixture.cluster.shutdown().await;
 }
 
@@ -107,7 +111,11 @@ async fn batch_file_runs_as_a_pipeline_or_a_schedule() {
     assert!(pipeline.results().await.is_err());
     let step = CommandBatch::attach(&batches, "greet:greetings").await.unwrap();
     assert_eq!(results(&step).await[0].stdout().await.unwrap(), "hi Ada\n");
+    let listed = batches.list().await.unwrap();
+    assert_eq!((listed.len(), &*listed[0].name, listed[0].progress.succeeded), (1, "greet", 2));
+    assert!(listed[0].steps.iter().any(|it| it.name == step.name()));
     pipeline.remove().await.unwrap();
+    assert!(batches.list().await.unwrap().is_empty());
 
     let file = write(&directory, "nightly.toml", &format!("every = '30 2 * * *'{STEPS}"));
     let builder = || CommandBatchBuilder::from_file(&file, &[]).unwrap();
@@ -144,5 +152,48 @@ async fn forecast_counts_the_cached_items_until_the_cache_is_cleared() {
     assert_eq!(batches.cache_usage(false).await.unwrap().len(), 1);
     batches.clear_cache(false).await.unwrap();
     assert_eq!(counts().await, (0, 2));
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queue_takes_values_and_files_until_it_is_closed() {
+    let (fixture, batches, directory) = start().await;
+    let queue = CommandBatchBuilder::new(["/bin/echo", "{}"]).queue().submit(&batches).await.unwrap();
+    assert_eq!(queue.add([["a"]], None).await, Ok(Some(0)));
+    for queue in [queue.clone(), queue.clone()] {
+        let adding = tokio::spawn(async move { queue.add([["b"], ["c"]], Some("key")).await });
+        assert_eq!(adding.await.unwrap(), Ok(Some(1)));
+    }
+    assert_eq!(queue.add([["d"]], Some("key")).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+    assert_eq!(queue.add([["d", "e"]], None).await.unwrap_err().kind(), BatchErrorKind::Invalid);
+    queue.close().await.unwrap();
+    assert_eq!(queue.add([["d"]], None).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+    let last = results(&queue).await.pop().unwrap();
+    assert_eq!((last.index, &*last.stdout().await.unwrap()), (2, &b"c\n"[..]));
+
+    let (first, more) = (write(&directory, "first/a", ""), write(&directory, "more/b", &"x".repeat(600_000)));
+    let builder = CommandBatchBuilder::new(["cat", "{in}"]).each(first.parent().unwrap());
+    let queue = builder.queue().submit(&batches).await.unwrap();
+    assert_eq!(queue.add_files(more.parent().unwrap(), None).await, Ok(Some(1)));
+    queue.close().await.unwrap();
+    assert_eq!(results(&queue).await[1].stdout().await.unwrap().len(), 600_000);
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn waiting_items_are_listed_with_a_reason() {
+    let (fixture, batches, _directory) = start().await;
+    let builder = CommandBatchBuilder::from_toml("command = ['sleep', '{}']\nmax-running = 1", &[]).unwrap();
+    let batch = builder.items(600..603).submit(&batches).await.unwrap();
+    let item = |index: u64| (index, vec![(600 + index).to_string()]);
+    until("two items wait", async || batch.waiting_items(0, 9).await == Ok(vec![item(1), item(2)])).await;
+    assert_eq!(batch.waiting_items(0, 1).await.unwrap(), [item(1)]);
+    assert_eq!(batch.waiting_items(2, 9).await.unwrap(), [item(2)]);
+    assert!(batch.attempts(2).await.unwrap().is_empty());
+    until("a reason is known", async || {
+        !batches.describe(batch.name()).await.unwrap().wait_reasons.is_empty()
+    })
+    .await;
+    batch.cancel().await.unwrap();
     fixture.cluster.shutdown().await;
 }

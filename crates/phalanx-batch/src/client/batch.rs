@@ -10,7 +10,7 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::builder::{Pages, Source};
-use super::{BatchResults, BatchSettings, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
+use super::{BatchResults, BatchSettings, BatchSummary, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
 use crate::backend::{Change, Request, Response, WAIT_MAX};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Status};
@@ -257,17 +257,18 @@ impl<C: JobClass> Batch<C> {
 /// The operations that batches and pipelines share.
 impl Batches {
     pub(super) async fn progress(&self, id: BatchId) -> Result<BatchProgress, BatchError> {
-        let Status { state, items, totals, activity, is_stale, .. } =
-            *self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?;
-        let running = activity.map(|activity| activity.running.into_values().map(u64::from).sum());
-        let running = running.or(state.is_finished().then_some(0));
-        let (succeeded, failed) = (totals.succeeded, totals.failed);
-        Ok(BatchProgress { state, items, succeeded, failed, running, is_stale })
+        Ok(BatchSummary::new(*self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?).progress)
+    }
+
+    /// Returns a batch's status once it is finished, or after `wait`. Retries for five minutes during an outage.
+    #[doc(hidden)]
+    pub async fn wait_status(&self, id: BatchId, wait: Duration) -> Result<Box<Status>, BatchError> {
+        self.status(id, wait, OUTAGE_TIMEOUT).await
     }
 
     pub(super) async fn final_status(&self, id: BatchId) -> Result<Box<Status>, BatchError> {
         loop {
-            let status = self.status(id, WAIT_MAX, OUTAGE_TIMEOUT).await?;
+            let status = self.wait_status(id, WAIT_MAX).await?;
             if status.state.is_certainly_finished(!status.is_stale) {
                 return Ok(status);
             }

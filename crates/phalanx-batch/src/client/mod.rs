@@ -8,6 +8,7 @@ mod quotas;
 mod results;
 mod schedules;
 mod settings;
+mod summary;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -31,6 +32,7 @@ pub use pipeline::{Pipeline, PipelineBuilder, PipelineStep};
 pub use results::{BatchResults, ItemError};
 pub use schedules::Schedules;
 pub use settings::BatchSettings;
+pub use summary::BatchSummary;
 
 /// How long a request is repeated. It outlasts a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);

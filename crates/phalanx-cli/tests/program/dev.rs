@@ -5,6 +5,8 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Stdio;
 
+use phalanx::BatchState;
+use phalanx_operator::{Client, CommandBatchBuilder};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::agents::{CommandOutput, Running, TestEnv, eventually};
@@ -80,6 +82,24 @@ fn dev_cluster_is_found_survives_kills_and_keeps_its_state() {
     dev.wait().exits_with(0);
     run(&env, "status").exits_with(4);
     assert!(run(&env, "dev --fresh --data-dir .").exits_with(1).err.contains("not empty"));
+}
+
+/// The manual gives this socket's path to Rust programs.
+#[tokio::test]
+async fn rust_program_runs_commands_on_the_hosts_of_a_dev_cluster() {
+    let env = machine();
+    let mut dev = env.start(&["dev", "--ssh", ":", "--workers", "0", "--data-dir", "data"], Stdio::null());
+    let socket = env.path("run/phalanx-dev/cluster.sock");
+    eventually("the cluster is ready", || socket.exists().then_some(()));
+    let batches = Client::connect_socket(socket).await.unwrap().batches();
+    fs::create_dir(env.path("inputs")).unwrap();
+    fs::write(env.path("inputs/a"), "text").unwrap();
+    let copy = CommandBatchBuilder::new(["cp", "{in}", "{out}"]).each(env.path("inputs"));
+    let batch = copy.submit(&batches).await.unwrap();
+    assert_eq!(batch.save_files(env.path("copies")).await, Ok(BatchState::Succeeded));
+    assert_eq!(fs::read_to_string(env.path("copies/a")).unwrap(), "text");
+    dev.signal(Signal::TERM);
+    dev.wait().exits_with(0);
 }
 
 #[test]

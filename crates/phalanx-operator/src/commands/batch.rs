@@ -12,9 +12,14 @@ use phalanx_jobs::items::BatchId;
 
 use super::result::{CommandResult, save};
 use super::thread::on_thread;
-use crate::api::batches::{BatchView, check_not_pipeline, expiry_warning, live_tails};
+use crate::api::batches::{
+    BatchView, ItemLister, ItemValues, ListBatchItems, attempts, check_not_pipeline, expiry_warning,
+    live_tails, pages,
+};
 use crate::staging::directory::Directory;
-use crate::staging::error::{invalid, unexpected};
+use crate::staging::error::{invalid, read_error, unexpected};
+use crate::staging::source::{Source, SourceOptions};
+use crate::staging::submission::Submission;
 use crate::staging::upload_overlay::replace_uploads;
 use crate::staging::warnings::WarningSink;
 
@@ -60,6 +65,71 @@ impl CommandBatch {
             return Err(invalid(format!("batch {name} runs tasks of class {class}: use `Batches::attach`")));
         }
         Ok(Self::new(batches, id, spec.name))
+    }
+
+    /// Appends one item for each row of values to a [queue](crate::CommandBatchBuilder::queue), and sends the files that
+    /// its file columns name. Returns the index of the first item, or `None` if there are no rows.
+    ///
+    /// # Errors
+    /// Fails if the queue is closed, or if `key` was used for other items. Some items may have been added when a call
+    /// fails. With an idempotency `key`, repeating the call adds only the missing ones.
+    pub async fn add(
+        &self,
+        rows: impl IntoIterator<Item = impl IntoIterator<Item = impl ToString>>,
+        key: Option<&str>,
+    ) -> Result<Option<u64>, BatchError> {
+        let rows: Vec<_> = rows
+            .into_iter()
+            .map(|row| ItemValues::Many(row.into_iter().map(|it| it.to_string()).collect()))
+            .collect();
+        let (pages, width) = pages(None, &rows).map_err(invalid)?;
+        let Some(width) = width else { return Ok(None) };
+        self.append(key, SourceOptions::default(), move |_| Source::of_pages(pages, width)).await
+    }
+
+    /// Like [`add`](Self::add), with one item for [each](crate::CommandBatchBuilder::each) regular file below a directory.
+    /// Warnings, such as that for a skipped symbolic link, are logged with `tracing`.
+    pub async fn add_files(
+        &self,
+        directory: impl Into<PathBuf>,
+        key: Option<&str>,
+    ) -> Result<Option<u64>, BatchError> {
+        let options = SourceOptions { each: Some(directory.into()), ..SourceOptions::default() };
+        self.append(key, options, |options| options.open(&[], true)).await
+    }
+
+    /// Returns the index and the values of up to `limit` items that wait for their first or next attempt, from the index
+    /// `first` on. Invalid UTF-8 in a value is replaced. [`Batches::describe`] returns the reasons why items wait.
+    ///
+    /// # Errors
+    /// Returns [`Unavailable`](phalanx::BatchErrorKind::Unavailable) while the scheduler does not know which items run.
+    pub async fn waiting_items(
+        &self,
+        first: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, Vec<String>)>, BatchError> {
+        let (state, after, limit) = (vec!["waiting".to_owned()], Some(first), Some(limit));
+        let query = ListBatchItems { state, after, limit, ..ListBatchItems::default() };
+        let mut lister =
+            ItemLister::new(self.batches.clone(), self.status().await?, query).await.map_err(read_error)?;
+        let mut items = Vec::new();
+        loop {
+            let rows = lister.next_page().await.map_err(read_error)?;
+            if rows.is_empty() {
+                return lister.check_complete().map(|()| items).map_err(read_error);
+            }
+            items.extend(rows.into_iter().map(|row| (row.item - 1, row.values)));
+        }
+    }
+
+    /// Returns the last 20 recorded attempts of an item, oldest first, and any that a cancellation has stopped.
+    pub async fn attempts(&self, index: u64) -> Result<Vec<CommandResult>, BatchError> {
+        let status = self.status().await?;
+        if index >= status.items {
+            return Err(invalid(format!("batch {} has no item at index {index}", self.name())));
+        }
+        let records = attempts(&self.batches, &status, index + 1).await.map_err(read_error)?;
+        CommandResult::load(self.batches.clone(), status.id, records).await
     }
 
     /// Returns the final result of each item, in the order in which they are recorded. The stream ends when the batch is
@@ -130,6 +200,21 @@ impl CommandBatch {
                 .await?;
             warnings.response(&this.batches.call(Request::Amend(status.id, Box::new(amendment))).await?);
             Ok(())
+        })
+        .await
+    }
+
+    async fn append(
+        &self,
+        key: Option<&str>,
+        options: SourceOptions,
+        open: impl FnOnce(&SourceOptions) -> Result<Source, BatchError> + Send + 'static,
+    ) -> Result<Option<u64>, BatchError> {
+        let (this, key) = (self.clone(), key.map(str::to_owned));
+        on_thread(move || async move {
+            let (spec, source) = (this.status().await?.spec, open(&options)?);
+            let mut submission = Submission::new(&this.batches, &options.warnings, this.id());
+            Box::pin(submission.append(&spec, key.as_deref(), (source, &options), true)).await
         })
         .await
     }

@@ -114,6 +114,13 @@ impl CommandBatchBuilder {
         self
     }
 
+    /// Keeps the batch open for [more items](CommandBatch::add) until it is [closed](phalanx::Batch::close). Without a
+    /// source of items, the queue starts empty.
+    pub fn queue(mut self) -> Self {
+        self.0.form.open = true;
+        self
+    }
+
     /// Copies a file or directory into the working directory of every item. A relative path without `..` keeps its name
     /// there, and any other path keeps its last component.
     pub fn upload(mut self, path: impl Into<PathBuf>) -> Self {

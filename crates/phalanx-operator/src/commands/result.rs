@@ -16,7 +16,7 @@ use crate::forms::escape;
 use crate::staging::directory::Directory;
 use crate::staging::error::transfer_error;
 
-/// The last attempt of an item of a [`CommandBatch`](crate::CommandBatch).
+/// An attempt of an item of a [`CommandBatch`](crate::CommandBatch).
 #[derive(Debug, Clone)]
 pub struct CommandResult {
     /// The item's index, counted from 0.

@@ -7,7 +7,7 @@ use std::path::Path;
 use phalanx::{BatchError, BatchErrorKind};
 
 use crate::compat::Denied;
-use crate::forms::escape;
+use crate::forms::{ApiError, Code, escape};
 
 pub(crate) fn invalid(message: impl Display) -> BatchError {
     BatchError::new(BatchErrorKind::Invalid, message)
@@ -19,6 +19,18 @@ pub(crate) fn storage_error(message: impl Display) -> BatchError {
 
 pub(crate) fn unexpected() -> BatchError {
     BatchError::new(BatchErrorKind::Unsupported, "the control node sent an unexpected response")
+}
+
+/// Converts the error of an operation that reads a batch.
+pub(crate) fn read_error(ApiError { code, message }: ApiError) -> BatchError {
+    let kind = match code {
+        Code::Usage => BatchErrorKind::Invalid,
+        Code::NotFound => BatchErrorKind::NotFound,
+        Code::Denied => BatchErrorKind::Denied,
+        Code::Unreachable => BatchErrorKind::Unavailable,
+        _ => BatchErrorKind::Storage,
+    };
+    BatchError::new(kind, message)
 }
 
 /// Returns the error for a transfer of chunks, whose `error` has no code. `context` says what has failed.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use phalanx::{BatchError, BatchErrorKind, BatchState, Batches};
-use phalanx_batch::internal::{DryRun, Request, Response, Status};
+use phalanx_batch::internal::{DryRun, Request, Status};
 use phalanx_jobs::items::BatchId;
 
-use super::error::{invalid, unexpected};
+use super::error::invalid;
 use super::part::Part;
 
 /// How long the temporary batch may be stalled, for example by a missing secret.
@@ -35,11 +35,7 @@ pub async fn make_temporary(batches: &Batches, parts: &mut [Part]) -> Result<(Ba
 pub async fn finished(batches: &Batches, id: BatchId) -> Result<Status, BatchError> {
     let mut last = None;
     loop {
-        let Response::Status(status) = batches.call(Request::Status { id, wait: STALL_TIMEOUT }).await?
-        else {
-            return Err(unexpected());
-        };
-        let status = *status;
+        let status = *batches.wait_status(id, STALL_TIMEOUT).await?;
         if status.state.is_finished() {
             return Ok(status);
         }
@@ -58,4 +54,34 @@ pub async fn finished(batches: &Batches, id: BatchId) -> Result<Status, BatchErr
 /// Returns whether all items of a batch or step were looked up. Otherwise some depend on results that do not exist yet.
 pub fn is_complete(step: &Status) -> bool {
     !step.is_open && step.state != BatchState::UpstreamFailed
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use futures_util::future::BoxFuture;
+    use phalanx::SystemEntropy;
+    use phalanx_batch::internal::{Backend, Response};
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::calls::CurrentRuntime;
+
+    struct Outage;
+
+    impl Backend for Outage {
+        fn call(&self, _: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
+            Box::pin(async { Err(BatchError::new(BatchErrorKind::Unavailable, "no quorum")) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_retries_an_outage_for_five_minutes() {
+        let batches =
+            Batches::new(Arc::new(Outage), Arc::new(SystemEntropy::new()), Arc::new(CurrentRuntime));
+        let start = Instant::now();
+        assert_eq!(finished(&batches, BatchId(1)).await.unwrap_err().kind(), BatchErrorKind::Unavailable);
+        assert_eq!((Instant::now() - start).as_secs() / 60, 5);
+    }
 }

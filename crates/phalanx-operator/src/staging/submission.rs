@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use phalanx::{BatchError, BatchErrorKind, Batches};
+use phalanx::{BatchError, BatchErrorKind, Batches, Entropy, SystemEntropy};
 use phalanx_batch::internal::{Change, DryRun, Items, PAGE_BYTES_MAX, Request, Response, Spec, Start};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 use tokio::time::timeout;
 
 use super::content::{Discard, send_pages};
-use super::error::unexpected;
+use super::error::{invalid, unexpected};
 use super::missing_inputs::warn_of_untracked_file;
 use super::part::{Part, refuse_empty};
+use super::source::{Source, SourceOptions};
 use super::uploads::warn_of_lost_links;
 use super::warnings::WarningSink;
+use crate::api::batches::check_names;
 
 /// The limit on the items of a merged page.
 const MERGED_ITEMS_MAX: usize = 2_048;
@@ -170,8 +172,57 @@ impl<'a> Submission<'a> {
         Ok(())
     }
 
+    /// Adds the items of a source to a queue, and returns the index of the first one. `key` is the idempotency key.
+    /// If the source `is_finite`, its file columns and output names are checked before any item is added.
+    pub async fn append(
+        &mut self,
+        spec: &Spec,
+        key: Option<&str>,
+        (mut source, options): (Source, &SourceOptions),
+        is_finite: bool,
+    ) -> Result<Option<u64>, BatchError> {
+        let hash = key.and_then(|key| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied());
+        let mut page_key = hash.map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
+        let uplink = self.uplink;
+        let (positions, chunks) = (positions(spec, &source.columns)?, uplink.store(self.id));
+        uplink.expect(0, source.root.as_deref().filter(|_| source.bytes.is_none()));
+        let order = |mut page| {
+            if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
+                for item in items {
+                    item.values = positions.iter().filter_map(|at| item.values.get(*at).cloned()).collect();
+                }
+            }
+            page
+        };
+        let columns = options.file_columns(spec, source.root.as_deref().unwrap_or("".as_ref()));
+        if (columns.is_some() || spec.layout().out_name.is_some()) && is_finite {
+            let pages: Vec<_> = source.read_ahead().await?.into_iter().map(order).collect();
+            let label = |index| source.label(index);
+            columns
+                .as_ref()
+                .map_or(Ok(0), |it| it.check(&pages, label, &options.warnings))
+                .map_err(invalid)?;
+            check_names(spec, &pages, label).map_err(invalid)?;
+        }
+        let ordered = source.pages.into_stream().map_ok(order);
+        let mut pages = send_pages(&*chunks, (source.root.as_deref(), columns.as_ref()), ordered);
+        let (mut first, mut next) = (None, pages.try_next().await?);
+        while let Some(page) = next.take() {
+            // A key covers the end of the input. A stream must not wait for its next page.
+            if key.is_some() {
+                next = pages.try_next().await?;
+            }
+            first = first.or(Some(self.add(page_key, page, next.is_none()).await?));
+            page_key = page_key.wrapping_add(1);
+            if key.is_none() {
+                next = pages.try_next().await?;
+            }
+        }
+        Ok(first)
+    }
+
     /// Adds a page of items whose files are stored. Returns the index of the first one.
-    pub async fn add(&mut self, key: u128, items: Items, is_last: bool) -> Result<u64, BatchError> {
+    async fn add(&mut self, key: u128, items: Items, is_last: bool) -> Result<u64, BatchError> {
         let count = items.count();
         let Response::Added { first, is_repeated } =
             self.uplink.persist(Request::Add { id: self.id, key, items, is_last }).await?
@@ -183,4 +234,21 @@ impl<'a> Submission<'a> {
         self.uplink.note_items(self.items);
         Ok(first)
     }
+}
+
+/// If the input has the batch's columns in another order, returns the position of each of them in the input.
+fn positions(spec: &Spec, columns: &[String]) -> Result<Option<Vec<usize>>, BatchError> {
+    let class = &*spec.class.name;
+    if !matches!(class, "process" | "docker") {
+        return Err(invalid(format!("the items of the class {class} are not text: add them from Rust")));
+    }
+    if spec.columns.is_empty() || columns.is_empty() || spec.columns == columns {
+        return Ok(None);
+    }
+    let position = |name| columns.iter().position(|column| column == name);
+    let positions: Vec<usize> = spec.columns.iter().filter_map(position).collect();
+    if spec.columns.len() == columns.len() && (0..columns.len()).all(|at| positions.contains(&at)) {
+        return Ok(Some(positions));
+    }
+    Err(invalid(format!("the input has the columns {columns:?}, but the batch has {:?}", spec.columns)))
 }

@@ -3,13 +3,10 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use futures_util::TryStreamExt;
-use phalanx::{Entropy, SystemEntropy};
-use phalanx_batch::internal::{Change, Items, Request, Spec, Status};
-use phalanx_operator::api::batches::{check_names, find};
-use phalanx_operator::staging::content::send_pages;
-use phalanx_operator::staging::source::{LIST, Source, SourceOptions, check_separators};
-use phalanx_operator::staging::submission::{Submission, Uplink};
+use phalanx_batch::internal::{Change, Request};
+use phalanx_operator::api::batches::find;
+use phalanx_operator::staging::source::{LIST, SourceOptions, check_separators};
+use phalanx_operator::staging::submission::Submission;
 use serde_json::json;
 
 use super::connection::Connection;
@@ -65,11 +62,13 @@ impl Add {
         let progress = Progress::new(self.format.output);
         let uplink = MeteredUplink { connection: &connection, progress: &progress };
         let mut submission = Submission::new(&uplink, &options.warnings, status.id);
-        let adding = Box::pin(self.add(&mut submission, &status, (source, &options), &uplink));
+        let is_finite = options.is_finite() || !self.values.is_empty();
+        let adding =
+            Box::pin(submission.append(&status.spec, self.key.as_deref(), (source, &options), is_finite));
         let first = progress.transfer("uploaded", adding).await;
         let (items, already) = (submission.items, self.already_added(&submission));
         drop(progress);
-        let first = first.map_err(|failure| {
+        let first = first.map_err(Failure::from).map_err(|failure| {
             let added = plural(items, "item");
             match (items - already, &self.key) {
                 (0, _) => failure,
@@ -108,79 +107,4 @@ impl Add {
     fn already_added(&self, submission: &Submission<'_>) -> u64 {
         if self.key.is_some() { submission.repeated } else { 0 }
     }
-
-    /// Adds all items, and returns the index of the first one.
-    async fn add(
-        &self,
-        submission: &mut Submission<'_>,
-        Status { id, spec, .. }: &Status,
-        (mut source, options): (Source, &SourceOptions),
-        uplink: &dyn Uplink,
-    ) -> Result<Option<u64>, Failure> {
-        let hash = |key: &String| blake3::hash(key.as_bytes()).as_bytes().first_chunk().copied();
-        let mut key = self
-            .key
-            .as_ref()
-            .and_then(hash)
-            .map_or_else(|| SystemEntropy::new().bits128(), u128::from_le_bytes);
-        let (positions, chunks) = (positions(spec, &source.columns)?, uplink.store(*id));
-        uplink.expect(0, source.root.as_deref().filter(|_| source.bytes.is_none()));
-        let order = |mut page| {
-            if let (Some(positions), Items::List(items)) = (&positions, &mut page) {
-                for item in items {
-                    item.values = positions.iter().filter_map(|at| item.values.get(*at).cloned()).collect();
-                }
-            }
-            page
-        };
-        let columns = options.file_columns(spec, source.root.as_deref().unwrap_or("".as_ref()));
-        if (columns.is_some() || spec.layout().out_name.is_some())
-            && (options.is_finite() || !self.values.is_empty())
-        {
-            let pages: Vec<_> = source.read_ahead().await?.into_iter().map(order).collect();
-            let label = |index| source.label(index);
-            columns
-                .as_ref()
-                .map_or(Ok(0), |it| it.check(&pages, label, &options.warnings))
-                .map_err(Failure::usage)?;
-            check_names(spec, &pages, label).map_err(Failure::usage)?;
-        }
-        let ordered = source.pages.into_stream().map_ok(order);
-        let mut pages = send_pages(&*chunks, (source.root.as_deref(), columns.as_ref()), ordered);
-        let (mut first, mut next) = (None, pages.try_next().await?);
-        while let Some(page) = next.take() {
-            // A key covers the end of the input. A stream must not wait for its next page.
-            if self.key.is_some() {
-                next = pages.try_next().await?;
-            }
-            first = first.or(Some(submission.add(key, page, next.is_none()).await?));
-            key = key.wrapping_add(1);
-            if self.key.is_none() {
-                next = pages.try_next().await?;
-            }
-        }
-        Ok(first)
-    }
-}
-
-/// If the input has the batch's columns in another order, returns the position of each of them in the input.
-fn positions(spec: &Spec, columns: &[String]) -> Result<Option<Vec<usize>>, Failure> {
-    let class = &*spec.class.name;
-    if !matches!(class, "process" | "docker") {
-        return Err(Failure::usage(format!(
-            "the items of the class {class} are not text: add them from Rust"
-        )));
-    }
-    if spec.columns.is_empty() || columns.is_empty() || spec.columns == columns {
-        return Ok(None);
-    }
-    let position = |name| columns.iter().position(|column| column == name);
-    let positions: Vec<usize> = spec.columns.iter().filter_map(position).collect();
-    if spec.columns.len() == columns.len() && (0..columns.len()).all(|at| positions.contains(&at)) {
-        return Ok(Some(positions));
-    }
-    Err(Failure::usage(format!(
-        "the input has the columns {columns:?}, but the batch has {:?}",
-        spec.columns
-    )))
 }

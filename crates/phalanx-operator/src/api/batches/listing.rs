@@ -167,14 +167,21 @@ impl ItemLister {
         if query.state.iter().any(|state| !ITEM_STATES.contains(&state.as_str())) {
             return Err(ApiError::usage(format!("state: expected one of {}", ITEM_STATES.join(", "))));
         }
-        let (batches, batch, next) = (cx.batches(), find(cx, &query.name).await?, query.after.unwrap_or(0));
+        let batch = find(cx, &query.name).await?;
+        let skips_expired = query.after.unwrap_or(0) < batch.totals.expired().intact_from;
+        let lister = Self::new(cx.batches(), batch, query).await?;
+        expiry_warning(&lister.batch).filter(|_| skips_expired).into_iter().for_each(|text| cx.warn(text));
+        Ok(lister)
+    }
+
+    /// Lists the items of `batch`, whatever name the query has.
+    pub(crate) async fn new(
+        batches: Batches,
+        batch: Status,
+        query: ListBatchItems,
+    ) -> Result<Self, ApiError> {
         check_not_pipeline(&batch)?;
-        let expired = batch.totals.expired();
-        expiry_warning(&batch)
-            .filter(|_| next < expired.intact_from)
-            .into_iter()
-            .for_each(|text| cx.warn(text));
-        let next = next.max(expired.items);
+        let next = query.after.unwrap_or(0).max(batch.totals.expired().items);
         let has_text = match batches.call(Request::Items(batch.id, Vec::new())).await {
             Err(error) if error.kind() == BatchErrorKind::Denied => false,
             response => response.map(|_| matches!(&*batch.spec.class.name, "process" | "docker"))?,
