@@ -286,6 +286,29 @@ async fn leader_that_is_reverted_with_its_memory_overwrites_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn members_refuse_an_append_from_a_log_that_lacks_their_commits() {
+    let (cluster, mut sent) = (Cluster::formed("abc").await, 0);
+    for (to, mut request) in record_appends(&cluster).await {
+        if let Request::RaftWithEpochs { rpc: Rpc::Append { previous, entries, .. }, log, tally, .. } =
+            &mut request
+            && let Some(last) = entries.pop()
+        {
+            // A leader with a restored disk repeats terms and indexes, so only its epochs differ.
+            log.epochs.iter_mut().for_each(|epoch| epoch.id ^= 1);
+            (log.is_abridged, *tally) = (false, None);
+            let next = Position { index: last.position.index + 1, ..last.position };
+            let put = Command::Transaction(Transaction::new().put("app/stale", "1"));
+            (*previous, *entries) = (Some(last.position), vec![entry(next, put)]);
+            cluster.consensus(to).serve(&encode(&request)).await;
+            sent += 1;
+        }
+    }
+    assert!(sent >= 2);
+    cluster.put('a', "later", "1").await.unwrap();
+    assert_eq!(cluster.contents('b').await, "first=1 key=1 later=1");
+}
+
+#[tokio::test(start_paused = true)]
 async fn delayed_appends_do_not_depose_the_leader() {
     let cluster = Cluster::formed("abc").await;
     for (to, request) in record_appends(&cluster).await {
