@@ -81,6 +81,13 @@ impl Metadata {
         self.clock.last()
     }
 
+    /// Returns the time of the cluster's fastest clock, given that this node's time is `unix_ms`. Clocks that
+    /// are over ten minutes ahead do not count.
+    #[must_use]
+    pub fn fastest_clock(&self, now: Instant, unix_ms: u64) -> u64 {
+        self.clocks.fastest(now, unix_ms)
+    }
+
     /// Orders this node's future writes after another node's [`logical_time`](Self::logical_time).
     pub fn observe(&mut self, now: Instant, unix_ms: u64, time: (u64, u32)) {
         self.tick(now, unix_ms);

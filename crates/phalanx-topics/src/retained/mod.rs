@@ -207,7 +207,7 @@ impl Retained {
             self.metadata.remove(now.at, now.unix_ms, &key)?;
             return Ok(());
         }
-        let value = value::encode(self.cluster_time(now), message);
+        let value = value::encode(self.fastest_time(self.cluster_time(now)), message);
         let previous_len = self.entries.get(&key).map(|kept| kept.bytes);
         let messages = self.entries.len() + usize::from(previous_len.is_none());
         let bytes = self.bytes - previous_len.unwrap_or(0) + value.len();
@@ -402,6 +402,12 @@ impl Retained {
         Now { unix_ms: now.unix_ms.saturating_add_signed(self.metadata.time_ahead_ms()), ..now }
     }
 
+    /// Advances a [`cluster_time`](Self::cluster_time) to the cluster's fastest clock. Expiry times are stored by
+    /// that clock, so that a message expires on all nodes at once.
+    fn fastest_time(&self, now: Now) -> Now {
+        Now { unix_ms: self.metadata.fastest_clock(now.at, now.unix_ms), ..now }
+    }
+
     pub(crate) fn is_time_confirmed(&self) -> bool {
         self.metadata.is_time_confirmed()
     }
@@ -466,7 +472,9 @@ impl Retained {
     /// Indexes a stored record. A value in a newer format stays in the table but is not served.
     fn insert_entry(&mut self, now: Now, key: &Key, stored: Bytes) -> Option<Arc<Message>> {
         let value = parts::read(&self.metadata, key, &stored)?;
-        let (message, check_at_unix_ms) = value::decode(now, &value)?;
+        let fastest = self.fastest_time(now);
+        let (message, expires_unix_ms) = value::decode(fastest, &value)?;
+        let check_at_unix_ms = expires_unix_ms.map(|it| it.saturating_sub(fastest.unix_ms - now.unix_ms));
         if self.key(&message.topic) != *key {
             return None;
         }

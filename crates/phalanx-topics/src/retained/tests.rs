@@ -11,6 +11,8 @@ struct Cluster {
     nodes: Vec<Retained>,
     /// The number of nodes, from the start of `nodes`, that have left the cluster.
     gone: usize,
+    /// How far each node's wall clock is ahead of the previous node's while time advances.
+    skew_ms: u64,
 }
 
 impl Cluster {
@@ -18,7 +20,7 @@ impl Cluster {
     fn new(count: u8) -> Self {
         let now = Now { at: Instant::now(), unix_ms: START_UNIX_MS };
         let nodes = (0..count).map(|n| Retained::new(now, boot(n), u64::from(n))).collect();
-        let mut cluster = Self { now, nodes, gone: 0 };
+        let mut cluster = Self { now, nodes, gone: 0, skew_ms: 0 };
         cluster.update_membership();
         cluster.advance(Duration::from_secs(3));
         cluster
@@ -31,6 +33,10 @@ impl Cluster {
         self.nodes[self.gone..].iter_mut().for_each(|node| node.handle_peers(self.now, &known, &live));
     }
 
+    fn now_at(&self, node: usize) -> Now {
+        Now { unix_ms: self.now.unix_ms + node as u64 * self.skew_ms, ..self.now }
+    }
+
     fn advance(&mut self, time: Duration) {
         let end = self.now.at + time;
         while self.now.at < end {
@@ -39,12 +45,13 @@ impl Cluster {
             self.now.unix_ms = self.now.unix_ms_at(next);
             self.now.at = next;
             for at in self.gone..self.nodes.len() {
-                self.nodes[at].handle_timeout(self.now);
+                let now = self.now_at(at);
+                self.nodes[at].handle_timeout(now);
                 let from = self.nodes[at].me.node.clone();
                 for to in self.gone..self.nodes.len() {
-                    let node = self.nodes[to].me.node.clone();
+                    let (node, now) = (self.nodes[to].me.node.clone(), self.now_at(to));
                     while let Some(message) = self.nodes[at].poll_transmit(&node) {
-                        self.nodes[to].handle_message(self.now, &from, &message);
+                        self.nodes[to].handle_message(now, &from, &message);
                     }
                 }
             }
@@ -123,6 +130,21 @@ fn expired_message_is_hidden_and_removed_by_one_node() {
     // Expect five writes: two messages, one entry adopted from the departed node, and two tombstones.
     let written: u64 = cluster.nodes[1].metadata.digest().iter().map(|log| log.known).sum();
     assert_eq!(written, 5);
+}
+
+#[test]
+fn message_expires_on_all_nodes_at_once_although_their_clocks_differ() {
+    let mut cluster = Cluster { skew_ms: 100_000, ..Cluster::new(3) };
+    cluster.advance(Duration::from_secs(30));
+    for (node, topic) in ["a", "b", "c"].into_iter().enumerate() {
+        let now = cluster.now_at(node);
+        let message = Message { expires_at: Some(now.at + Duration::from_secs(12)), ..message(topic, "x") };
+        cluster.nodes[node].set(now, &message).unwrap();
+    }
+    cluster.advance(Duration::from_secs(11));
+    assert_eq!(cluster.visible("#"), ["a=x", "b=x", "c=x"]);
+    cluster.advance(Duration::from_secs(3));
+    assert!(cluster.nodes.iter().all(|node| node.size() == (0, 0)));
 }
 
 #[test]
