@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_operator::api::cluster::{ControlView, DiscoveryView, GetStatus, StatusView};
-use phalanx_operator::api::state::CheckState;
+use phalanx_operator::api::state::{CheckState, ClusterStateView};
 use phalanx_operator::forms::TimeSpan;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -42,9 +42,11 @@ impl Arguments {
         };
         let mut outcome = self.check_ready(&status);
         if self.writable && outcome.is_ok() {
-            outcome = self.check_writable(started).await;
-            // The write may have waited for an election, which the first status does not show.
-            status = self.target.local().invoke(GetStatus {}).await.unwrap_or(status);
+            match (self.check_writable(started).await, &mut status.cluster_state) {
+                // The write may have waited for an election, which the earlier status does not show.
+                (Ok(current), Some(earlier)) => *earlier = current,
+                (result, _) => outcome = result.map(drop),
+            }
         }
         self.format.print(&status, |status| print(&text(status, terminal_width())))?;
         outcome
@@ -61,15 +63,18 @@ impl Arguments {
     }
 
     /// Tests a write. Repeats a failed test until the time limit of `--wait`, which began at `started`.
-    async fn check_writable(&self, started: Instant) -> Result<(), Failure> {
-        while let Err(failure) = self.target.invoke(CheckState { compare: false }).await {
+    async fn check_writable(&self, started: Instant) -> Result<ClusterStateView, Failure> {
+        loop {
+            let failure = match self.target.invoke(CheckState { compare: false }).await {
+                Ok(state) => return Ok(state),
+                Err(failure) => failure,
+            };
             let is_final = failure.category == phalanx_operator::forms::Code::Unsupported;
             if is_final || self.wait.is_none_or(|limit| started.elapsed() >= limit.0) {
                 return Err(failure);
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(())
     }
 
     /// Polls until the node is ready. If `limit` expires first, returns the last result.

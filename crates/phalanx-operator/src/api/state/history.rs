@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
-use phalanx::StateMode;
+use phalanx::{StateError, StateMode};
 use phalanx_consensus::internal::HistoryError;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -49,7 +49,12 @@ impl ApiOperation for CheckState {
                 return control.records().catch_up().await.map_err(ApiError::from);
             }
             // The outcome of an empty write does not matter, so an unknown one is a plain failure.
-            let failed = |error| ApiError::new(Code::NoQuorum, error);
+            let failed = |error| match error {
+                StateError::Unknown => {
+                    ApiError::new(Code::NoQuorum, "contact with the leader was lost during a test write")
+                }
+                error => ApiError::new(Code::NoQuorum, error),
+            };
             consensus.check_writable().await.map_err(failed)?;
             if self.compare { consensus.compare_replicas().await.map_err(failed) } else { Ok(()) }
         };
