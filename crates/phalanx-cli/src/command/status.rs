@@ -42,10 +42,13 @@ impl Arguments {
         };
         let mut outcome = self.check_ready(&status);
         if self.writable && outcome.is_ok() {
-            match (self.check_writable(started).await, &mut status.cluster_state) {
-                // The write may have waited for an election, which the earlier status does not show.
-                (Ok(current), Some(earlier)) => *earlier = current,
-                (result, _) => outcome = result.map(drop),
+            // The leader can change while the write waits, so the earlier status is outdated.
+            match self.check_writable(started).await {
+                Ok(current) => status.cluster_state = status.cluster_state.and(Some(current)),
+                Err(failure) => {
+                    status = self.target.local().invoke(GetStatus {}).await.unwrap_or(status);
+                    outcome = Err(failure);
+                }
             }
         }
         self.format.print(&status, |status| print(&text(status, terminal_width())))?;
