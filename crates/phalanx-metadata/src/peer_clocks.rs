@@ -10,7 +10,7 @@
 //! on the other side of a partition. Nodes report their time without this adjustment, so it cannot accumulate.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 
@@ -22,6 +22,15 @@ const AGREE_MS: u64 = 600_000;
 /// The minimum change in a peer's reported time, in milliseconds, that shows that the peer's clock is
 /// running. The value is larger than any rounding error.
 const RUNNING_MIN_MS: u64 = 100;
+
+/// How long this node follows a clock after its last reading. Eviction does not end this period, because a
+/// partition also gets nodes evicted.
+const FOLLOW_TIMEOUT: Duration = Duration::from_millis(crate::REMOVAL_KEPT_MS);
+
+/// A delayed message makes its sender's clock seem slow. Readings that lag by more than `JITTER_MS` are therefore
+/// ignored until they have persisted for `LAG_TIMEOUT`.
+const JITTER_MS: i64 = 500;
+const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The result of comparing this node's wall clock with the median of all clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,17 +54,25 @@ struct Reading {
     origin_ms: Option<i64>,
 }
 
+/// An estimate of a peer's clock, which outlasts the link to that peer.
+#[derive(Debug)]
+struct Estimate {
+    /// See [`Reading::origin_ms`].
+    origin_ms: i64,
+    expires_at: Instant,
+    lagging_since: Option<Instant>,
+}
+
 #[derive(Debug)]
 pub(crate) struct PeerClocks {
     begin: Instant,
     readings: BTreeMap<NodeId, Reading>,
-    /// The last known [`Reading::origin_ms`] of each peer, including the unreachable ones.
-    last_origins_ms: BTreeMap<NodeId, i64>,
+    estimates: BTreeMap<NodeId, Estimate>,
 }
 
 impl PeerClocks {
     pub(crate) fn new(begin: Instant) -> Self {
-        Self { begin, readings: BTreeMap::new(), last_origins_ms: BTreeMap::new() }
+        Self { begin, readings: BTreeMap::new(), estimates: BTreeMap::new() }
     }
 
     /// Returns the time that a clock showed when this node started, given that it shows `unix_ms` at `now`.
@@ -77,22 +94,28 @@ impl PeerClocks {
             before.is_some_and(|before| reported_unix_ms.abs_diff(before.reported_unix_ms) > RUNNING_MIN_MS);
         let origin_ms = (is_running || agree(own, theirs)).then_some(theirs);
         self.readings.insert(from.clone(), Reading { reported_unix_ms, origin_ms });
-        if origin_ms.is_some() {
-            let last = self.last_origins_ms.entry(from.clone()).or_insert(theirs);
-            // A fixed time is only a lower bound of the peer's clock.
-            *last = if is_running { theirs } else { theirs.max(*last) };
+        if let Some(origin_ms) = origin_ms {
+            self.update_estimate(now, from, origin_ms, is_running);
         }
     }
 
-    /// Stops following the clocks of nodes that have left the cluster.
-    pub(crate) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
-        self.last_origins_ms.retain(|node, _| is_member(node));
+    fn update_estimate(&mut self, now: Instant, node: &NodeId, origin_ms: i64, is_running: bool) {
+        self.estimates.retain(|_, estimate| now < estimate.expires_at);
+        if let Some(estimate) = self.estimates.get_mut(node)
+            && origin_ms < estimate.origin_ms.saturating_sub(JITTER_MS)
+            && (!is_running || now < *estimate.lagging_since.get_or_insert(now) + LAG_TIMEOUT)
+        {
+            return;
+        }
+        let estimate = Estimate { origin_ms, expires_at: now + FOLLOW_TIMEOUT, lagging_since: None };
+        self.estimates.insert(node.clone(), estimate);
     }
 
     /// Returns the time of the fastest clock that agrees with `unix_ms`. The result is at least `unix_ms`.
     pub(crate) fn fastest(&self, now: Instant, unix_ms: u64) -> u64 {
         let own = self.origin_ms(now, unix_ms);
-        let agreeing = self.last_origins_ms.values().copied().filter(|theirs| agree(own, *theirs));
+        let current = self.estimates.values().filter(|estimate| now < estimate.expires_at);
+        let agreeing = current.map(|estimate| estimate.origin_ms).filter(|theirs| agree(own, *theirs));
         unix_ms.saturating_add(agreeing.fold(own, i64::max).abs_diff(own))
     }
 
@@ -150,10 +173,23 @@ pub(crate) fn agree(one_ms: i64, other_ms: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
 
     const HOUR_MS: i64 = 3_600_000;
     const NOON: u64 = 1_700_000_000_000;
+
+    #[test]
+    #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]
+    fn fast_clock_is_followed_for_an_hour_despite_delayed_readings() {
+        let (begin, peer) = (Instant::now(), NodeId::new("b").unwrap());
+        let mut clocks = PeerClocks::new(begin);
+        let at = |seconds: u64| (begin + Duration::from_secs(seconds), NOON + seconds * 1_000);
+        for (sent, received) in [(1, 1), (2, 2), (3, 40), (4, 40)] {
+            clocks.record(at(received).0, at(received).1, &peer, at(sent).1 + 180_000);
+        }
+        clocks.forget(&peer);
+        let lead_ms = [41, 3_600, 3_700].map(at).map(|(now, unix_ms)| clocks.fastest(now, unix_ms) - unix_ms);
+        assert_eq!(lead_ms, [180_000, 180_000, 0]);
+    }
 
     #[test]
     #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]

@@ -348,7 +348,6 @@ impl Metadata {
         self.advance(now);
         self.origins.set_roster(now, known, live);
         self.peers.clear_declined();
-        self.clocks.retain(|node| self.origins.is_member(node));
         self.resume_exchanges();
         self.update_sync_status();
     }

@@ -79,12 +79,15 @@ fn later_write_wins_a_partition_although_the_clocks_differ_by_minutes() {
         let (mut cluster, key) = (cluster(3), key("jobs", "1"));
         cluster.set_clock("a", 240_000);
         cluster.set_clock("b", -240_000);
-        cluster.run_for(Duration::from_secs(15));
+        cluster.run_for(Duration::from_secs(30));
+        // The majority evicts a node that is cut off.
+        let evicted = cluster.roster.remove_entry(&id(first));
         cluster.split(|node| u8::from(*node == id(first)));
         for node in [first, second] {
             cluster.run_for(Duration::from_secs(1));
             set(&mut cluster, node, &key, node);
         }
+        cluster.roster.extend(evicted);
         cluster.split(|_| 0);
         cluster.run_for(Duration::from_secs(15));
         assert!(all_see(&cluster, &key, second), "{first} wrote before {second}");
