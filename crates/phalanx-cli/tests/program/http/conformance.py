@@ -66,6 +66,7 @@ POST /task/kill?task={{task}}
 GET /tasks?all=true
 GET /batches
 GET /batch/cache
+DELETE /batch/cache
 DELETE /batch/cache?all=true
 GET /batch?name=done
 GET /batch/results?name=done
@@ -160,6 +161,9 @@ POST /node/stop?name=worker-1&deadline=1s
 POST /cluster/leave
 """
 
+# These parameters need a higher role than their route, as their descriptions say.
+PARAMETER_ROLES = {("/data", "place"): "run", ("/batch/cache", "all"): "admin"}
+
 # The fuzzer must not make the node dial a generated address, or end it. Both routes have a valid request.
 NOT_FUZZED = ["join_cluster", "leave_cluster"]
 
@@ -206,8 +210,8 @@ class Cluster:
                 fields = json.loads(body[0]).items() if is_json else []
                 values.update({f"body.{name}": value for name, value in fields if isinstance(value, str)})
             case = self.schema[path][method].Case(query=query, **content)
-            # The description of this parameter names its own role.
-            role = "run" if "place" in query else declared["x-role"]
+            roles = (PARAMETER_ROLES.get((path, name)) for name in query)
+            role = next(filter(None, roles), declared["x-role"])
             headers = {"Authorization": f"Bearer {self.tokens[role]}"}
             response = case.call(base_url=self.url, headers=headers, timeout=120)
             assert response.status_code == 200, f"{line}: {response.status_code} {response.text}"
