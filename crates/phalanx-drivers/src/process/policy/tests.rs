@@ -130,3 +130,11 @@ fn invalid_policy_is_rejected() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+// Programs that were written for earlier releases may use these types inside `catch_unwind`.
+const _: () = {
+    const fn assert_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
+    assert_unwind_safe::<Policy>();
+    assert_unwind_safe::<crate::process::Programs>();
+    assert_unwind_safe::<crate::process::items::Interpreters>();
+};

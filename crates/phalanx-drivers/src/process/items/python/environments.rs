@@ -7,6 +7,7 @@ use std::fs;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
+use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -67,6 +68,10 @@ pub(in crate::process) struct Entry {
     /// The last failed build. The lock is held while the directory is built or removed.
     failure: tokio::sync::Mutex<Option<(BatchId, Instant, ItemFailure)>>,
 }
+
+// `Policy` holds an entry, and is unwind safe in the released API. `failure` is only ever replaced as a whole, so a
+// panic cannot leave it inconsistent.
+impl RefUnwindSafe for Entry {}
 
 impl Entry {
     /// Returns the path of a program that the environment has installed.
