@@ -3,15 +3,25 @@
 . "$HERE/servers/slurm.sh"
 . "$HERE/worker/cluster.sh"
 allocate() { sbatch --parsable -o slurm-%j.log -c 4 "$@" --wrap 'srun phalanx worker --join-file token --as-me --resources cores=4'; }
+submit() { phalanx batch run -d --name "$1" --range 1..4 -- sh -c '[ $1 -lt 3 ] || trap "exit 0" TERM; sleep $0 & wait $!' 999 {}; }
 
-phalanx batch run -d --name unfit --timeout 2h -- touch ::: unfit
-phalanx batch run -d --name long --range 1..4 -- sh -c '[ $1 -lt 3 ] || trap "exit 0" TERM; sleep $0 & wait $!' 999 {}
-for _ in 1 2 3 4; do
+# preempt COUNT: cancels a new allocation once it runs that many items.
+preempt() {
     job=$(allocate -t 60)
-    await 60 runs 4 || fail "the items did not start"
+    await 60 runs "$1" || fail "the allocation does not run $1 items"
     scancel "$job"
     await 30 is_forgotten 'n[12]-' || fail "a cancelled worker is remembered"
-done
+}
+
+phalanx batch run -d --name unfit --timeout 2h -- touch ::: unfit
+submit preempted
+# After three interruptions, the scheduler halves the number of items that run together.
+for count in 4 4 4 2; do preempt $count; done
+has preempted '.succeeded + .failed == 0' || fail "a preempted item has a result"
+phalanx batch cancel preempted
+
+submit long
+preempt 4
 allocate -t 1 --wait || fail "the worker did not leave before its time limit"
 has long '.succeeded + .failed == 0' || fail "an interrupted item has a result"
 allocate -t 1 --wait
