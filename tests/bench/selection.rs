@@ -39,6 +39,8 @@ const DEFAULT: &[&str] = &[
     "workers_10k/ready",
     "workers_10k/memory",
     "workers_10k/rest",
+    "items_10k/busy",
+    "items_10k/cpu",
     "kill_control/served",
     "kill_control/any_worker",
     // MQTT
