@@ -80,6 +80,7 @@ pub struct ItemRun {
     pub is_followed: bool,
     /// The runner's runtime. An attempt that waits for a pipe which is registered there resumes without a change of
     /// threads, which would cost a large part of a short item.
+    #[cfg(feature = "tokio")]
     pub reactor: tokio::runtime::Handle,
     /// The request to stop the attempt, which then has no result.
     #[cfg(feature = "tokio")]

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx::{MetricFamily, MetricValue, NodeId};
 
+#[cfg(feature = "json")]
 use crate::api::batches::BatchView;
 use crate::{ControlStatus, JobLine, MissingNode, NodeNotice, Part, Status};
 
@@ -29,6 +30,7 @@ pub struct Facts {
     /// The job of each running task whose job no longer exists, by the task's full name.
     pub(crate) orphaned_tasks: BTreeMap<String, String>,
     /// The batches that have items left but run none, by name.
+    #[cfg(feature = "json")]
     pub(crate) stalled_batches: BTreeMap<String, BatchView>,
     /// The batches whose sampled files are lost, on no reachable node, or under-replicated.
     pub(crate) lost_files: Vec<String>,

@@ -81,6 +81,7 @@ const RULES: &[Rule] = &[
     work::unreadable_secrets,
     work::unhealthy_jobs,
     work::orphaned_tasks,
+    #[cfg(feature = "json")]
     work::stalled_batches,
     work::schedule_problems,
     work::unchecked,

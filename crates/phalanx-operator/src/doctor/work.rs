@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Facts, Finding, JobFacts, name_list};
+#[cfg(feature = "json")]
 use crate::api::batches::BatchView;
 
 /// Reports workers that disconnected without leaving gracefully.
@@ -85,6 +86,7 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Reports each batch that cannot make progress.
+#[cfg(feature = "json")]
 pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
     let finding = |(name, batch): (&String, &BatchView)| {
         let description = format!("Batch {name} makes no progress. {}", batch.waiting.join(" "));

@@ -136,6 +136,7 @@ impl BatchForm {
     }
 
     /// Returns a warning if the script has `{}` or `{1}` outside single quotes, and does not read its item otherwise.
+    #[cfg_attr(not(feature = "commands"), expect(dead_code, reason = "only the client shows this warning"))]
     pub(crate) fn unread_item_warning(&self, values: Values<'_>) -> Option<String> {
         let script = self.script.as_ref().filter(|_| values.count > 0 && self.pool.is_none())?;
         let script = code(script).collect::<Vec<_>>().join("\n");
