@@ -263,6 +263,8 @@ GROUPS: dict[str, Callable[[str, int], None]] = {
 def main() -> None:
     program, rounds, *prefixes = sys.argv[1:]
     os.umask(0o077)
+    # A shell's background job ignores SIGINT. The upload that `resume` interrupts must not inherit that.
+    signal.signal(signal.SIGINT, signal.default_int_handler)
     # The commands must find neither the user's logins nor the user's settings.
     for name in [name for name in os.environ if name.startswith(("PHALANX_", "XDG_", "RSYNC_", "PARALLEL"))]:
         del os.environ[name]
