@@ -21,7 +21,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             without_package_variables(&mut Command::new(target.join("debug/bench"))).args(arguments),
         );
     }
-    eprintln!("bench: building with full optimization; the first build takes a quarter of an hour");
+    eprintln!("bench: building with full optimization; the first build can take 45 minutes");
     let mut build = cargo(&root);
     build.args(["build", "--profile", "bench", "--quiet", "--bin", "bench"]);
     // Selecting all three packages gives their dependencies one set of features, so that each is built once.
