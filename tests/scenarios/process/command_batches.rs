@@ -184,7 +184,7 @@ async fn queue_takes_values_and_files_until_it_is_closed() {
 async fn waiting_items_are_listed_with_a_reason() {
     let (fixture, batches, _directory) = start().await;
     let builder = CommandBatchBuilder::from_toml("command = ['sleep', '{}']\nmax-running = 1", &[]).unwrap();
-    let batch = builder.items(600..603).submit(&batches).await.unwrap();
+    let batch = builder.items(600..603).queue().submit(&batches).await.unwrap();
     let item = |index: u64| (index, vec![(600 + index).to_string()]);
     until("two items wait", async || batch.waiting_items(0, 9).await == Ok(vec![item(1), item(2)])).await;
     assert_eq!(batch.waiting_items(0, 1).await.unwrap(), [item(1)]);
@@ -194,6 +194,59 @@ async fn waiting_items_are_listed_with_a_reason() {
         !batches.describe(batch.name()).await.unwrap().wait_reasons.is_empty()
     })
     .await;
+    // No worker is granted an item that is added during a pause.
+    batch.pause().await.unwrap();
+    batch.add([[603]], None).await.unwrap();
+    batch.cancel_items(&[3]).await.unwrap();
+    assert_eq!(batch.attempts(3).await.unwrap()[0].worker, None);
     batch.cancel().await.unwrap();
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handle_keeps_the_builders_settings_for_local_files() {
+    const FILE: &str =
+        "command = ['sh', 'job.sh', '{in}']\nupload = ['job.sh']\neach = 'first'\nexclude = ['*.bin']";
+    let (fixture, batches, directory) = start().await;
+    let path = |name: &str| directory.path().join(name);
+    for name in ["job.sh", "first/a", "more/b", "more/c.bin"] {
+        write(&directory, name, "");
+    }
+    std::os::unix::fs::symlink("b", path("more/link")).unwrap();
+    let file = write(&directory, "batch.toml", FILE);
+    let builder = || CommandBatchBuilder::from_file(&file, &[]).unwrap().queue();
+    let strict = builder().strict().submit(&batches).await.unwrap();
+    assert_eq!(strict.add_files(path("more"), None).await.unwrap_err().kind(), BatchErrorKind::Invalid);
+
+    let (sender, warnings) = sync_channel(8);
+    let builder = builder().on_warning(move |text| sender.send(text.to_owned()).unwrap());
+    let queue = builder.submit(&batches).await.unwrap();
+    write(&directory, "job.sh", "echo new");
+    queue.replace_files(&["job.sh".into()], &[]).await.unwrap();
+    queue.add_files(path("more"), None).await.unwrap();
+    let warning = warnings.try_iter().find(|text| text.contains("symbolic link")).unwrap();
+    assert!(queue.warnings().await.unwrap().contains(&warning));
+    queue.close().await.unwrap();
+    let last = results(&queue).await.pop().unwrap();
+    assert_eq!((last.index, &*last.stdout().await.unwrap()), (1, &b"new\n"[..]));
+    assert_eq!(queue.save_files(path("more/../first")).await.unwrap_err().kind(), BatchErrorKind::Invalid);
+    fixture.cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unusable_names_do_not_prevent_saving_later_files() {
+    const FILE: &str = "command = ['sh', '-c', 'cat $0 > $1', '{in}', '{out}']\nmax-running = 1";
+    let (fixture, batches, directory) = start().await;
+    let path = |name: &str| directory.path().join(name);
+    for name in ["first/a", "first/b", "first/c/d", "more/a", "more/b/d", "more/c", "more/later"] {
+        write(&directory, name, name);
+    }
+    let builder = CommandBatchBuilder::from_toml(FILE, &[]).unwrap().each(path("first"));
+    let queue = builder.queue().submit(&batches).await.unwrap();
+    queue.add_files(path("more"), None).await.unwrap();
+    queue.close().await.unwrap();
+    let error = soon("the batch ends", queue.save_files(path("out"))).await.unwrap_err();
+    assert_eq!(error.kind(), BatchErrorKind::Storage);
+    assert_eq!(fs::read_to_string(path("out/later")).unwrap(), "more/later");
     fixture.cluster.shutdown().await;
 }

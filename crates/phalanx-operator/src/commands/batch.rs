@@ -1,7 +1,9 @@
 //! The handle to a batch of commands.
 
+use std::fmt;
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream};
@@ -10,23 +12,25 @@ use phalanx::{Batch, BatchError, BatchState, Batches};
 use phalanx_batch::internal::{Amendment, ItemResult, Patch, Request, Response, Status};
 use phalanx_jobs::items::BatchId;
 
+use super::local::LocalSettings;
 use super::result::{CommandResult, save};
 use super::thread::on_thread;
 use crate::api::batches::{
     BatchView, ItemLister, ItemValues, ListBatchItems, attempts, check_not_pipeline, expiry_warning,
     live_tails, pages,
 };
+use crate::staging::definition::Definition;
 use crate::staging::directory::Directory;
 use crate::staging::error::{invalid, read_error, unexpected};
 use crate::staging::source::{Source, SourceOptions};
 use crate::staging::submission::Submission;
 use crate::staging::upload_overlay::replace_uploads;
-use crate::staging::warnings::WarningSink;
 
 /// A handle to a batch or pipeline of commands. Cheap to clone. Dropping it does not affect the batch.
 ///
-/// The handle dereferences to a [`Batch`], which waits, pauses, cancels, retries and changes settings. Items are counted
-/// from 0. The items of a pipeline belong to its steps, so [attach](Self::attach) to `PIPELINE:STEP` to read them.
+/// The handle dereferences to a [`Batch`], which waits, pauses, cancels, retries and changes settings. Indexes start at 0,
+/// whereas messages and the CLI number the items from 1. The items of a pipeline belong to its steps, so
+/// [attach](Self::attach) to `PIPELINE:STEP` to read their results and save their files.
 ///
 /// # Examples
 ///
@@ -43,18 +47,26 @@ use crate::staging::warnings::WarningSink;
 /// }
 /// # Ok(()) }
 /// ```
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct CommandBatch {
     batches: Batches,
     batch: Batch<()>,
+    local: Arc<LocalSettings>,
 }
 
 impl CommandBatch {
-    pub(super) fn new(batches: &Batches, id: BatchId, name: String) -> Self {
-        Self { batches: batches.clone(), batch: Batch::new(batches.clone(), id, name) }
+    pub(super) fn new(batches: &Batches, id: BatchId, name: String, local: LocalSettings) -> Self {
+        Self {
+            batches: batches.clone(),
+            batch: Batch::new(batches.clone(), id, name),
+            local: Arc::new(local),
+        }
     }
 
     /// Returns the batch, pipeline or step with this name, which any process may have submitted.
+    ///
+    /// The cluster does not store a builder's settings for local files. This handle therefore adds files without filters,
+    /// and resolves paths in the current directory.
     ///
     /// # Errors
     /// Fails if there is no such batch, or if its items are not commands.
@@ -64,7 +76,7 @@ impl CommandBatch {
         if steps.is_empty() && !matches!(class, "process" | "docker") {
             return Err(invalid(format!("batch {name} runs tasks of class {class}: use `Batches::attach`")));
         }
-        Ok(Self::new(batches, id, spec.name))
+        Ok(Self::new(batches, id, spec.name, LocalSettings::of(&Definition::default())))
     }
 
     /// Appends one item for each row of values to a [queue](crate::CommandBatchBuilder::queue), and sends the files that
@@ -84,17 +96,17 @@ impl CommandBatch {
             .collect();
         let (pages, width) = pages(None, &rows).map_err(invalid)?;
         let Some(width) = width else { return Ok(None) };
-        self.append(key, SourceOptions::default(), move |_| Source::of_pages(pages, width)).await
+        self.append(key, self.local.source.clone(), move |_| Source::of_pages(pages, width)).await
     }
 
     /// Like [`add`](Self::add), with one item for [each](crate::CommandBatchBuilder::each) regular file below a directory.
-    /// Warnings, such as that for a skipped symbolic link, are logged with `tracing`.
+    /// The builder's `include`, `exclude`, `follow-links`, `no-copy` and `strict` apply.
     pub async fn add_files(
         &self,
         directory: impl Into<PathBuf>,
         key: Option<&str>,
     ) -> Result<Option<u64>, BatchError> {
-        let options = SourceOptions { each: Some(directory.into()), ..SourceOptions::default() };
+        let options = SourceOptions { each: Some(directory.into()), ..self.local.source.clone() };
         self.append(key, options, |options| options.open(&[], true)).await
     }
 
@@ -134,6 +146,9 @@ impl CommandBatch {
 
     /// Returns the final result of each item, in the order in which they are recorded. The stream ends when the batch is
     /// finished. It starts after a queue's expired results, which [`warnings`](Self::warnings) reports.
+    ///
+    /// An item that is [retried](Batch::retry) meanwhile appears again. The unfinished items of a cancelled batch have no
+    /// result.
     pub async fn results(&self) -> Result<BoxStream<'static, Result<CommandResult, BatchError>>, BatchError> {
         let (batches, id) = (self.batches.clone(), self.id());
         let pages = self.pages().await?.and_then(move |page| CommandResult::load(batches.clone(), id, page));
@@ -144,23 +159,27 @@ impl CommandBatch {
     /// final state. Items may have failed unless that is [`BatchState::Succeeded`].
     ///
     /// A file appears only once it is complete and verified. An equal file is not downloaded again, and a different one of
-    /// the same name moves to the subdirectory `.replaced`.
+    /// the same name moves to the subdirectory `.replaced`. A queue's expired results are skipped, as in
+    /// [`results`](Self::results).
     ///
     /// # Errors
-    /// Stops at the first file that cannot be saved, for example because two items have used its name.
+    /// Fails at once if a transfer fails, or if the directory is that of the builder's `each`. If a file's name is
+    /// unusable, for example because two items have it, fails after saving all other files.
     pub async fn save_files(&self, directory: impl Into<PathBuf>) -> Result<BatchState, BatchError> {
         let (this, path) = (self.clone(), directory.into());
         on_thread(move || async move {
+            this.local.check_output(&path)?;
+            let mut skipped = None;
             let (mut round, mut pages) = (this.status().await?.round, this.pages().await?);
             let (directory, store) = (Directory::open(&path)?, this.batches.chunks(this.id()));
             loop {
                 while let Some(page) = pages.try_next().await? {
-                    save(&directory, &page, &*store).await?;
+                    skipped = skipped.or(save(&directory, &page, &*store).await?);
                 }
                 // After a retry, the state may count results that were recorded after the last page.
                 let (state, latest) = (this.wait().await?, this.status().await?.round);
                 if latest == round {
-                    return Ok(state);
+                    return skipped.map_or(Ok(state), Err);
                 }
                 (round, pages) = (latest, this.pages().await?);
             }
@@ -168,11 +187,12 @@ impl CommandBatch {
         .await
     }
 
-    /// Returns the reasons to doubt the results so far, such as items that have written no file.
+    /// Returns the reasons to doubt the results so far, such as items that have written no file. Includes the first 100
+    /// warnings about the files that this handle has added or replaced.
     pub async fn warnings(&self) -> Result<Vec<String>, BatchError> {
         let status = self.status().await?;
         let warnings = BatchView::from(&status).warnings.into_iter().map(|warning| warning.message);
-        Ok(warnings.chain(expiry_warning(&status)).collect())
+        Ok(warnings.chain(expiry_warning(&status)).chain(self.local.warnings()).collect())
     }
 
     /// Returns the last 64 KiB of a running item's standard output and standard error. Returns `None` if the item is not
@@ -194,9 +214,10 @@ impl CommandBatch {
         }
         let (this, uploads, shared) = (self.clone(), uploads.to_vec(), shared.to_vec());
         on_thread(move || async move {
-            let (status, warnings) = (this.status().await?, WarningSink::default());
+            let (status, warnings) = (this.status().await?, &this.local.source.warnings);
             let mut amendment = Amendment::new(&status, Patch::default(), None)?;
-            replace_uploads(&this.batches, &status, &mut amendment, [&uploads[..], &shared], &warnings)
+            let paths = [&uploads[..], &shared];
+            replace_uploads(&this.batches, &status, &mut amendment, &this.local.directory, paths, warnings)
                 .await?;
             warnings.response(&this.batches.call(Request::Amend(status.id, Box::new(amendment))).await?);
             Ok(())
@@ -227,6 +248,12 @@ impl CommandBatch {
         let status = self.status().await?;
         check_not_pipeline(&status).map_err(invalid)?;
         Ok(self.batches.clone().result_pages(status.id, status.totals.expired().pages))
+    }
+}
+
+impl fmt::Debug for CommandBatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CommandBatch").field("name", &self.name()).finish_non_exhaustive()
     }
 }
 

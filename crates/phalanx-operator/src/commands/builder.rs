@@ -10,6 +10,7 @@ use phalanx_batch::internal::Start;
 use phalanx_jobs::items::BatchId;
 
 use super::batch::CommandBatch;
+use super::local::LocalSettings;
 use super::thread::on_thread;
 use crate::api::batches::{CacheSetting, ItemValues};
 use crate::staging::content::Discard;
@@ -87,8 +88,8 @@ impl CommandBatchBuilder {
         Ok(Self(Box::new(Definition::parse("batch file", text.as_bytes(), &owned(params))?)))
     }
 
-    /// Like [`from_toml`](Self::from_toml), but reads a file. All paths, including those that are set later, are relative
-    /// to the file's directory.
+    /// Like [`from_toml`](Self::from_toml), but reads a file. Its paths, and those passed to this builder and to
+    /// [`CommandBatch::replace_files`], are relative to the file's directory.
     ///
     /// # Errors
     /// Fails if the file is unreadable or invalid.
@@ -102,13 +103,14 @@ impl CommandBatchBuilder {
         self
     }
 
-    /// Runs one item for each value.
+    /// Sets the items, one for each value. A second call replaces them.
     pub fn items(mut self, values: impl IntoIterator<Item = impl ToString>) -> Self {
         self.0.form.items = Some(values.into_iter().map(|it| ItemValues::One(it.to_string())).collect());
         self
     }
 
-    /// Runs one item for each regular file below a directory, and sends the file to the worker as `{in}`.
+    /// Runs one item for each regular file below a directory, and sends the file to the worker as `{in}`. A second call
+    /// replaces the directory.
     pub fn each(mut self, directory: impl Into<PathBuf>) -> Self {
         self.0.form.local.each = Some(directory.into());
         self
@@ -166,7 +168,7 @@ impl CommandBatchBuilder {
         self
     }
 
-    /// Sets the handler of the warnings during a submission or a dry run, such as that for a skipped symbolic link. By
+    /// Sets the handler of the warnings about the command and its input, such as that for a skipped symbolic link. By
     /// default they are logged with `tracing`. [`CommandBatch::warnings`] returns the warnings about results.
     pub fn on_warning(mut self, handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
         self.0.warnings = WarningSink::new(handler);
@@ -231,11 +233,11 @@ impl CommandBatchBuilder {
 
     /// Stores the batch and its files in the cluster, and starts it. No item runs before all of them are stored.
     ///
-    /// If the future is dropped earlier, the incomplete batch keeps its name until it expires or is removed.
+    /// If the future is dropped earlier, the incomplete batch stays until it expires, is removed or is submitted again.
     ///
     /// # Errors
     /// Fails if the batch is invalid or refused, or if a file cannot be sent. After an outage the batch may exist all the
-    /// same. Use [`CommandBatch::attach`] to check.
+    /// same. Check its state with [`Batches::describe`], because an incomplete batch never starts.
     pub async fn submit(self, batches: &Batches) -> Result<CommandBatch, BatchError> {
         if self.0.form.every.is_some() {
             return Err(invalid(
@@ -243,8 +245,9 @@ impl CommandBatchBuilder {
             ));
         }
         let ((id, name), start) = (self.identity(), Start { is_open: self.0.form.open });
+        let local = LocalSettings::of(&self.0);
         self.send(batches.clone(), id, name.clone(), Some(start)).await?;
-        Ok(CommandBatch::new(batches, id, name))
+        Ok(CommandBatch::new(batches, id, name, local))
     }
 
     /// Creates or updates the schedule that the batch file's key `every` describes. Local files are sent now, and every run

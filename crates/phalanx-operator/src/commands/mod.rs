@@ -2,6 +2,7 @@
 
 mod batch;
 mod builder;
+mod local;
 mod result;
 mod thread;
 

@@ -1,6 +1,7 @@
 //! The result of one command, and the download of its output and files.
 
 use std::ffi::OsString;
+use std::io::ErrorKind;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -29,7 +30,7 @@ pub struct CommandResult {
     pub exit_code: Option<i32>,
     /// A reason to doubt the result.
     pub warning: Option<String>,
-    /// The worker that ran the attempt, or `None` if the result comes from the cache.
+    /// The worker that ran the attempt, or `None` if the result is cached or the item was cancelled before it started.
     pub worker: Option<NodeId>,
     /// The attempt's run time.
     pub duration: Duration,
@@ -64,7 +65,7 @@ impl CommandResult {
                 Some(_) => None,
             },
             warning: record.end.warning().map(|warning| warning.describe("the item")),
-            worker: (!record.is_cached()).then(|| record.worker.clone()),
+            worker: (record.attempt > 0 && !record.is_cached()).then(|| record.worker.clone()),
             duration: Duration::from_micros(record.duration_us),
             cpu_time: record.end.usage().cpu_us.map(Duration::from_micros),
             peak_memory: record.end.usage().peak_memory,
@@ -91,7 +92,7 @@ impl CommandResult {
         let (store, mut record, path) = (self.batches.chunks(self.id), self.record.clone(), directory.into());
         on_thread(move || async move {
             record.end.load_partial_files(&*store).await.map_err(|error| unread(record.index, &error))?;
-            save(&Directory::open(&path)?, &[record], &*store).await
+            save(&Directory::open(&path)?, &[record], &*store).await?.map_or(Ok(()), Err)
         })
         .await
     }
@@ -105,19 +106,26 @@ fn unread(index: u64, error: &ContentError) -> BatchError {
     transfer_error(&format!("cannot read the result at index {index}"), &error.0)
 }
 
-/// Saves the files of some results, and stops at the first error.
+/// Saves the files of some results. Skips the files whose names are taken or unusable, and returns the first one's error.
 pub(super) async fn save(
     directory: &Directory,
     results: &[ItemResult],
     store: &dyn ChunkStore,
-) -> Result<(), BatchError> {
+) -> Result<Option<BatchError>, BatchError> {
     let transfers = directory.list(results, store).map(|(index, file)| {
         (file.as_ref().map_or(0, |(file, _)| file.content.size()), async move {
             let (file, time) = file.map_err(|error| unread(index, &error))?;
-            directory.save(index, &file, time, store).await.map(drop).map_err(|error| {
-                transfer_error(&format!("cannot save {}", escape::bytes(&file.path)), &error.to_string())
-            })
+            let Err(cause) = directory.save(index, &file, time, store).await else { return Ok(None) };
+            let context = format!("cannot save {} of item {}", escape::bytes(&file.path), index + 1);
+            let error = transfer_error(&context, &cause.to_string());
+            match cause.kind() {
+                ErrorKind::AlreadyExists
+                | ErrorKind::IsADirectory
+                | ErrorKind::NotADirectory
+                | ErrorKind::InvalidFilename => Ok(Some(error)),
+                _ => Err(error),
+            }
         })
     });
-    transfer_files(transfers).try_collect().await
+    transfer_files(transfers).try_fold(None, |first: Option<_>, next| async { Ok(first.or(next)) }).await
 }

@@ -238,9 +238,10 @@ fn enter(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     }
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat(parent, name, flags, Mode::empty()).map_err(|error| match error {
-        Errno::NOTDIR | Errno::LOOP => {
-            io::Error::other("a file or a symbolic link is in the place of its directory")
-        }
+        Errno::NOTDIR | Errno::LOOP => io::Error::new(
+            io::ErrorKind::NotADirectory,
+            "a file or a symbolic link is in the place of its directory",
+        ),
         error => error.into(),
     })
 }

@@ -20,11 +20,13 @@ use super::warnings::WarningSink;
 /// The entries that each slot gets, and the shared ones.
 type Trees = [Vec<TreeEntry>; 2];
 
-/// Stores the uploads and the shared files in `paths`, and adds them to an amendment that the caller then sends.
+/// Stores the uploads and the shared files in `paths`, and adds them to an amendment that the caller then sends. The
+/// paths are relative to `directory`.
 pub async fn replace_uploads(
     uplink: &dyn Uplink,
     status: &Status,
     amendment: &mut Amendment,
+    directory: &Path,
     paths: [&[PathBuf]; 2],
     warnings: &WarningSink,
 ) -> Result<(), BatchError> {
@@ -35,8 +37,13 @@ pub async fn replace_uploads(
             format!("batch {name} has succeeded, so no item would run with the new files"),
         ));
     }
+    let roots = paths
+        .into_iter()
+        .zip([false, true])
+        .flat_map(|(paths, is_shared)| paths.iter().map(move |path| Root::new(directory, path, is_shared)));
+    let roots = roots.collect::<Result<_, _>>().map_err(invalid)?;
     let mut changes = Vec::new();
-    for overlay in Overlay::assign(uplink.batches(), status, &amendment.targets, paths, warnings).await? {
+    for overlay in Overlay::assign(uplink.batches(), status, &amendment.targets, roots, warnings).await? {
         let (id, base) = (overlay.id, overlay.revision);
         let (plan, uploads) = overlay.plan(warnings).await?;
         uplink.expect(plan.stored_bytes(), None);
@@ -73,13 +80,9 @@ impl Overlay {
         batches: &Batches,
         status: &Status,
         targets: &[BatchId],
-        paths: [&[PathBuf]; 2],
+        mut roots: Vec<Root>,
         warnings: &WarningSink,
     ) -> Result<Vec<Self>, BatchError> {
-        let roots = paths.into_iter().zip([false, true]).flat_map(|(paths, is_shared)| {
-            paths.iter().map(move |path| Root::new(Path::new(""), path, is_shared))
-        });
-        let mut roots: Vec<_> = roots.collect::<Result<_, _>>().map_err(invalid)?;
         let steps = status.steps.iter().chain(status.steps.is_empty().then_some(status));
         let mut overlays = Vec::new();
         for &Status { id, .. } in steps.filter(|step| step.state != BatchState::Succeeded) {

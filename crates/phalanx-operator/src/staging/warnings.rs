@@ -38,7 +38,7 @@ impl WarningSink {
         Ok(())
     }
 
-    pub(super) fn report(&self, text: &str) {
+    pub(crate) fn report(&self, text: &str) {
         (self.handler)(text);
     }
 

@@ -102,7 +102,7 @@ impl Set {
             let (progress, warnings) = (Progress::new(common.format.output), warnings::sink());
             let uplink = MeteredUplink { connection: &connection, progress: &progress };
             let paths = [&self.upload[..], &self.share];
-            let replace = replace_uploads(&uplink, &status, &mut amendment, paths, &warnings);
+            let replace = replace_uploads(&uplink, &status, &mut amendment, "".as_ref(), paths, &warnings);
             progress.transfer("uploaded", Box::pin(replace)).await?;
         }
         let batch = amend(&connection.cx, &status, amendment).await?;
