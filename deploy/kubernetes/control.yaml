@@ -72,7 +72,7 @@ spec:
               app.kubernetes.io/component: control
       containers:
         - name: phalanx
-          image: phalanx:0.1.14
+          image: phalanx:0.1.15
           args: ["agent", "--config", "/etc/phalanx/control.toml"]
           env:
             - name: PHALANX_NODE
