@@ -79,12 +79,18 @@ def test_nested_submit_is_refused(cluster: DevCluster) -> None:
             assert "cannot submit further calls" in str(pool.submit(nested).exception())
 
 
-def test_closed_executor_ends_its_interpreters(cluster: DevCluster) -> None:
+def test_closed_executor_ends_its_interpreters(cluster: DevCluster, tmp_path: Path) -> None:
+    # Some builds of Python lack `os.pidfd_open`. A FIFO becomes readable once its only writer has exited.
+    os.mkfifo(fifo := str(tmp_path / "fifo"))
+    reader = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
+
     with phalanx.Executor() as pool:
         assert pool._max_workers == pool.capacity()
-        process = os.pidfd_open(pool.submit(os.getpid).result())
-    assert select.select([process], [], [], 60)[0]
-    os.close(process)
+        pool.submit(os.open, fifo, os.O_WRONLY).result()
+        assert not select.select([reader], [], [], 0)[0]
+
+    assert select.select([reader], [], [], 60)[0]
+    os.close(reader)
 
 
 def test_event_loop_does_not_wait_for_a_cancellation(cluster: DevCluster) -> None:

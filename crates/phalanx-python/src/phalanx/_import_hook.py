@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
@@ -34,11 +35,23 @@ class Loader(SourceFileLoader):
 class _Finder:
     def __init__(self, is_observed: Callable[[ModuleSpec], bool], observe: Observer) -> None:
         self._is_observed, self._observe = is_observed, observe
+        self._thread = threading.local()
+
+    def _selects(self, spec: ModuleSpec) -> bool:
+        # A finalizer, a signal handler or a patched function can import while the predicate runs.
+        if getattr(self._thread, "is_selecting", False):
+            return False
+
+        self._thread.is_selecting = True
+        try:
+            return self._is_observed(spec)
+        finally:
+            self._thread.is_selecting = False
 
     def find_spec(self, name: str, path: Any = None, target: ModuleType | None = None) -> ModuleSpec | None:
         for finder in sys.meta_path[sys.meta_path.index(self) + 1 :]:
             if hasattr(finder, "find_spec") and (spec := finder.find_spec(name, path, target)):
-                if type(spec.loader) is SourceFileLoader and self._is_observed(spec):
+                if type(spec.loader) is SourceFileLoader and self._selects(spec):
                     spec.loader = loader = Loader(spec.loader.name, spec.loader.path)
                     loader.observe = self._observe
                 return spec
@@ -46,5 +59,6 @@ class _Finder:
 
 
 def install(is_observed: Callable[[ModuleSpec], bool], observe: Observer) -> None:
+    """Adds the hook. `is_observed` must not import, because any module may be partly initialized."""
     if PathFinder in sys.meta_path:
         sys.meta_path.insert(sys.meta_path.index(PathFinder), _Finder(is_observed, observe))

@@ -21,7 +21,7 @@ from typing import Any
 
 from . import _import_hook
 from ._digest import Digest, Globals, variables
-from ._unpickler import SHIPPED_PACKAGE, _is_own_file
+from ._unpickler import SHIPPED_PACKAGE, _is_own_file, library_directories
 
 # The `Digest.size` up to which every call looks inside a global.
 _SIZE_MAX = 8192
@@ -178,5 +178,7 @@ def _observe(module: ModuleType) -> Callable[[], None]:
 
 
 if f"{SHIPPED_PACKAGE}._worker" not in sys.modules:
+    # `sysconfig` imports its data at its first use, which must not happen inside the hook.
+    library_directories()
     _import_hook.install(_is_own, _observe)
     loaded()

@@ -8,11 +8,11 @@ import dataclasses
 import functools
 import importlib
 import io
+import os
 import pickle
 import sys
 import sysconfig
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from . import _wire
@@ -118,11 +118,18 @@ def check_trust(trust_workers: object) -> None:
 
 
 @functools.cache
+def library_directories() -> tuple[str, ...]:
+    """Returns the directories of the standard library and of this package. The first call imports modules."""
+    paths = [sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"), os.path.dirname(__file__)]
+    return tuple(os.path.realpath(it) + os.sep for it in paths)
+
+
+@functools.cache
 def _is_own_file(file: str) -> bool:
-    path = Path(file).resolve()
-    libraries = [sysconfig.get_path("stdlib"), sysconfig.get_path("platstdlib"), str(Path(__file__).parent)]
-    is_installed = "site-packages" in path.parts or "dist-packages" in path.parts
-    return not is_installed and not any(path.is_relative_to(Path(it).resolve()) for it in libraries)
+    # The import hook calls this function, which therefore must not import anything.
+    path = os.path.realpath(file) + os.sep
+    is_installed = not {"site-packages", "dist-packages"}.isdisjoint(path.split(os.sep))
+    return not is_installed and not path.startswith(library_directories())
 
 
 def _is_own(module: str) -> bool:
