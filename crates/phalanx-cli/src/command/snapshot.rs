@@ -66,14 +66,14 @@ impl Arguments {
             )),
             Command::Save { file, stale, target, format } => {
                 let saved = save(&target.context().await?, stale, &file).await?;
-                warn_of_omitted_files(&file);
+                warn_of_omissions(&file);
                 format.print(&saved, |saved| print(&format!("saved {}\n", describe(saved))))
             }
             Command::Restore { file, force, target, format } => {
                 let opened = File::open(&file)
                     .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
                 let restored = snapshots::restore(&target.context().await?, force, opened).await?;
-                warn_of_omitted_files(&file);
+                warn_of_omissions(&file);
                 format.print(&restored, |it| print(&format!("restored {}\n", describe(&it.snapshot))))
             }
         }
@@ -101,16 +101,29 @@ async fn save(cx: &Context, stale: bool, path: &Path) -> Result<SnapshotFileView
     })
 }
 
-fn warn_of_omitted_files(path: &Path) {
-    let names = match References::read(path) {
-        Ok(references) if references.holders.is_empty() => return,
-        Ok(references) => format!(" ({})", list_names(references.holders.iter().map(|holder| &holder.name))),
-        Err(_) => String::new(),
+fn warn_of_omissions(path: &Path) {
+    let references = match References::read(path) {
+        Ok(references) => references,
+        Err(error) => {
+            errln!("warning: cannot determine which files and results the snapshot lacks: {error}");
+            return;
+        }
     };
-    errln!(
-        "warning: a snapshot lacks the files of batches, schedules and artifacts{names}, and the older results of \
-         large batches; `phalanx backup` saves and restores them too"
-    );
+
+    if !references.holders.is_empty() {
+        errln!(
+            "warning: a snapshot lacks the files of batches, schedules and artifacts ({}); `phalanx backup` saves and \
+             restores them too",
+            list_names(references.holders.iter().map(|holder| &holder.name))
+        );
+    }
+    if !references.omitted_results.is_empty() {
+        errln!(
+            "warning: this snapshot omits results of {}, because older results and long outputs are stored outside \
+             the cluster state; use `phalanx backup save DIR` to include them",
+            list_names(&references.omitted_results)
+        );
+    }
 }
 
 fn describe(snapshot: &SnapshotFileView) -> String {

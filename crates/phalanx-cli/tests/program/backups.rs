@@ -75,3 +75,29 @@ fn backup_is_incremental_verified_restored_and_pruned() {
     cli(&new, "backup save saved --keep 1").exits_with(0);
     assert!(!chunk.exists() && fs::read_dir(env.path("saved/backups")).unwrap().count() == 1);
 }
+
+#[test]
+fn snapshot_names_only_the_batches_whose_results_it_omits() {
+    let env = TestEnv::new();
+    let old = start(&env, "old");
+    let save = || cli(&old, "snapshot save a.snap").exits_with(0).err;
+    let run = |name: &str, bytes| {
+        fs::create_dir(env.path(name)).unwrap();
+        fs::write(env.path(name).join("a"), "x".repeat(bytes)).unwrap();
+        cli(&old, &format!("batch run --name {name} --each {name} -- cp {{in}} /dev/stdout")).exits_with(0);
+    };
+
+    run("short", 5);
+    assert!(!save().contains("results"));
+    run("long", 100_000);
+    let warning = save();
+    assert!(
+        warning.contains("omits results of long, because") && warning.contains("backup save"),
+        "{warning}"
+    );
+
+    let new = start(&env, "new");
+    cli(&new, "snapshot restore a.snap").exits_with(0);
+    assert_eq!(cli(&new, "batch logs short").exits_with(0).out, "xxxxx");
+    cli(&new, "batch logs long").exits_with(1);
+}

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use super::super::archive::MERGED_PAGES;
 use super::super::compactor::Compactor;
 use super::*;
+use crate::backup_model::FileHolder;
 use crate::retention::Retention;
 
 const QUEUE: BatchId = BatchId(5);
@@ -226,4 +227,26 @@ async fn run_expires_only_once_its_schedule_no_longer_keeps_it() {
         catalog.count_hour(ready(())).await.unwrap();
     }
     assert_eq!(runs.map(|run| catalog.get(run).is_ok()), [true, false]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_omits_merged_results_until_they_expire() {
+    let mut queue = Queue::start(0).await;
+    let catalog = queue.catalog.clone();
+    let omits_results = async || {
+        let entries = catalog.0.state.local_entries(layout::root_key(QUEUE)).await.unwrap();
+        entries.iter().any(|entry| FileHolder::has_chunked_results(&entry.key, &entry.value).unwrap())
+    };
+
+    for index in 0..40 {
+        catalog.add(QUEUE, index.into(), &range(1), true).await.unwrap();
+        queue.record(index, end(false)).await;
+    }
+    assert!(!omits_results().await);
+
+    catalog.merge(QUEUE, 2).await.unwrap();
+    assert!(omits_results().await);
+
+    queue.pass(11).await;
+    assert!(!omits_results().await);
 }

@@ -89,6 +89,8 @@ impl std::fmt::Display for Summary {
 pub(crate) struct References {
     pub(super) snapshot: SnapshotFileView,
     pub(crate) holders: Vec<FileHolder>,
+    /// The names of the batches and pipelines of whose results the snapshot lacks some.
+    pub(crate) omitted_results: BTreeSet<String>,
     pub(super) data_sets: BTreeMap<String, phalanx_data::Policy>,
 }
 
@@ -96,11 +98,23 @@ impl References {
     /// Reads and verifies a snapshot file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let (mut holders, mut data_sets) = (BTreeMap::new(), BTreeMap::new());
+        let mut omitted_results = BTreeSet::new();
+        let mut current_name = String::new();
+
         let visit = |key: &str, value: &[u8]| {
             let holder = FileHolder::from_entry(key, value).map_err(|_| {
                 Failure::failed(format!("cannot decode {key}; use a CLI that is as new as the cluster"))
             })?;
-            holders.extend(holder.map(|holder| (holder.id, holder)));
+            if let Some(holder) = holder {
+                current_name.clone_from(&holder.name);
+                holders.insert(holder.id, holder);
+            }
+
+            // A page that this version cannot decode must not prevent a backup.
+            if FileHolder::has_chunked_results(key, value).unwrap_or(false) {
+                omitted_results.insert(current_name.clone());
+            }
+
             if let Some(name) = key.strip_prefix(snapshots::DATA_SETS).filter(|name| !name.contains('\0'))
                 && let Ok(policy @ phalanx_data::Policy { is_removed: false, .. }) =
                     postcard::from_bytes(value)
@@ -113,7 +127,7 @@ impl References {
             File::open(path).map_err(Failure::failed).and_then(|file| Ok(snapshots::scan(file, visit)?));
         let snapshot =
             read.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
-        Ok(Self { snapshot, holders: holders.into_values().collect(), data_sets })
+        Ok(Self { snapshot, holders: holders.into_values().collect(), omitted_results, data_sets })
     }
 
     /// Reports the data that no backup has.
