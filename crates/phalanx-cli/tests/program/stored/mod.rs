@@ -1,6 +1,7 @@
 //! Tests that this version can open the data that earlier versions have stored.
 
 mod version_0_1_13;
+mod version_0_1_14;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,9 +9,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use flate2::read::GzDecoder;
 use serde_json::Value;
 
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{Agent, TestEnv, eventually};
 
 const WORKER: &str = r#"
 cluster = "media"
@@ -113,6 +115,28 @@ fn set_clock(env: &mut TestEnv, unix_time: i64) {
         ("FAKETIME", format!("{:+}", unix_time - now)),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ]);
+}
+
+/// Unpacks a fixture. Sessions and results expire and schedules become due, so the clock is set to its day.
+fn unpack(archive: &[u8]) -> TestEnv {
+    let mut env = TestEnv::new();
+    tar::Archive::new(GzDecoder::new(archive)).unpack(env.path("")).unwrap();
+    configure_worker(&env);
+    let written_at: i64 = fs::read_to_string(env.path("written-at")).unwrap().parse().unwrap();
+    set_clock(&mut env, written_at + 60);
+    env
+}
+
+fn words(line: &str) -> Vec<&str> {
+    line.split_whitespace().collect()
+}
+
+fn run(control: &Agent, line: &str) -> String {
+    control.cli(&words(line)).exits_with(0).out
+}
+
+fn query(control: &Agent, line: &str) -> Value {
+    control.cli(&words(&format!("{line} -o json"))).json()
 }
 
 #[test]

@@ -5,23 +5,12 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use flate2::read::GzDecoder;
 use serde_json::{Value, json};
 
-use super::{configure_worker, set_clock};
+use super::{query, run, unpack, words};
 use crate::agents::{Agent, TestEnv, eventually};
 
 const ARCHIVE: &[u8] = include_bytes!("../../stored/version-0.1.13/cluster.tar.gz");
-
-/// Unpacks the fixture. Sessions expire and schedules become due, so the clock is set to the day of the fixture.
-fn unpack() -> TestEnv {
-    let mut env = TestEnv::new();
-    tar::Archive::new(GzDecoder::new(ARCHIVE)).unpack(env.path("")).unwrap();
-    configure_worker(&env);
-    let written_at: i64 = fs::read_to_string(env.path("written-at")).unwrap().parse().unwrap();
-    set_clock(&mut env, written_at + 60);
-    env
-}
 
 fn start_control(env: &TestEnv) -> Agent {
     let control = env.agent("control-1", &["--mqtt", "127.0.0.1:0", "--mqtt-open"]);
@@ -34,18 +23,6 @@ fn start_worker(env: &TestEnv, control: &Agent) -> Agent {
     let worker = env.agent("worker-1", &words(&format!("{flags} {}", control.listen())));
     worker.wait_until_ready();
     worker
-}
-
-fn words(line: &str) -> Vec<&str> {
-    line.split_whitespace().collect()
-}
-
-fn run(control: &Agent, line: &str) -> String {
-    control.cli(&words(line)).exits_with(0).out
-}
-
-fn query(control: &Agent, line: &str) -> Value {
-    control.cli(&words(&format!("{line} -o json"))).json()
 }
 
 fn assert_batches_are_listed(control: &Agent) {
@@ -81,7 +58,7 @@ fn assert_queue_continues(control: &Agent) {
 
 #[test]
 fn files_download_and_the_schedule_runs() {
-    let env = unpack();
+    let env = unpack(ARCHIVE);
     let control = start_control(&env);
     assert_batches_are_listed(&control);
     assert_files_download(&env, &control, "upper");
@@ -94,7 +71,7 @@ fn files_download_and_the_schedule_runs() {
 
 #[test]
 fn unfinished_batches_continue_without_repeating_items() {
-    let env = unpack();
+    let env = unpack(ARCHIVE);
     let control = start_control(&env);
     let _worker = start_worker(&env, &control);
     assert_queue_continues(&control);
@@ -106,7 +83,7 @@ fn unfinished_batches_continue_without_repeating_items() {
 
 #[test]
 fn job_restarts_with_its_secret_and_artifact() {
-    let env = unpack();
+    let env = unpack(ARCHIVE);
     let control = start_control(&env);
     let _worker = start_worker(&env, &control);
     let task = eventually("a new attempt is running", || {
@@ -123,7 +100,7 @@ fn job_restarts_with_its_secret_and_artifact() {
 
 #[test]
 fn mqtt_session_gets_its_queued_messages() {
-    let env = unpack();
+    let env = unpack(ARCHIVE);
     let control = start_control(&env);
     let mut stream = TcpStream::connect(format!("127.0.0.1:{}", control.mqtt_port("mqtt"))).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
@@ -141,7 +118,7 @@ fn mqtt_session_gets_its_queued_messages() {
 
 #[test]
 fn snapshot_restores_into_an_empty_cluster() {
-    let env = unpack();
+    let env = unpack(ARCHIVE);
     for node in ["control-1.data", "worker-1.data"] {
         fs::remove_dir_all(env.path(node)).unwrap();
     }
