@@ -18,6 +18,21 @@ macro_rules! check_vectors {
     };
 }
 
+/// Like [`check_vectors!`], for extensions and added fields. The package must depend on `phalanx-base`.
+///
+/// The bytes are an extension list with one entry, so they also pin the tag and the critical flag.
+#[macro_export]
+macro_rules! check_extension_vectors {
+    ($name:literal: $($type:ident),+ $(,)?) => {
+        let file = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/", $name, ".txt"));
+        $crate::vectors::check(file, &[$((stringify!($type), |bytes| {
+            let value: $type = phalanx_base::extensions::Extensions::decode(bytes).ok()?.get().ok()??;
+            let list = phalanx_base::extensions::Extensions::default().with(&value).ok()?;
+            Some((list.as_bytes().to_vec(), $crate::vectors::to_json(&value).ok()?))
+        })),+]);
+    };
+}
+
 /// Decodes a message, and returns its encoding and its JSON.
 type RoundTrip = fn(&[u8]) -> Option<(Vec<u8>, String)>;
 

@@ -337,3 +337,16 @@ impl Totals {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_match_the_released_vectors() {
+        test_kit::check_extension_vectors!("option-fields":
+            Strict, KillWhenLost, ThreadLimit, InputRoot, Trees, TreesOnly, Requirements, SyncedChunks,
+            SecondsLeft, Held, AwaitedWorkers, AtQuota, WarningGroups, FinalCheck, UncheckedWorkers
+        );
+    }
+}

@@ -274,5 +274,6 @@ mod tests {
         test_kit::check_vectors!("wire-8":
             TaskQuestion, TaskAnswer, Changes, FencingToken, WorkerTime, Needs, TasksMax, SecretValues
         );
+        test_kit::check_extension_vectors!("start-extensions": TaskUser);
     }
 }

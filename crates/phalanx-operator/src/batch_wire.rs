@@ -150,4 +150,12 @@ mod tests {
             assert_eq!(decode_response(&encode(&results)), Ok(Err(too_old("client"))));
         }
     }
+
+    #[test]
+    fn greeting_is_stable() {
+        for greeting in [r#"{"reads_fields":true,"has_pipe":true}"#, GREETING] {
+            let peer = Peer::from_greeting(greeting.as_bytes());
+            assert!(peer.reads_fields && peer.has_pipe, "{greeting}");
+        }
+    }
 }

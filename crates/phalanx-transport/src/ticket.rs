@@ -123,4 +123,30 @@ mod tests {
         let _connection = dialler.dial(address, &valid, || ()).await.unwrap();
         assert_eq!(connections.recv().await.unwrap().0, b"read");
     }
+
+    #[tokio::test]
+    async fn handshake_is_stable() {
+        use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+        const DIALLER_TAG: [u8; 32] = [
+            145, 28, 106, 161, 193, 243, 5, 163, 167, 70, 94, 94, 58, 243, 132, 142, 19, 244, 148, 132, 244,
+            77, 208, 177, 156, 159, 219, 238, 3, 122, 103, 235,
+        ];
+        const ACCEPTOR_TAG: [u8; 32] = [
+            21, 134, 16, 244, 100, 24, 78, 102, 129, 233, 54, 6, 82, 214, 14, 211, 231, 132, 167, 198, 189,
+            50, 90, 61, 220, 130, 5, 48, 100, 241, 254, 192,
+        ];
+        let header = |bytes: u8| [12, 0, 0, 0, 0, 0, 0, 0, 0, bytes, 0];
+        assert_eq!(ALPN_TICKET, b"phalanx-ticket/1");
+
+        let (mut dialler, mut acceptor) = duplex(256);
+        acceptor.write_all(&[&header(32)[..], &ACCEPTOR_TAG].concat()).await.unwrap();
+        let ticket = Ticket::new(&[1; 32], b"read".into());
+        authenticate_outgoing(&mut dialler, &ticket.claims, &ticket.key, &[2; 32]).await.unwrap();
+        drop(dialler);
+
+        let mut sent = Vec::new();
+        acceptor.read_to_end(&mut sent).await.unwrap();
+        assert_eq!(sent, [&header(36)[..], b"read", &DIALLER_TAG].concat());
+    }
 }

@@ -9,15 +9,19 @@ use serde::de::DeserializeOwned;
 
 use crate::Transaction;
 use crate::command::{
-    Ballot, Command, Import, LogEntry, Members, Merge, Outcome, Payload, Proposal, Restore, RestoreRules,
-    Row, Stamp, Version, encode,
+    Ballot, Command, Import, Inventory, LogEntry, Members, Merge, Outcome, Payload, Proposal, Restore,
+    RestoreRules, Row, Stamp, Version, encode,
 };
 use crate::message::{Bulletin, Request, RequestError, Response, Rpc};
-use crate::rules::announcement::{Announcement, Standing, StorageState};
+use crate::rules::announcement::{Announcement, Extra, Standing, StorageState};
 use crate::rules::group::{Group, Position};
+use crate::rules::history::{Epoch, History, Outline};
+use crate::rules::tally::Tally;
 
 const POSITION: Position = Position { term: 1, leader: 2, index: 3 };
 const VOTE: Ballot = Ballot { term: 4, leader: 5, is_committed: true };
+const EPOCH: Epoch = Epoch { id: 9, first: POSITION, revision: 4, voters: 5, is_unique: true };
+const EPOCH_BYTES: &[u8] = &[9, 1, 2, 3, 4, 5, 1];
 
 #[track_caller]
 fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, recorded: &[u8]) {
@@ -126,4 +130,62 @@ fn announcements_are_stable() {
     );
     check(&[StorageState::Failing, StorageState::Unreadable, StorageState::Damaged], &[1, 2, 3]);
     check(&[Standing::Leading, Standing::Following], &[0, 1]);
+}
+
+#[test]
+fn commands_of_0_1_14_are_stable() {
+    check(&Command::BeginEpoch { nonce: 7, voters: 3 }, &[5, 7, 3]);
+    check(&Command::MakeStrict, &[6]);
+    check(&Command::Keep(vec![2]), &[7, 1, 2]);
+    check(&Command::RemoveVoter(2), &[8, 2]);
+    check(&Command::Compare, &[9]);
+    check(&Command::Overrule(2), &[10, 2]);
+
+    let inventory = Inventory {
+        source: "n".into(),
+        epoch: 2,
+        shared_revision: 3,
+        start: "a".into(),
+        end: Some("z".into()),
+        roots: ["r".to_owned()].into(),
+    };
+    check(&Command::Inventory(inventory), &[11, 1, b'n', 2, 3, 1, b'a', 1, 1, b'z', 1, 1, b'r']);
+}
+
+#[test]
+fn raft_messages_with_epochs_are_stable() {
+    let request = Request::RaftWithEpochs {
+        from: NodeId::new("n").unwrap(),
+        group: 6,
+        to: 7,
+        rpc: Rpc::LogReverted,
+        log: Outline { epochs: vec![EPOCH], end: 10, is_abridged: false },
+        tally: Some(Tally { channel: 11, count: 12 }),
+    };
+    check(&request, &[&[8, 1, b'n', 6, 7, 4, 1], EPOCH_BYTES, &[10, 0, 1, 11, 12]].concat());
+    check(&[Response::DoneAndPassive, Response::SenderReverted], &[11, 12]);
+}
+
+#[test]
+fn announcements_with_a_history_are_stable() {
+    let history = History {
+        epochs: vec![EPOCH],
+        origin: 10,
+        forgotten: 11,
+        is_strict: true,
+        awaits_voters: false,
+        decided_ms: 12,
+        removed: vec![13],
+        compared: Some((14, 15)),
+        has_seceded: true,
+    };
+    let extra =
+        Extra { history, applied: Some(16), is_sole_voter: false, is_strict_node: true, cap: Some(17) };
+    let history_bytes = [&[1], EPOCH_BYTES, &[10, 11, 1, 0, 12, 1, 13, 1, 14, 15, 1]].concat();
+    let bulletin_bytes = [1, b'n', 7, 8, 1, b'z', 1, 0, 0, 0, 1, 0, 0];
+    let recorded = [&bulletin_bytes[..], &history_bytes, &[1, 16, 0, 1, 1, 17]].concat();
+
+    let bulletin = Box::new((postcard::from_bytes::<Bulletin>(&bulletin_bytes).unwrap(), extra));
+    check(&Request::AnnounceHistory(bulletin.clone()), &[&[7], &recorded[..]].concat());
+    check(&Response::AnnouncedHistory { is_recorded: true, bulletin }, &[&[10, 1], &recorded[..]].concat());
 }

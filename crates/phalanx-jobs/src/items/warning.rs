@@ -150,3 +150,18 @@ impl ItemEnd {
         let _ = self.fields.set(warning);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_of_results_match_the_released_vectors() {
+        use crate::items::outputs::{Ages, PartialFiles};
+        use crate::items::probe::ItemUsage;
+
+        test_kit::check_extension_vectors!("result-fields":
+            ItemWarning, ItemUsage, PartialFiles, Ages, Provisional, Unfit
+        );
+    }
+}

@@ -243,6 +243,9 @@ mod tests {
 
     #[test]
     fn wire_and_stored_formats_are_stable() {
+        assert_eq!(ANCHOR_FRAME, 121);
+        assert_eq!(OTHER_HISTORY, 7);
+
         let (anchor, controls) = (postcard::from_bytes(&[1, 2, 3, 4, 5]).unwrap(), AddressList::default);
         for (verdict, bytes) in
             [(Verdict::Follow(None), &[0, 0][..]), (Verdict::Undecided, &[1]), (Verdict::Refuse, &[2])]

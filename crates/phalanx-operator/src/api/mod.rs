@@ -37,6 +37,8 @@ pub mod tasks;
 mod text;
 pub mod topics;
 pub mod vault;
+#[cfg(test)]
+mod vector_tests;
 #[cfg(feature = "wasm")]
 pub mod wasm;
 

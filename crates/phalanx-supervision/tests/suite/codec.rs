@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::Generation;
+use phalanx_base::{Generation, fields};
 use phalanx_placement::{Metric, Ranking};
 use phalanx_supervision::{
     Attempt, Count, EndedAttempt, InstanceName, InstanceRecord, InstanceState, JobSpec, LostPolicy, Place,
@@ -129,4 +129,15 @@ proptest! {
         }
         prop_assert!(world.spec.class == class());
     }
+}
+
+#[test]
+fn ownership_fields_are_stable() {
+    let plain = spec(Count::Exactly(1));
+    let owned = plain.clone().with_owner(Some("u".to_owned())).with_shared(true);
+    let trailer = vec![1, 0, 8, 1, 0, 2, 1, b'u', 2, 0, 0];
+    let bytes = [fields::encode(&plain).unwrap(), trailer].concat();
+
+    assert_eq!(fields::encode(&owned).unwrap(), bytes);
+    assert_eq!(fields::decode(&bytes), Ok(owned));
 }

@@ -114,3 +114,14 @@ impl JobHandler<CancelDrain> for Handler {
         Ok(Bytes::new())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        assert_eq!(<CancelDrain as phalanx_jobs::JobClass>::NAME, "phalanx.cancel-drain");
+        test_kit::check_vectors!("drains": Cancellation);
+    }
+}

@@ -7,6 +7,7 @@ mod queues;
 mod quotas;
 mod retries;
 mod uneven;
+mod vectors;
 mod world;
 
 use phalanx_base::Resources;

@@ -17,7 +17,9 @@ use super::connections::{Connections, STRAGGLER_BYTES_MAX};
 use super::inputs::send_input;
 use super::issuer::{Chains, route};
 use super::listener::listen;
-use super::protocol::{Access, Listing, Peer, Purpose, Request, Route, TICKET_LIFETIME, Target};
+use super::protocol::{
+    Access, Call, Claims, Listing, Peer, PeersClass, Purpose, Request, Route, TICKET_LIFETIME, Target,
+};
 use super::storage::Storage;
 use super::worker::Peers;
 use crate::files::disk::{Disk, DiskHandle, Signals};
@@ -220,4 +222,31 @@ fn each_listening_worker_serves_one_other() {
     let mut chains = Chains::default();
     let upstream = [0, 1, 2, 3, 4, 5, 2].map(|number| chains.join(&name(number), number != 3, 2));
     assert_eq!(upstream, [None, None, Some(0), Some(1), None, Some(2), Some(0)].map(|it| it.map(name)));
+}
+
+#[test]
+fn messages_match_the_released_vectors() {
+    assert_eq!(<PeersClass as phalanx_jobs::JobClass>::NAME, "phalanx.batch-peers");
+    test_kit::check_vectors!("direct": Call, Listing, Claims, Request);
+}
+
+#[tokio::test(start_paused = true)]
+async fn frames_of_a_pipe_are_stable() {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+
+    let (near, mut far) = duplex(64);
+    let (pipe, driver) = crate::pipe::Pipe::new(super::frames::frames(Box::new(near)));
+    tokio::spawn(driver);
+
+    let peer = async {
+        let mut request = [0; 9];
+        far.read_exact(&mut request).await.unwrap();
+        assert_eq!(request, [2, 0, 1, 3, 3, 0, b'g', b'e', b't']);
+
+        // A report of progress precedes the response, whose bytes take two frames.
+        far.write_all(&[2, 0, 0, 0]).await.unwrap();
+        far.write_all(&[2, 0, 1, 2, 1, 0, b'o', 1, 0, b'k']).await.unwrap();
+    };
+    let (response, ()) = tokio::join!(pipe.call("get".into()), peer);
+    assert_eq!(response, Ok(Bytes::from("ok")));
 }

@@ -212,3 +212,22 @@ impl Progress {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes exchange these records through the cluster state.
+    #[test]
+    fn records_match_the_released_vectors() {
+        test_kit::check_vectors!("share-groups": Report);
+
+        // JSON cannot represent a map whose keys are structs.
+        let bytes = [1, 2, 3, 1, 1, b'n', 4, 1, 5, 6, 7, 1, 8, 9];
+        let boot = postcard::from_bytes(&[1, b'n', 4]).unwrap();
+        let at = |revision, serial| Position { revision, serial };
+        let assigned = [(boot, [(5, at(6, 7))].into())].into();
+        let progress = Progress { cursor: at(1, 2), ticket: 3, assigned, returned: [at(8, 9)].into() };
+        assert_eq!(postcard::to_stdvec(&progress).unwrap(), bytes);
+    }
+}
