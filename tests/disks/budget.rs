@@ -1,5 +1,6 @@
 //! The disk budget of a control node.
 
+use phalanx::{FileStore, Store};
 use serde_json::Value;
 
 use crate::Fixture;
@@ -53,4 +54,60 @@ fn restart_cancel_and_removal_work_after_another_program_has_filled_the_disk() {
     fixture.launcher.cli("c1", &["batch", "cancel", "long"]).exits_with(0);
     fixture.launcher.cli("c1", &["batch", "rm", "old"]).exits_with(0);
     fixture.until("the removal has freed space", |it| it.apply("afterwards", 1));
+}
+
+/// Restarts the node, and waits until it reports this quota.
+fn restart(fixture: &mut Fixture, arguments: &[&str], quota: u64) {
+    fixture.kill();
+    fixture.start_with(arguments);
+    fixture.until("the quota applies", |it| state(it, "quota_bytes") == quota);
+}
+
+fn state(fixture: &Fixture, key: &str) -> u64 {
+    fixture.launcher.cli("c1", &["state", "-o", "json"]).json()[key].as_u64().unwrap()
+}
+
+/// Stops the node, and erases the value that earlier releases did not store.
+fn erase_quota_floor(fixture: &mut Fixture) {
+    fixture.kill();
+    FileStore::open(fixture.disk.path("c1/node.redb")).unwrap().write("quota-floor", b"").unwrap();
+}
+
+#[test]
+fn only_a_large_state_of_an_earlier_release_raises_the_default_quota() {
+    const DEFAULT: u64 = 2 << 20;
+    let mut fixture = Fixture::with_disk("16m");
+    restart(&mut fixture, &["--state-quota", "3MiB"], 3 << 20);
+    let mut names = (0..).map(|number| format!("job-{number}"));
+    while state(&fixture, "bytes") <= DEFAULT {
+        assert!(names.by_ref().take(5).all(|name| fixture.apply(&name, 30_000)));
+    }
+
+    // This release has created the cluster, so the size of the state is irrelevant.
+    restart(&mut fixture, &[], DEFAULT);
+    assert!(!fixture.apply("refused", 30_000));
+
+    erase_quota_floor(&mut fixture);
+    fixture.start();
+    assert!(fixture.apply("upgraded", 30_000));
+    fixture
+        .until("the state is measured", |it| (4 * DEFAULT..5 * DEFAULT).contains(&state(it, "quota_bytes")));
+    let raised = state(&fixture, "quota_bytes");
+    assert!(fixture.apply("grown", 30_000));
+
+    restart(&mut fixture, &[], raised);
+    assert!(fixture.apply("restarted", 30_000));
+
+    restart(&mut fixture, &["--state-quota", "1MiB"], 1 << 20);
+    assert!(!fixture.apply("refused", 30_000));
+}
+
+#[test]
+fn small_state_of_an_earlier_release_gets_the_default_quota() {
+    let mut fixture = Fixture::with_disk("16m");
+    fixture.start();
+    assert!(fixture.apply("small", 1));
+
+    erase_quota_floor(&mut fixture);
+    restart(&mut fixture, &[], 2 << 20);
 }

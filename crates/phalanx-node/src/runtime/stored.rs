@@ -15,6 +15,8 @@ pub(crate) const METADATA: &str = "metadata";
 pub(crate) const RECORDS: &str = "records";
 /// Present once the node has had a replica of the cluster state, which is in another file.
 pub(crate) const HAD_STATE: &str = "had-state";
+/// The lower bound of the default quota of the cluster state, in decimal bytes. Absent up to version 0.1.14.
+pub(crate) const QUOTA_FLOOR: &str = "quota-floor";
 /// The anchor of a worker or a login, and the addresses of the control nodes.
 pub(crate) const BOOKMARK: &str = "bookmark";
 /// A worker's certificate and private key.

@@ -9,6 +9,7 @@ pub(crate) mod locations;
 pub(crate) mod metadata;
 pub(crate) mod owned;
 pub(crate) mod owners;
+mod quota_floor;
 pub(crate) mod records;
 pub(crate) mod state;
 pub(crate) mod sync_state;

@@ -97,11 +97,19 @@ pub(crate) fn start(
         entropy: node.environment.entropy.clone(),
         unix_ms: Box::new(move || wall_clock.unix_ms()),
     };
-    let unmarked = (!found.had_state).then(|| node.store_writer.clone());
+    let had_state = found.had_state;
+    let unmarked = (!had_state).then(|| node.store_writer.clone());
     node.spawn.spawn(Box::pin(found.follow(nodes)));
     let consensus = Consensus::start(settings);
     if let Some(path) = node.environment.store.state_path().filter(|_| !node.environment.store.is_scratch()) {
-        node.spawn.spawn(Box::pin(follow_disk(path, options.quota, consensus.clone(), node.spawn.clone())));
+        let floor = super::quota_floor::load(node, &path, &consensus, had_state);
+        node.spawn.spawn(Box::pin(follow_disk(
+            path,
+            options.quota,
+            floor,
+            consensus.clone(),
+            node.spawn.clone(),
+        )));
     }
     let status = consensus.status_changes();
     node.spawn.spawn(Box::pin(async move {

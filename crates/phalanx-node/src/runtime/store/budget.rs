@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use phalanx_base::Spawn;
 use phalanx_consensus::internal::{Allowance, Consensus, DEFAULT_QUOTA, LOG_BYTES};
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 use super::reserve::Reserve;
@@ -26,6 +26,15 @@ const HEADROOM_BYTES_MAX: u64 = 1 << 30;
 pub(super) fn headroom(total: u64, state: Option<u64>) -> u64 {
     let growth = state.map_or(0, |state| (total / 10 * 3).saturating_sub(state));
     growth.max(total / 10).min(HEADROOM_BYTES_MAX)
+}
+
+/// Returns the lower bound of the default quota for a state of `bytes` that an earlier release has written. Blocks.
+///
+/// Version 0.1.13 allowed [`DEFAULT_QUOTA`] on any disk. Batches may take only half of the quota, so a state above a
+/// sixteenth of the disk may already be refusing them. Such a state gets the space to double its batches.
+pub(crate) fn quota_floor(state_path: &Path, bytes: u64) -> Option<u64> {
+    let (_, total) = file_system(state_path.parent()?)?;
+    Some(if bytes > total / 16 { bytes.saturating_mul(4) } else { 0 })
 }
 
 /// A measurement of the disk, in bytes.
@@ -47,13 +56,13 @@ impl Budget {
         self.unused.saturating_sub(self.full_reserve()).min(self.full_reserve())
     }
 
-    fn allowance(self, quota: Option<u64>) -> Allowance {
+    fn allowance(self, quota: Option<u64>, floor: u64) -> Allowance {
         let is_full = self.reserve() < self.full_reserve();
         // The database rarely shrinks, but reuses the pages of deleted keys. The estimate is rounded, because each
         // change is announced, and is dropped once half of the reserve is gone.
         let fitting = if self.unused < self.full_reserve() / 2 { 0 } else { (self.state / 4) >> 20 << 20 };
         Allowance {
-            quota: quota.unwrap_or(DEFAULT_QUOTA.min(self.total / 8)),
+            quota: quota.unwrap_or(DEFAULT_QUOTA.min(floor.max(self.total / 8))),
             log_bytes: match is_full {
                 true => LOG_BYTES_MIN.min(self.full_reserve() / 32),
                 false => (self.total / 128).clamp(LOG_BYTES_MIN, LOG_BYTES),
@@ -81,10 +90,12 @@ impl Budget {
     }
 }
 
-/// Keeps the reserve and the replica's allowance up to date. `quota` is the configured one.
+/// Keeps the reserve and the replica's allowance up to date. `quota` is the configured one, and `floor` is the lower
+/// bound of the default.
 pub(crate) async fn follow_disk(
     state_path: PathBuf,
     quota: Option<u64>,
+    mut floor: watch::Receiver<u64>,
     state: Consensus,
     spawn: Arc<dyn Spawn>,
 ) {
@@ -92,7 +103,7 @@ pub(crate) async fn follow_disk(
         let (path, (sender, measured)) = (state_path.clone(), oneshot::channel());
         spawn.spawn_brief(Box::new(move || _ = sender.send(Budget::measure(&path))));
         if let Ok(Some(budget)) = measured.await {
-            let allowance = budget.allowance(quota);
+            let allowance = budget.allowance(quota, *floor.borrow_and_update());
             match (state.allowance().cap, allowance.cap) {
                 (None, Some(_)) => tracing::warn!(
                     "the disk of the data directory is full, except for a reserve for elections and deletions; free space"
@@ -103,7 +114,11 @@ pub(crate) async fn follow_disk(
             state.set_allowance(allowance);
         }
         // On a full disk, the writes of a whole interval could exhaust the reserve.
-        let _ = timeout(MEASURE_INTERVAL, state.checkpointed()).await;
+        tokio::select! {
+            biased;
+            Ok(()) = floor.changed() => {}
+            _ = timeout(MEASURE_INTERVAL, state.checkpointed()) => {}
+        }
     }
 }
 
@@ -116,8 +131,8 @@ mod tests {
         for total in [16 << 20, 256 << 20, 20 << 30, 4 << 40] {
             for state in [0, total / 2] {
                 let budget = Budget { total, unused: headroom(total, Some(state)), state };
-                assert_eq!(budget.allowance(None).cap, None);
-                let cap = |unused| Budget { unused, ..budget }.allowance(Some(u64::MAX)).cap;
+                assert_eq!(budget.allowance(None, 0).cap, None);
+                let cap = |unused| Budget { unused, ..budget }.allowance(Some(u64::MAX), 0).cap;
                 assert_eq!((cap(budget.full_reserve()), cap(0)), (Some(state / 4), Some(0)));
             }
         }
@@ -125,7 +140,7 @@ mod tests {
 
     #[test]
     fn only_the_default_quota_depends_on_the_disk() {
-        let quota = |total, quota| Budget { total, unused: total, state: 0 }.allowance(quota).quota;
+        let quota = |total, quota| Budget { total, unused: total, state: 0 }.allowance(quota, 0).quota;
         assert_eq!([quota(256 << 20, None), quota(1 << 40, None)], [32 << 20, DEFAULT_QUOTA]);
         assert_eq!(quota(256 << 20, Some(1 << 30)), 1 << 30);
     }

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
-pub(crate) use budget::follow_disk;
+pub(crate) use budget::{follow_disk, quota_floor};
 pub use file::{FileStore, FileStoreError};
 pub use service_files::ServiceFiles;
 pub(crate) use state_disk::StateDisk;
