@@ -44,6 +44,9 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     batch.command = command_in(IMAGE, scripts());
     assert_eq!(failure(&batch.run("echo oops >&2; exit 3").await), (Cause::Exit(3), "oops"));
     assert!(failure(&batch.run("busybox ln -s /bin/busybox out/link").await).1.contains("out/link,"));
+    let end =
+        batch.run("cd out; busybox mkdir d; printf 1 > d/a; busybox ln -s a d/b; busybox ln -s d e").await;
+    assert_eq!(batch.files(&end).await, ["d/a=1", "d/b=1", "e/a=1", "e/b=1"]);
     assert_eq!(batch.output("busybox rmdir out").await, "");
     let step = batch.step_item("cd inputs; echo *; cat a/y/z", &["a/", "a/y/z", "b/"]).await;
     assert_eq!(batch.text(&batch.attempt(step).await.output).await, "a b\na/y/z");

@@ -236,8 +236,13 @@ fn link_or_copy(file: &File, range: Range<u64>, path: &Path) -> io::Result<File>
         && metadata.nlink() <= 1
         && linkat(CWD, &source, CWD, path, AtFlags::SYMLINK_FOLLOW).is_ok()
     {
-        return file.try_clone();
+        if file.metadata()?.nlink() <= metadata.nlink() + 1 {
+            return file.try_clone();
+        }
+        // Another thread has linked the file meanwhile, because a symbolic link gives the output a second name.
+        unlinkat(CWD, path, AtFlags::empty())?;
     }
+
     // Other threads may copy other ranges, so this one needs its own offset.
     let (mut source, mut copy) = (File::open(source)?, File::create_new(path)?);
     source.seek(SeekFrom::Start(range.start))?;

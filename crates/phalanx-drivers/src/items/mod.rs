@@ -10,6 +10,7 @@ mod cache;
 mod capture;
 pub(crate) mod directory;
 mod inputs;
+mod output_links;
 mod outputs;
 mod share;
 mod shared_file;
@@ -32,6 +33,7 @@ use crate::fault::Fault;
 pub(crate) use cache::Cache;
 pub(crate) use capture::Capture;
 pub(crate) use inputs::read_inputs;
+pub(crate) use output_links::OutputLinks;
 pub(crate) use outputs::{Collected, Output, Outputs};
 pub(crate) use share::{Share, SharedPaths};
 pub(crate) use source::{Scope, Source};
@@ -112,8 +114,7 @@ pub(crate) fn disk_failure(error: impl Fault) -> ItemFailure {
 /// Returns the failure for an entry at `path` in the attempt's directory that cannot be collected.
 pub(crate) fn not_a_file(path: &[u8]) -> ItemFailure {
     let message = format!(
-        "cannot collect {:.300}, which is a symbolic link or another special file: write a regular file, for \
-         example with `cp -rL`, which follows links",
+        "cannot collect {:.300}, which is a special file: write only regular files and directories",
         String::from_utf8_lossy(path)
     );
     ItemFailure::new(Cause::Aborted, &message)

@@ -11,7 +11,7 @@ use phalanx_jobs::items::{
 const INLINE_FILES_MAX: usize = 1_000;
 
 /// An upper bound on the bytes that a file takes in a tree, without its path.
-const ENTRY_BYTES: u64 = 50;
+pub(super) const ENTRY_BYTES: u64 = 50;
 
 /// A modification time, in seconds and nanoseconds.
 pub(crate) type Modified = (i64, i64);

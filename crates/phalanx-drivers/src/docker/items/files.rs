@@ -15,8 +15,8 @@ use super::tar;
 use crate::docker::daemon::{is_not_found, to_docker_error};
 use crate::items::directory::as_path;
 use crate::items::{
-    Collected, Invocation, Output, Outputs, SharedPaths, Spool, Template, disk_failure, is_incidental,
-    not_a_file,
+    Collected, Invocation, Output, OutputLinks, Outputs, SharedPaths, Spool, Template, blocking,
+    disk_failure, is_incidental, not_a_file,
 };
 
 /// The daemon also sends mounted files, so a search gives up after this many bytes of them.
@@ -55,7 +55,7 @@ pub(super) async fn leftover(
     Ok(None)
 }
 
-/// Stores the files below `out/` of a container that has exited. A link or another special file fails the item.
+/// Stores the files below `out/` of a container that has exited. A special file fails the item.
 pub(super) async fn collect(
     api: &Api,
     container: &str,
@@ -77,14 +77,24 @@ pub(super) async fn collect(
     };
     let (mut reader, mut files) = (tar::Reader::new(source.boxed()), Outputs::new(bytes_max));
     let (mut spool, mut ranges) = (Spool::default(), BTreeMap::<Vec<u8>, Range<u64>>::new());
+    let mut links = OutputLinks::default();
+
     while let Some(entry) = reader.next().await? {
-        let range = match entry.kind {
-            tar::FILE => Some(spool.len()..spool.len().saturating_add(entry.len)),
-            tar::HARD_LINK => ranges.get(&entry.link).cloned(),
-            tar::DIRECTORY => continue,
+        let below = entry.path.strip_prefix(b"out/");
+        let range = match (entry.kind, below) {
+            (tar::FILE, _) => Some(spool.len()..spool.len().saturating_add(entry.len)),
+            (tar::HARD_LINK, _) => ranges.get(&entry.link).cloned(),
+            (tar::DIRECTORY, _) => {
+                links.add_directory(as_path(below.unwrap_or_default()))?;
+                continue;
+            }
+            (tar::SYMBOLIC_LINK, Some(path)) => {
+                links.add_link(as_path(path), as_path(&entry.link).to_owned())?;
+                continue;
+            }
             _ => None,
         };
-        let (Some(range), Some(path)) = (range, entry.path.strip_prefix(b"out/")) else {
+        let (Some(range), Some(path)) = (range, below) else {
             return Err(not_a_file(&entry.path));
         };
         let (path, len, modified) =
@@ -96,5 +106,7 @@ pub(super) async fn collect(
         ranges.insert(entry.path, range);
     }
     drop(ranges);
+
+    let files = blocking(move || Ok(links.expand(files, |file| file.location.clone()))).await??;
     files.store(store, |file| spool.store(file.location, store).boxed()).await
 }

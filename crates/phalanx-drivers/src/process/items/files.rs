@@ -1,7 +1,7 @@
 //! Copies uploads and inputs into a slot's directory, and collects the files below `out/`.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -15,8 +15,8 @@ use super::directory::{Directory, Owner, as_path};
 use super::site::Site;
 use crate::items::stage::{Stager, size};
 use crate::items::{
-    Collected, Invocation, Output, Outputs, Scope, Source, Spool, Template, blocking, disk_failure,
-    is_incidental, not_a_file, read_inputs, staging_time,
+    Collected, Invocation, Output, OutputLinks, Outputs, Scope, Source, Spool, Template, blocking,
+    disk_failure, is_incidental, not_a_file, read_inputs, staging_time,
 };
 
 /// The number of outputs that are opened by the thread that lists them, which saves a change of threads for each.
@@ -142,7 +142,12 @@ enum Opened {
     Bytes(Spool),
 }
 
-type Location = Option<Box<Opened>>;
+#[derive(Default)]
+struct Location {
+    opened: Option<Box<Opened>>,
+    /// The path of the regular file, if symbolic links give it several names.
+    link_target: Option<Bytes>,
+}
 
 /// Opens an output. A small one is read and closed, because thousands are stored at a time. Blocks.
 fn open(
@@ -151,7 +156,10 @@ fn open(
     owner: Owner,
     store: &dyn ChunkStore,
 ) -> io::Result<Opened> {
-    let (mut file, len) = (out.read(as_path(&output.path), owner)?, output.len);
+    let path = output.location.link_target.as_ref().unwrap_or(&output.path);
+    let mut file = out.read(as_path(path), owner)?;
+    let len = output.len;
+
     if let Some(files) = store.whole_files()
         && let Some(content) = files.keep(Some(&file), 0..len, &[])?
     {
@@ -163,21 +171,37 @@ fn open(
     file.read_exact(&mut bytes).map(|()| Opened::Bytes(Spool::from_bytes(bytes)))
 }
 
-/// Lists the files in `out`. A link or another special file fails the item. Blocks.
+/// Lists the files in `out`, also under the names that links give them. A special file fails the item. Blocks.
 fn list(out: &Directory, bytes_max: u64) -> Result<Outputs<Location>, ItemFailure> {
-    let (mut outputs, mut added) = (Outputs::new(bytes_max), Ok(()));
-    let walked = out.walk(&mut |_, path, metadata| {
-        let path = Bytes::copy_from_slice(path.as_os_str().as_bytes());
-        if metadata.is_file() {
-            let (mode, len, modified) =
-                (metadata.mode(), metadata.len(), (metadata.mtime(), metadata.mtime_nsec()));
-            added = outputs.add(Output { path, mode, len, modified, location: None });
-        } else if !metadata.is_dir() {
-            added = Err(not_a_file(&[b"out/", &*path].concat()));
-        }
+    let mut outputs = Outputs::new(bytes_max);
+    let mut links = OutputLinks::default();
+    let mut added = Ok(());
+
+    let walked = out.walk(&mut |parent, path, metadata| {
+        let bytes = path.as_os_str().as_bytes();
+        added = if metadata.is_file() {
+            outputs.add(Output {
+                path: Bytes::copy_from_slice(bytes),
+                mode: metadata.mode(),
+                len: metadata.len(),
+                modified: (metadata.mtime(), metadata.mtime_nsec()),
+                location: Location::default(),
+            })
+        } else if metadata.is_dir() {
+            links.add_directory(path)
+        } else if metadata.is_symlink() {
+            links.add_link(path, fs::read_link(parent.entry(path.file_name().unwrap_or_default()))?)
+        } else {
+            Err(not_a_file(&[b"out/", bytes].concat()))
+        };
         if added.is_ok() { Ok(true) } else { Err(io::Error::from(ErrorKind::QuotaExceeded)) }
     });
-    added.and(walked.map_err(disk_failure)).map(|()| outputs)
+    added.and(walked.map_err(disk_failure))?;
+
+    links.expand(outputs, |target| {
+        target.location.link_target = Some(target.path.clone());
+        Location { opened: None, link_target: Some(target.path.clone()) }
+    })
 }
 
 /// Stores the files below `out/`, and moves the large ones into the cache.
@@ -192,7 +216,7 @@ pub(super) async fn collect(
         let out = directory.descend("out".as_ref(), None)?;
         let mut outputs = list(&out, bytes_max);
         for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
-            output.location = Some(Box::new(open(&out, output, owner, &*store)?));
+            output.location.opened = Some(Box::new(open(&out, output, owner, &*store)?));
         }
         Ok((Arc::new(out), outputs))
     };
@@ -200,7 +224,10 @@ pub(super) async fn collect(
     let (out, source) = (&out, &template.source(run, Scope::Item));
     let save = move |mut output: Output<Location>| async move {
         let (path, directory, store) = (output.path.clone(), out.clone(), run.store.clone());
-        let opened = match output.location.take() {
+        // A file with several names must stay in place, because it is read once for each.
+        let is_movable = output.location.link_target.is_none();
+
+        let opened = match output.location.opened.take() {
             Some(opened) => *opened,
             None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
         };
@@ -208,7 +235,7 @@ pub(super) async fn collect(
             Opened::Kept(content) => content,
             Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
         };
-        if run.caches_outputs {
+        if run.caches_outputs && is_movable {
             source.adopt(&content, out, as_path(&path)).await;
         }
         Ok(content)
