@@ -2,6 +2,8 @@
 //!
 //! A worker keeps all output of an attempt, so the reader polls by offset, and prints the rest from the recorded result.
 
+mod printed_attempts;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use super::connection::Connection;
 use super::printer::{Printer, Stream};
 use super::progress::Progress;
 use crate::exit::Failure;
+use printed_attempts::{PrintedAttempt, PrintedAttempts};
 
 /// The time between two polls that have read everything.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -54,6 +57,7 @@ pub(super) struct LiveReader<'a> {
     /// Whether unfinished lines are printed too, because no other item's output can come between.
     pub(super) is_unbuffered: bool,
     followed: BTreeMap<Key, Followed>,
+    attempts: PrintedAttempts,
     /// The notes about delayed output that were printed.
     reported: BTreeSet<String>,
     /// The last time at which the running items were known.
@@ -70,6 +74,7 @@ impl<'a> LiveReader<'a> {
             progress,
             is_unbuffered: false,
             followed,
+            attempts: PrintedAttempts::default(),
             reported,
             known_at: next_poll,
             next_poll,
@@ -110,6 +115,7 @@ impl<'a> LiveReader<'a> {
             self.followed.get_mut(&key_of(result)).filter(|_| result.is_cancelled() && result.is_final)
         {
             followed.deadline.get_or_insert(Instant::now() + STOP_WAIT);
+            self.attempts.end_item(result.index, &result.worker, Some(followed.live));
             return [u64::MAX; 2];
         }
         // The number of an attempt is used again after a retry, and after a stop of its worker.
@@ -118,6 +124,14 @@ impl<'a> LiveReader<'a> {
             it.live.age_us <= result.duration_us && (result.is_cancelled() || !was_cancelled(it))
         };
         let followed = self.followed.remove(&key_of(result)).filter(is_same);
+
+        let live = followed.as_ref().map(|it| it.live);
+        if result.is_final {
+            self.attempts.end_item(result.index, &result.worker, live);
+        } else if let Some(live) = live {
+            self.attempts.discard(result.index, &result.worker, &live);
+        }
+
         if result.is_final && result.attempt > 1 {
             self.followed.retain(|key, it| key.0 != result.index || it.deadline.is_some());
         }
@@ -145,6 +159,10 @@ impl<'a> LiveReader<'a> {
             }
             let Some((live, sizes)) = live.and_then(|live| Some((live, live.sizes?))) else { continue };
             let key = (index, live.attempt, worker);
+            if let Some(earlier) = self.followed.get(&key).filter(|it| it.live.run != live.run) {
+                self.attempts.discard(index, &key.2, &earlier.live);
+            }
+
             let known = self.followed.remove(&key).filter(|it| it.live.run == live.run);
             let known = known.unwrap_or(Followed {
                 live,
@@ -156,6 +174,8 @@ impl<'a> LiveReader<'a> {
             due.extend((sizes[0] > known.fetched[0] || sizes[1] > known.fetched[1]).then(|| key.clone()));
             self.followed.insert(key, Followed { live, ..known });
         }
+        self.note_discarded(printer).await?;
+
         let (connection, id) = (self.connection, self.id);
         let requests = due.into_iter().map(|key| {
             let Followed { live, printed, .. } = self.followed[&key];
@@ -173,6 +193,31 @@ impl<'a> LiveReader<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Reports the attempts that were printed and have since been discarded, because printed lines cannot be retracted.
+    async fn note_discarded(&mut self, printer: &mut Printer) -> Result<(), Failure> {
+        let discarded = self.attempts.take_discarded();
+        if discarded.is_empty() {
+            return Ok(());
+        }
+
+        let status = self.connection.status(self.id, Duration::ZERO).await.ok();
+        let step = status.and_then(|status| status.spec.step);
+        let step = step.map(|step| format!(" of step {}", step.name)).unwrap_or_default();
+
+        let _turn = self.progress.output.lock().await;
+        printer.end(Stream::Err, self.progress)?;
+        for PrintedAttempt { index, worker, live } in discarded {
+            let note = format!(
+                "attempt {} of item {}{step} on {worker} was discarded, so the lines that it printed above are not \
+                 part of the item's result",
+                live.attempt,
+                index + 1
+            );
+            printer.note(&note, self.progress)?;
+        }
+        printer.flush(self.progress)
     }
 
     async fn load_tags(&mut self, printer: &Printer) {
@@ -200,6 +245,10 @@ impl<'a> LiveReader<'a> {
         let (at, end) = (stream as usize, if self.is_unbuffered { piece.len() } else { lines });
         it.fetched[at] = it.printed[at] + piece.len() as u64;
         it.printed[at] += end as u64;
+        if end > 0 {
+            self.attempts.insert(key.0, &key.2, it.live);
+        }
+
         match (piece.len(), end) {
             // A line that exceeds one read waits for the result, so that no other line can split it.
             (LIVE_BYTES_MAX, 0) => it.fetched[at] = u64::MAX,
@@ -221,7 +270,10 @@ impl<'a> LiveReader<'a> {
             let Some(it) = self.followed.get_mut(&key_of(&attempt)) else { continue };
             let (_turn, start) =
                 (self.progress.output.lock().await, std::mem::replace(&mut it.printed, [u64::MAX; 2]));
-            it.deadline = None;
+            if it.deadline.take().is_some() {
+                self.attempts.end_item(attempt.index, &attempt.worker, Some(it.live));
+            }
+
             let tag = it.tag.as_deref().unwrap_or_default();
             if let Err(error) = printer.print(&attempt, (start, tag), &chunks, self.progress).await? {
                 printer.note(
@@ -246,6 +298,7 @@ impl<'a> LiveReader<'a> {
             self.print_stopped(printer).await?;
         }
         printer.end(Stream::Out, self.progress).and(printer.end(Stream::Err, self.progress))?;
+        self.note_discarded(printer).await?;
         printer.flush(self.progress)
     }
 }
