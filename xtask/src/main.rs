@@ -10,6 +10,7 @@ mod cluster_demo;
 mod compat;
 mod fuzz;
 mod instructions;
+mod interpreters;
 mod lab;
 mod nemesis;
 mod python;
@@ -57,8 +58,9 @@ const USAGE: &str = "cargo xtask TASK
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);
       cargo xtask bench --help lists its arguments
-  python [--no-build] [PYTEST_ARGUMENT]…
+  python [--no-build] [--oldest] [PYTEST_ARGUMENT]…
       install a wheel of the debug executable in a virtual environment, and run ruff, mypy and pytest
+      on the newest available Python; --oldest runs a short test on the oldest supported one instead
   fuzz [--seconds N] [TARGET]…
       fuzz the decoders of untrusted input, for ten seconds each by default
   instructions [--write]

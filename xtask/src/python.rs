@@ -7,6 +7,7 @@ use std::process::{Command, ExitCode};
 
 use crate::Workspace;
 use crate::cargo::{BUILD_PROGRAM, cargo, run as execute};
+use crate::interpreters::Version;
 
 /// The directory of the Python package, relative to the workspace root.
 const PYTHON_PACKAGE: &str = "crates/phalanx-python";
@@ -14,16 +15,80 @@ const PYTHON_PACKAGE: &str = "crates/phalanx-python";
 /// The packages that the checks need, relative to the Python package.
 const REQUIREMENTS: &str = "tests/requirements.txt";
 
-/// The virtual environment in the target directory.
+/// The tests of [`Suite::Oldest`], and the requirements that they need.
+const SHORT_TESTS: &str = "tests/test_import.py";
+const SHORT_REQUIREMENTS: [&str; 4] = ["cloudpickle", "hatchling", "pytest", "uv"];
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Suite {
+    /// The lints and all tests, on the newest available Python.
+    Complete,
+    /// An import and a call, on the oldest supported Python.
+    Oldest,
+}
+
+impl Suite {
+    /// Returns the environments in which the suite can run, best first.
+    fn environments(self, Workspace { root, target, .. }: &Workspace) -> Vec<Environment> {
+        let (name, versions) = match self {
+            Self::Complete => ("python-package", Version::newest_first().collect()),
+            Self::Oldest => ("python-oldest", vec![Version::OLDEST]),
+        };
+
+        let environment = |version| Environment {
+            version,
+            directory: target.join(format!("{name}-{version}")),
+            requirements: root.join(PYTHON_PACKAGE).join(REQUIREMENTS),
+        };
+        versions.into_iter().map(environment).collect()
+    }
+
+    fn prepared(self, workspace: &Workspace) -> Option<Environment> {
+        self.environments(workspace).into_iter().find(Environment::is_current)
+    }
+
+    /// Returns the version on which the suite will run, if [`prepare`](Self::prepare) has succeeded.
+    pub(crate) fn version(self, workspace: &Workspace) -> Option<Version> {
+        self.prepared(workspace).map(|environment| environment.version)
+    }
+
+    /// Creates the best virtual environment that this machine allows, unless it is current. Failures are only printed.
+    pub(crate) fn prepare(self, workspace: &Workspace) {
+        for environment in self.environments(workspace) {
+            if environment.is_current() {
+                return;
+            }
+            match environment.create(self, &workspace.target) {
+                Ok(()) => return,
+                Err(error) => println!("<== python {}: {error}\n", environment.version),
+            }
+        }
+    }
+}
+
+/// A virtual environment in the target directory.
 struct Environment {
+    version: Version,
     directory: PathBuf,
     requirements: PathBuf,
 }
 
 impl Environment {
-    fn of(Workspace { root, target, .. }: &Workspace) -> Self {
-        let requirements = root.join(PYTHON_PACKAGE).join(REQUIREMENTS);
-        Self { directory: target.join("python-package"), requirements }
+    fn create(&self, suite: Suite, target: &Path) -> Result<(), String> {
+        let python =
+            self.version.interpreter(target).ok_or("no such interpreter with venv and pip was found")?;
+        println!("==> python {}: pip install from {PYTHON_PACKAGE}/{REQUIREMENTS}", self.version);
+        execute(Command::new(python).args(["-m", "venv", "--clear"]).arg(&self.directory))?;
+
+        let mut install = self.pip_install();
+        match suite {
+            Suite::Complete => install.arg("--requirement"),
+            Suite::Oldest => install.args(SHORT_REQUIREMENTS).arg("--constraint"),
+        };
+        execute(install.arg(&self.requirements))?;
+
+        let copied = fs::copy(&self.requirements, self.installed());
+        copied.map(drop).map_err(|error| format!("cannot write {}: {error}", self.installed().display()))
     }
 
     /// The copy of the requirements that marks a complete installation.
@@ -56,39 +121,35 @@ impl Environment {
     }
 }
 
-/// Returns why the checks cannot run, if [`prepare`] has not succeeded.
-pub(crate) fn missing_prerequisite(workspace: &Workspace) -> Option<&'static str> {
-    (!Environment::of(workspace).is_current()).then_some(
-        "ruff, mypy and pytest are not installed (they need Python 3.10 or later with venv and pip)",
-    )
-}
-
-/// Creates the virtual environment with the tools and the tests' dependencies, unless it is current.
-pub(crate) fn prepare(workspace: &Workspace) -> Result<(), String> {
-    let environment = Environment::of(workspace);
-    if environment.is_current() {
-        return Ok(());
+/// Runs the checks. The arguments after the optional `--no-build` and `--oldest` go to pytest.
+pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
+    let mut builds = true;
+    let mut suite = Suite::Complete;
+    while let [first, rest @ ..] = arguments {
+        match first.as_str() {
+            "--no-build" => builds = false,
+            "--oldest" => suite = Suite::Oldest,
+            _ => break,
+        }
+        arguments = rest;
     }
-    println!("==> python: pip install --requirement {PYTHON_PACKAGE}/{REQUIREMENTS}");
-    execute(Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment.directory))?;
-    execute(environment.pip_install().arg("--requirement").arg(&environment.requirements))?;
-    let copied = fs::copy(&environment.requirements, environment.installed());
-    copied.map(drop).map_err(|error| format!("cannot write {}: {error}", environment.installed().display()))
-}
 
-/// Runs the checks. The arguments after an optional `--no-build` go to pytest.
-pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let workspace = Workspace::load()?;
-    let (environment, package) = (Environment::of(&workspace), workspace.root.join(PYTHON_PACKAGE));
-    let rest = arguments.strip_prefix(&["--no-build".to_owned()]);
-    if rest.is_none() {
+    let package = workspace.root.join(PYTHON_PACKAGE);
+    if builds {
         execute(cargo(&workspace.root).args(BUILD_PROGRAM.split(' ')).args(["--bin", "resize"]))?;
     }
     let [program, example] = ["phalanx", "resize"].map(|name| workspace.target.join("debug").join(name));
     if let Some(missing) = [&program, &example].into_iter().find(|path| !path.exists()) {
         return Err(format!("{} is missing: run `cargo xtask python`, which builds it", missing.display()));
     }
-    prepare(&workspace)?;
+
+    suite.prepare(&workspace);
+    let environment = suite.prepared(&workspace).ok_or(
+        "cannot create a virtual environment: install one of the Python versions above, or micromamba",
+    )?;
+    println!("==> python: testing on Python {}", environment.version);
+
     // Compressing the debug executable would take long, so the wheel has a placeholder.
     let mut install = environment.pip_install();
     install.args(["--no-deps", "--force-reinstall", "--no-build-isolation"]).arg(&workspace.root);
@@ -97,10 +158,15 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let replaced = fs::remove_file(&installed).and_then(|()| fs::copy(&program, &installed));
     replaced.map_err(|error| format!("cannot replace {}: {error}", installed.display()))?;
     execute(environment.module("pip check --disable-pip-version-check").current_dir(&package))?;
-    execute(environment.module("ruff check --no-cache crates tests").current_dir(&workspace.root))?;
-    let cache = environment.directory.join("mypy-cache");
-    execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
+
     let mut pytest = environment.module("pytest --quiet --durations 5");
-    execute(pytest.args(rest.unwrap_or(arguments)).env("RESIZE_EXAMPLE", example).current_dir(&package))?;
+    if suite == Suite::Oldest {
+        pytest.arg(SHORT_TESTS);
+    } else {
+        execute(environment.module("ruff check --no-cache crates tests").current_dir(&workspace.root))?;
+        let cache = environment.directory.join("mypy-cache");
+        execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
+    }
+    execute(pytest.args(arguments).env("RESIZE_EXAMPLE", example).current_dir(&package))?;
     Ok(ExitCode::SUCCESS)
 }

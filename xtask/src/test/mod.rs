@@ -89,7 +89,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let runs_python = options.only.is_empty() || options.only.iter().any(|only| only == "python");
     if !options.list && runs_python && options.scope != Scope::Quick {
         // A failure only skips the step.
-        crate::python::prepare(&workspace).unwrap_or_else(|error| println!("<== python: {error}\n"));
+        crate::python::Suite::Complete.prepare(&workspace);
+        crate::python::Suite::Oldest.prepare(&workspace);
     }
     let tools = plan::Tools::find(&workspace, options.scope == Scope::Full);
     let steps = match options.scope {

@@ -11,6 +11,8 @@ use super::step::Lane::{self, Background, First, Foreground};
 use super::step::{Action, Command, Step};
 use crate::Workspace;
 use crate::cargo::{self, cargo, cargo_program};
+use crate::interpreters::Version;
+use crate::python::Suite;
 use crate::workspace::Package;
 
 /// The optional tools that are installed on this machine.
@@ -23,8 +25,9 @@ pub(super) struct Tools {
     nemesis_skip_reason: Option<&'static str>,
     /// The same for `cargo xtask lab`.
     lab_skip_reason: Option<&'static str>,
-    /// The same for `cargo xtask python`.
-    python_skip_reason: Option<&'static str>,
+    /// The version on which `cargo xtask python` runs, if it can.
+    python: Option<Version>,
+    has_oldest_python: bool,
     /// The tests that cannot run on this machine.
     skipped: Vec<SkippedTests>,
 }
@@ -39,7 +42,8 @@ impl Tools {
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
             lab_skip_reason: crate::lab::missing_prerequisite(),
-            python_skip_reason: crate::python::missing_prerequisite(workspace),
+            python: Suite::Complete.version(workspace),
+            has_oldest_python: Suite::Oldest.version(workspace).is_some(),
             skipped: skipped::find(target, is_full),
         }
     }
@@ -79,7 +83,9 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
         step(Foreground, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
         step(Foreground, "machines", machines(workspace, "--ci")),
-        step(Foreground, "python", python(tools, "--no-build")),
+    ]);
+    steps.extend(python_steps(tools));
+    steps.extend([
         // The doctests come first because they release cargo's lock at once, which `test` needs to start.
         step(Background, "doctest", Action::Tests(doctests)),
         step(Background, "clippy", run(CLIPPY)),
@@ -102,7 +108,7 @@ pub(super) const EXPENSIVE: &str = "binary(=seeds) and not test(/^two_seeds/) or
                          test(/^forming::(nodes_that_start_together|partitions_of_every_shape)/)";
 
 /// The git revisions of the releases that the current version must be compatible with.
-const RELEASED: [&str; 3] = ["1a76be2", "a87fc83", "65f1317"];
+const RELEASED: [&str; 4] = ["1a76be2", "a87fc83", "65f1317", "401c7de0"];
 
 /// A nextest filter for the ignored tests that are run only by hand, optimized: measurements, the test
 /// that takes screenshots, and those that would use a large part of a full run's CPU time.
@@ -236,10 +242,36 @@ fn machines(workspace: &Workspace, selection: &str) -> Action {
 
 /// Returns the action that checks the Python package.
 pub(super) fn python(tools: &Tools, arguments: &str) -> Action {
-    match tools.python_skip_reason {
-        Some(reason) => Action::Skip(reason.to_owned()),
-        None => Action::Tests(Command::cargo(&format!("xtask python {arguments}"))),
+    match tools.python {
+        Some(_) => python_tests(arguments),
+        None => Action::Skip(format!(
+            "ruff, mypy and pytest are not installed (they need Python {} to {} with venv and pip)",
+            Version::OLDEST,
+            Version::NEWEST
+        )),
     }
+}
+
+fn python_tests(arguments: &str) -> Action {
+    Action::Tests(Command::cargo(&format!("xtask python {arguments}")))
+}
+
+/// Returns a step for each version of Python that is tested or should have been, so that the summary names it.
+fn python_steps(tools: &Tools) -> Vec<Step> {
+    let skip = Action::Skip("not available from PATH, pyenv or micromamba, or pip has failed".to_owned());
+    let mut steps = Vec::new();
+
+    if tools.python != Some(Version::NEWEST) {
+        steps.push(step(Foreground, &format!("python {}", Version::NEWEST), skip.clone()));
+    }
+    if let Some(version) = tools.python {
+        steps.push(step(Foreground, &format!("python {version}"), python_tests("--no-build")));
+    }
+    if tools.python != Some(Version::OLDEST) {
+        let action = if tools.has_oldest_python { python_tests("--no-build --oldest") } else { skip };
+        steps.push(step(Foreground, &format!("python {}", Version::OLDEST), action));
+    }
+    steps
 }
 
 /// Returns the steps that check each library on its own, with each distinct feature set, so that none relies on
@@ -315,7 +347,8 @@ pub(super) mod tests {
         semver_checks: true,
         lab_skip_reason: None,
         nemesis_skip_reason: None,
-        python_skip_reason: None,
+        python: Some(Version::NEWEST),
+        has_oldest_python: true,
         skipped: Vec::new(),
     };
     pub(crate) const NONE: Tools = Tools {
@@ -324,7 +357,8 @@ pub(super) mod tests {
         semver_checks: false,
         lab_skip_reason: Some("no tap"),
         nemesis_skip_reason: Some("no iptables"),
-        python_skip_reason: Some("no Python"),
+        python: None,
+        has_oldest_python: false,
         skipped: Vec::new(),
     };
 
@@ -340,8 +374,8 @@ pub(super) mod tests {
     fn cheap_steps_come_first() {
         let names: Vec<String> =
             listed(&ALL).iter().map(|line| line[..line.find(':').unwrap_or(0)].to_owned()).collect();
-        let expected =
-            "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,machines,python,doctest,clippy,doc,api";
+        let expected = "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,machines,python 3.15,python 3.10,\
+             doctest,clippy,doc,api";
         assert_eq!(names.join(","), expected);
     }
 
@@ -416,14 +450,32 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn skipped_python_versions_are_named() {
+        let versions = |tools| {
+            let steps = python_steps(&tools).into_iter().map(|step| match step.action {
+                Action::Skip(_) => format!("no {}", step.name),
+                _ => step.name,
+            });
+            steps.collect::<Vec<_>>()
+        };
+
+        assert_eq!(versions(NONE), ["no python 3.15", "no python 3.10"]);
+        assert_eq!(
+            versions(Tools { python: Some(Version(12)), ..ALL }),
+            ["no python 3.15", "python 3.12", "python 3.10"]
+        );
+        assert_eq!(
+            versions(Tools { python: Some(Version::OLDEST), ..NONE }),
+            ["no python 3.15", "python 3.10"]
+        );
+    }
+
+    #[test]
     fn missing_tool_is_named() {
         let skipped: Vec<String> = listed(&NONE).into_iter().filter(|line| line.contains("SKIP")).collect();
-        assert_eq!(skipped.len(), 5);
+        assert_eq!(skipped.len(), 6);
         assert!(skipped[0].contains("cargo-deny"), "{skipped:?}");
-        assert_eq!(
-            skipped[2..],
-            ["nemesis batch: SKIP, no iptables", "lab: SKIP, no tap", "python: SKIP, no Python"]
-        );
+        assert_eq!(skipped[2..4], ["nemesis batch: SKIP, no iptables", "lab: SKIP, no tap"]);
         assert!(!listed(&ALL).iter().any(|line| line.contains("SKIP")));
     }
 }
