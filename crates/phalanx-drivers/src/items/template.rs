@@ -118,7 +118,7 @@ impl Template {
             }
         }
         if let Some(word) = &self.command.stdout_file {
-            let path = expand(word, b"");
+            let path = word.expand_name(run.index, &run.item, &run.layout);
             let is_absolute = matches!(word.0.first(), Some(Piece::Out(_) | Piece::OutDirectory));
             let path = path.strip_prefix(b"/out/").filter(|_| is_absolute).unwrap_or(&path);
             let path = valid(path.strip_prefix(b"./").unwrap_or(path)).map_err(not_started)?;

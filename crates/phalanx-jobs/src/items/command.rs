@@ -127,6 +127,24 @@ impl Transform {
 }
 
 impl Word {
+    /// Returns the name of an output file. An input file that is not shipped has an absolute path, which is invalid at
+    /// the start of a name and after a slash. Those places get the relative path, as they do for a shipped file.
+    #[must_use]
+    pub fn expand_name(&self, index: u64, item: &Item, layout: &ItemLayout) -> Vec<u8> {
+        let Some(relative) = layout.relative_path(item) else { return self.expand(index, item, layout, b"") };
+
+        let mut name = Vec::new();
+        for piece in &self.0 {
+            match piece {
+                Piece::Value(0, transform) if name.is_empty() || name.ends_with(b"/") => {
+                    name.extend_from_slice(transform.apply(&relative));
+                }
+                _ => name.extend(Self(vec![piece.clone()]).expand(index, item, layout, b"")),
+            }
+        }
+        name
+    }
+
     /// Returns the argument for the item at `index`, whose attempt has `directory`.
     #[must_use]
     pub fn expand(&self, index: u64, item: &Item, layout: &ItemLayout, directory: &[u8]) -> Vec<u8> {

@@ -113,6 +113,13 @@ impl ItemLayout {
         }
     }
 
+    /// Returns the path of an item's file below the [`input_root`](Self::input_root), if the file is not shipped.
+    pub(super) fn relative_path(&self, item: &Item) -> Option<Bytes> {
+        let root = self.input_root.as_ref()?;
+        let path = item.values.first()?;
+        path.starts_with(root).then(|| path.slice(root.len()..))
+    }
+
     /// Checks the name that [`out_name`](Self::out_name) gives an item. A hidden name usually comes from an empty
     /// value, and the `*` of a later step would skip the file.
     ///
@@ -143,12 +150,13 @@ impl Item {
     #[must_use]
     pub fn name(&self, index: u64, layout: &ItemLayout) -> Bytes {
         if let Some(word) = &layout.out_name {
-            let name = word.expand(index, self, &ItemLayout::default(), b"");
+            let plain = ItemLayout { input_root: layout.input_root.clone(), ..ItemLayout::default() };
+            let name = word.expand_name(index, self, &plain);
             return Bytes::copy_from_slice(name.strip_prefix(b"./").unwrap_or(&name));
         }
-        match (layout.input_name(self), self.values.first(), &layout.input_root) {
-            (Some(name), ..) if layout.file_columns.is_empty() => name,
-            (_, Some(path), Some(root)) if path.starts_with(root) => path.slice(root.len()..),
+        match (layout.input_name(self), layout.relative_path(self)) {
+            (Some(name), _) if layout.file_columns.is_empty() => name,
+            (_, Some(path)) => path,
             _ if layout.hides_position => name_of_values(&self.values).into(),
             _ => (index + 1).to_string().into(),
         }

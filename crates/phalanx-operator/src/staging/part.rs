@@ -89,7 +89,7 @@ pub fn expand_command(
     let layout = spec.layout();
     let expand = |word: &Word| word.expand(index, item, &layout, b".");
     if let Some(name) = &command.stdout_file {
-        check_file_name(index, &expand(name))?;
+        check_file_name(index, &name.expand_name(index, item, &layout))?;
     }
     Ok(command.words.iter().map(expand).collect())
 }

@@ -1,7 +1,7 @@
 //! `phalanx batch run --dry-run`: prints the command of each item, and runs nothing.
 
 use phalanx_batch::internal::Spec;
-use phalanx_jobs::items::{Command, Feed, Item, Word};
+use phalanx_jobs::items::{Command, Feed, Item, ItemLayout, Word};
 use phalanx_operator::api::batches::FileTotals;
 use phalanx_operator::forms::batch::show_word;
 use phalanx_operator::staging::part::{Part, expand_command};
@@ -94,10 +94,9 @@ pub(super) fn print_item(
     format: Format,
 ) -> Result<(), Failure> {
     let layout = spec.layout();
-    let expand = |word: &Word| word.expand(index, item, &layout, b".");
     let words = expand_command(spec, command, index, item)?;
     match format {
-        Format::Table => print_while_read(&line(command, item, expand))?,
+        Format::Table => print_while_read(&line(command, index, item, &layout))?,
         Format::Json => {
             let words: Vec<_> = words.iter().map(|word| String::from_utf8_lossy(word)).collect();
             let mut line = json!({"item": index + 1, "command": words});
@@ -110,11 +109,15 @@ pub(super) fn print_item(
     Ok(())
 }
 
-fn line(command: &Command, item: &Item, expand: impl Fn(&Word) -> Vec<u8>) -> String {
+fn line(command: &Command, index: u64, item: &Item, layout: &ItemLayout) -> String {
+    let expand = |word: &Word| word.expand(index, item, layout, b".");
     let variables =
         command.environment.iter().map(|(name, value)| format!("{name}={}", quote(&expand(value))));
     let words = command.words.iter().map(|word| quote(&expand(word)));
-    let output = command.stdout_file.iter().map(|name| format!("> ./out/{}", quote(&expand(name))));
+    let output = command
+        .stdout_file
+        .iter()
+        .map(|name| format!("> ./out/{}", quote(&name.expand_name(index, item, layout))));
     let input = command.pool.iter().map(|_| format!("<<< {}", quote(&item.values.join(&b'\t'))));
     variables.chain(words).chain(output).chain(input).collect::<Vec<_>>().join(" ") + "\n"
 }
