@@ -2,7 +2,7 @@
 //! the same offset.
 
 use std::collections::VecDeque;
-use std::io::Write;
+use std::io::{ErrorKind, Write};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -299,10 +299,19 @@ impl Reading {
         while let Some(chunk) = self.next().await? {
             file = blocking(move || file.write_all(&chunk).map(|()| file)).await.flatten().map_err(error)?;
         }
-        blocking(move || file.sync_all().and_then(|()| std::fs::rename(from, to)))
-            .await
-            .flatten()
-            .map_err(error)
+
+        let commit = move || {
+            file.sync_all()?;
+            std::fs::rename(&from, to)?;
+            // The new name is durable once the directory is synced, which not every system or directory allows.
+            match std::fs::File::open(from.with_file_name(".")).and_then(|directory| directory.sync_all()) {
+                Err(it) if matches!(it.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => {
+                    Ok(())
+                }
+                synced => synced,
+            }
+        };
+        blocking(commit).await.flatten().map_err(error)
     }
 }
 
