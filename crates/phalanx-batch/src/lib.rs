@@ -17,6 +17,7 @@ mod pipe;
 mod pipeline;
 mod quota_model;
 mod quota_monitor;
+mod removal_model;
 mod retention;
 mod reuse;
 mod revision;
@@ -56,6 +57,7 @@ pub mod internal {
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::quota_model::{JobDemand, JobReservation};
+    pub use crate::removal_model::{CopyProgress, FileLosses, Handover};
     pub use crate::retention::{Expired, Retention};
     pub use crate::reuse::{
         CacheSalt, DryRun, ItemKeys, ResultKey, ResultScope, ResultStore, StoredResult, WorkIdentity,
@@ -63,7 +65,7 @@ pub mod internal {
     };
     pub use crate::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
     pub use crate::schedule_model::ScheduleRequest;
-    pub use crate::server::{BatchService, start_on_control, start_on_worker};
+    pub use crate::server::{BatchService, Removals, start_on_control, start_on_worker};
     pub use crate::storage_model::*;
     pub use crate::timetable::Timetable;
 }

@@ -115,7 +115,7 @@ impl Service {
             Request::Status => Reply::Status(Box::new(self.status().await?)),
             Request::Node(node) => Reply::Node(Box::new(self.node(node).await?)),
             Request::Join(addresses) => Reply::Joined(self.join(addresses).await?),
-            Request::Remove(node) => self.remove(node).await.map(done)?,
+            Request::Remove(node) => self.remove(&node, &Default::default()).await.map(drop).map(done)?,
             Request::Forget(node) => self.forget(node).await.map(done)?,
             Request::SetLabels { node, labels } => self.set_labels(node, labels).await.map(done)?,
             Request::Publish { name, payload } => self.publish(&name, payload).await.map(done)?,

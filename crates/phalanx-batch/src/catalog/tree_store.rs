@@ -23,6 +23,10 @@ impl<'a> TreeStore<'a> {
         Self { files, holder: spec.group_id(id), data_set: spec.data_set.as_deref(), error: OnceLock::new() }
     }
 
+    pub(super) fn of_artifact(files: &'a Files, holder: BatchId) -> Self {
+        Self { files, holder, data_set: None, error: OnceLock::new() }
+    }
+
     /// Returns the cause of a reader's error. If every chunk was read, the tree itself is invalid.
     pub(super) fn explain(&self, error: ContentError) -> BatchError {
         self.error.get().cloned().unwrap_or_else(|| BatchError::new(BatchErrorKind::Storage, error))

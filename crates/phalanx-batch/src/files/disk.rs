@@ -626,6 +626,10 @@ pub(super) enum Failure {
 }
 
 impl Failure {
+    pub(super) fn invalid_reply() -> Self {
+        Self::Unreachable("its reply is invalid".to_owned())
+    }
+
     pub(super) fn is_full(&self) -> bool {
         matches!(self, Self::Disk(why) if compat::is_full(why))
     }

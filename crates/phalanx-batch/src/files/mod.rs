@@ -23,6 +23,7 @@
 //! | every node answers that it lacks a chunk | the get fails as lost, and so does its item |
 //! | chunks have too few copies, or a database is damaged | a metric and `phalanx doctor` report it |
 //! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
+//! | a running control node is removed | the removal waits until the remaining nodes have its chunks |
 //! | the scheduler dies | the worker hands its unanswered requests to the next one |
 //! | a data set has no quorum | items wait |
 //! | a batch is removed | each node deletes the chunks after it has confirmed that with the leader |
@@ -39,6 +40,7 @@ mod courier;
 mod direct;
 mod director;
 mod disk;
+mod evacuation;
 mod exchange;
 mod holder;
 mod holds;

@@ -67,10 +67,10 @@ pub(super) struct Replicas {
 
 /// The nodes at which one operation has failed.
 #[derive(Default)]
-struct Failures(Vec<(NodeId, Failure)>);
+pub(super) struct Failures(pub(super) Vec<(NodeId, Failure)>);
 
 impl Failures {
-    fn of_dead(members: &[Member]) -> Self {
+    pub(super) fn of_dead(members: &[Member]) -> Self {
         let dead = members.iter().filter(|member| !member.is_alive);
         Self(dead.map(|it| (it.node.clone(), Failure::Unreachable("it is down".to_owned()))).collect())
     }
@@ -171,7 +171,7 @@ impl Replicas {
         counted().filter(|member| has_chunk(&member.node)).count() >= needed
     }
 
-    fn put_error(&self, members: &[Member], failures: &Failures) -> BatchError {
+    pub(super) fn put_error(&self, members: &[Member], failures: &Failures) -> BatchError {
         let (kind, problem) = match self.is_quorum(members, |node| !failures.has_bad_disk(node)) {
             true => (BatchErrorKind::Unavailable, "too few control nodes are reachable"),
             false if failures.0.iter().any(|(_, failure)| failure.is_full()) => {
@@ -427,16 +427,49 @@ impl Replicas {
             let Some(last) = hashes.last() else { return Ok(()) };
             after = Some(*last);
             let Reply::Missing(missing) = self.call(node, &Request::Compare(batch, hashes)).await.1? else {
-                return Err(Failure::Unreachable("its reply is invalid".to_owned()));
+                return Err(Failure::invalid_reply());
             };
-            let missing = self.link_on(node, (batch, group), &missing).await;
-            let copy = |hash| async move {
-                if let Some(chunk) = self.local.disk.run(move |disk| disk.get(batch, hash)).await? {
-                    self.call(node, &Request::Put(batch, group, chunk)).await.1?;
-                }
-                Ok::<_, Failure>(())
-            };
-            stream::iter(missing).map(Ok).try_for_each_concurrent(REPAIRS_IN_FLIGHT, copy).await?;
+            self.copy_chunks(&self.me, node, (batch, group), &missing)
+                .await
+                .map_err(|(_, failure)| failure)?;
+        }
+    }
+
+    /// Gives `target` chunks that `source` has listed, except those that were deleted or found corrupt since. An error
+    /// names the node that has failed.
+    pub(super) async fn copy_chunks(
+        &self,
+        source: &NodeId,
+        target: &NodeId,
+        (batch, group): (BatchId, Option<u64>),
+        hashes: &[ChunkHash],
+    ) -> Result<(), (NodeId, Failure)> {
+        let missing = self.link_on(target, (batch, group), hashes).await;
+        let copy = |hash| async move {
+            let chunk = self.fetch(source, batch, hash).await.map_err(|failure| (source.clone(), failure))?;
+            let Some(chunk) = chunk else { return Ok(()) };
+            let (target, reply) = self.call(target, &Request::Put(batch, group, chunk)).await;
+            reply.map(drop).map_err(|failure| (target, failure))
+        };
+        stream::iter(missing).map(Ok).try_for_each_concurrent(REPAIRS_IN_FLIGHT, copy).await
+    }
+
+    /// Reads a chunk from this node's disk, or else from `source`.
+    async fn fetch(
+        &self,
+        source: &NodeId,
+        batch: BatchId,
+        hash: ChunkHash,
+    ) -> Result<Option<Bytes>, Failure> {
+        let request = Request::Get(batch, hash);
+        let mut reply = self.call(&self.me, &request).await.1;
+        if *source != self.me && !matches!(reply, Ok(Reply::Chunk(_))) {
+            reply = self.call(source, &request).await.1;
+        }
+        match reply? {
+            Reply::Chunk(chunk) if *source == self.me || blake3::hash(&chunk) == hash => Ok(Some(chunk)),
+            Reply::Done => Ok(None),
+            _ => Err(Failure::invalid_reply()),
         }
     }
 }

@@ -1,11 +1,13 @@
 //! Starts the batch service on a node, and serves the requests of clients on a control node.
 
 mod amendments;
+mod executor;
 mod items;
 mod metrics;
 mod pipelines;
 mod queries;
 mod quotas;
+mod removal;
 mod session;
 mod storage;
 mod validation;
@@ -17,7 +19,6 @@ use futures_util::stream::{self, StreamExt};
 use phalanx_base::{Entropy, Spawn};
 use phalanx_node::internal::{ControlContext, NodeContext, Owned, hashed_key};
 use phalanx_vault::internal::Vault;
-use tokio::sync::oneshot;
 
 use crate::artifact::{Artifacts, JobTables};
 use crate::backend::{Backend, Identity, Principal, Request, Response};
@@ -30,6 +31,8 @@ use crate::model::{BatchState, Spec};
 use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::ResultStore;
 use crate::schedule::ScheduleService;
+use executor::on_executor;
+pub use removal::Removals;
 use session::{Parts, Session};
 
 /// The number of schedulers that are asked for their activity at a time.
@@ -63,6 +66,7 @@ pub fn start_on_control(
     let schedules = ScheduleService::start(cx, catalog.clone());
     let artifacts = Artifacts::start(cx, catalog.clone(), files.clone(), jobs);
     let service = BatchService(Arc::new(Inner {
+        removals: Removals::new(cx, catalog.clone(), files.clone()),
         parts: Parts { accountant, artifacts, catalog, certificates, files, monitor, schedulers, schedules },
         owned: cx.owned(|name: &String| hashed_key(name)),
         entropy: cx.node.environment.entropy.clone(),
@@ -77,6 +81,7 @@ pub struct BatchService(Arc<Inner>);
 
 struct Inner {
     parts: Parts,
+    removals: Removals,
     owned: Owned<String>,
     entropy: Arc<dyn Entropy>,
     spawn: Arc<dyn Spawn>,
@@ -98,6 +103,12 @@ impl BatchService {
     pub fn backend(&self, principal: Arc<dyn Principal>) -> Arc<dyn Backend> {
         let session = Arc::new(Session { parts: self.0.parts.clone(), principal });
         Arc::new(LocalBackend { session, spawn: self.0.spawn.clone() })
+    }
+
+    /// Returns the handle that keeps files safe when a control node is removed.
+    #[must_use]
+    pub fn removals(&self) -> &Removals {
+        &self.0.removals
     }
 
     /// Returns the handle through which a provisioner describes its workers.
@@ -160,18 +171,8 @@ struct LocalBackend {
 }
 
 impl Backend for LocalBackend {
-    /// Serves the request on the node's executor, which has timers, and never stalls while the request holds a lock.
     fn call(&self, request: Request) -> BoxFuture<'_, Result<Response, BatchError>> {
-        Box::pin(async move {
-            let (session, (mut reply, response)) = (self.session.clone(), oneshot::channel());
-            self.spawn.spawn(Box::pin(async move {
-                tokio::select! {
-                    biased;
-                    () = reply.closed() => {}
-                    response = session.serve(request) => drop(reply.send(response)),
-                }
-            }));
-            response.await.unwrap_or_else(|_| Err(BatchError::unavailable("the control node has stopped")))
-        })
+        let session = self.session.clone();
+        Box::pin(async move { on_executor(&*self.spawn, async move { session.serve(request).await }).await })
     }
 }

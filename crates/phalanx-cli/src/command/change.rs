@@ -62,6 +62,11 @@ impl Leave {
 }
 
 #[derive(Debug, Args)]
+#[command(after_help = "\
+A running node is stopped once the other control nodes have its files of batches. If they cannot store the files, the \
+node stays, and the command exits with 1. The removal continues if this command is interrupted.
+A node that is down is removed at once. The command then restores the missing copies, and names the batches that have \
+lost files.")]
 pub(crate) struct Remove {
     /// Name of the control node
     node: NodeId,

@@ -28,6 +28,8 @@ mod debug;
 mod dev;
 #[cfg(feature = "process")]
 mod differential;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod discarded_attempts;
 mod doctor;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod escaping;
@@ -65,6 +67,8 @@ mod name_conflicts;
 mod nodes;
 mod operators;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod output_links;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod outputs;
 #[cfg(feature = "process")]
 mod ownership;
@@ -85,6 +89,8 @@ mod provision;
 mod quotas;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod reload;
+#[cfg(feature = "process")]
+mod removal;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod resources;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -41,7 +41,6 @@ impl Context {
         pub(super) fn node(name: NodeId) -> NodeDetails;
         pub(super) fn missing() -> Vec<MissingNode>, unwrap_or_default;
         pub(super) fn join(addresses: Vec<Address>) -> Vec<Joined>;
-        pub(super) fn remove(node: NodeId) -> ();
         pub(super) fn forget(node: NodeId) -> ();
         pub(super) fn set_labels(node: NodeId, labels: Option<Labels>) -> ();
         pub(super) fn publish(name: &str, payload: Bytes) -> ();

@@ -45,6 +45,9 @@ impl Client {
 
     /// Removes another control node from the cluster, for example one that has failed permanently.
     ///
+    /// The files of a running node are copied to the other control nodes first. If that takes more than a minute, the
+    /// request fails with [`AskError::TimedOut`]. Keep the node running in that case, and repeat the request.
+    ///
     /// # Errors
     /// Returns an [`AskError`] if the request fails.
     pub async fn remove(&mut self, node: NodeId) -> Result<(), AskError> {

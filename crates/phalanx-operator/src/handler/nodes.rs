@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx::{Address, CallOptions, ClassId, Control, Forgotten, Labels, NodeId, NodeStatus, RemoveFailed};
+use phalanx_batch::internal::{CopyProgress, Handover};
 use phalanx_membership::RemoveError;
+use tokio::sync::watch;
 
 use crate::convert::class;
 use crate::error::{ApiError, Code};
@@ -110,16 +112,31 @@ impl Service {
     }
 
     /// Removes another control node from the cluster.
-    pub(crate) async fn remove(&self, node: NodeId) -> Result<(), ApiError> {
+    pub(crate) async fn remove(
+        &self,
+        node: &NodeId,
+        progress: &watch::Sender<CopyProgress>,
+    ) -> Result<Handover, ApiError> {
         let refused = |error| match error {
             RemoveFailed::Refused(RemoveError::Minority) => ApiError::failed(format!(
                 "{error}, or run `phalanx recover` if most voters are lost for good"
             )),
+            RemoveFailed::Refused(RemoveError::Own) => ApiError::failed(format!(
+                "a node cannot remove itself; run `phalanx remove {node}` on another control node, or select \
+                 one with --address"
+            )),
             RemoveFailed::Refused(RemoveError::Unknown { .. }) => ApiError::new(Code::NotFound, error),
             _ => ApiError::failed(error),
         };
-        let work = async { self.control()?.remove(&node).await.map_err(refused) };
-        self.change("remove", &node, &ADMIN, RecordAccess::None, work).await
+        let not_copied = |error| {
+            ApiError::failed(format!(
+                "{node} was not removed, because its files are not safe on other nodes: {error}\n\
+                 to remove it at the risk of losing files, repeat the command while it is stopped"
+            ))
+        };
+        let work =
+            async { self.control()?.try_remove(node, progress).await.map_err(refused)?.map_err(not_copied) };
+        self.change("remove", node, &ADMIN, RecordAccess::None, work).await
     }
 }
 

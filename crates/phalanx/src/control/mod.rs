@@ -5,6 +5,7 @@
 //! `builder` starts a control node.
 
 mod builder;
+mod removal;
 mod temporary_workers;
 
 use std::borrow::Borrow;
@@ -24,7 +25,6 @@ use phalanx_jobs::{
     TaskEnding, TaskHandle, Tasks, WorkerHandle, WorkerInfo,
 };
 use phalanx_membership::ClusterView;
-use phalanx_membership::driver::RemoveFailed;
 use phalanx_node::internal::{Owned, Records, Running};
 use phalanx_node::{
     Certificates, ConnectError, DiscoveryView, Formation, MetricFamily, MetricsError, NodeMetrics, Notice,
@@ -141,18 +141,6 @@ impl Control {
     pub async fn connect(&self, address: &str) -> Result<NodeId, ConnectError> {
         let address = Address::from_str(address)?;
         self.node.connect(&address).await
-    }
-
-    /// Removes another control node from the cluster, such as one that has failed permanently, so that it no
-    /// longer counts toward the majority. If it is still running, it stops, and it may rejoin after a
-    /// restart. A node that has left gracefully does not need to be removed, unless it is a voter of a
-    /// [strict](crate::ControlBuilder::strict_state) cluster. Removing such a voter needs a quorum.
-    ///
-    /// # Errors
-    /// Returns [`RemoveFailed`] if the node was not removed. Nothing has changed in that case, except that a voter
-    /// may lose its vote if the leader failed during the call.
-    pub async fn remove(&self, control: impl Borrow<NodeId>) -> Result<(), RemoveFailed> {
-        self.node.control().remove(&control.borrow().clone()).await
     }
 
     /// Returns a watch on this node's view of the cluster's control nodes.

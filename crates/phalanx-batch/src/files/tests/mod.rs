@@ -1,6 +1,8 @@
 //! Runs the chunk storage of several control nodes, and a worker's courier, in one process and in virtual time.
 
+mod evacuation;
 mod store;
+mod vectors;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::{pending, ready};

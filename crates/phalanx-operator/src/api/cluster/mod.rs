@@ -2,17 +2,19 @@
 
 mod findings;
 mod orphans;
+mod removal;
 mod status;
 
 use std::time::Duration;
 
+use phalanx::Address;
 use phalanx::OperatorRole::Admin;
-use phalanx::{Address, NodeId};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 pub use self::findings::{FindingView, ListFindings, gather};
+pub use self::removal::{RemoveControlNode, RemovedNode};
 pub use self::status::{ControlView, DiscoveryView, GetDiscovery, GetStatus, MemberView, StatusView};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::REQUEST_BYTES_MAX;
@@ -102,31 +104,6 @@ impl ApiOperation for LeaveCluster {
             })?;
         }
         Ok(LeftNode { node, left: true })
-    }
-}
-
-/// Remove a control node that will not return.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct RemoveControlNode {
-    /// The name of the control node.
-    pub name: Text<NodeId>,
-}
-
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-pub struct RemovedNode {
-    pub node: String,
-    pub removed: bool,
-}
-
-impl ApiOperation for RemoveControlNode {
-    const SPEC: Spec =
-        Spec::post("remove_control_node", "cluster/remove", Admin).audited_as("remove").about("name");
-    type Response = RemovedNode;
-
-    async fn run(self, cx: &Context) -> Result<RemovedNode, ApiError> {
-        cx.remove(self.name.0.clone()).await?;
-        Ok(RemovedNode { node: self.name.to_string(), removed: true })
     }
 }
 
