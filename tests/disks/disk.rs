@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use test_kit::{Launcher, Process};
 
-/// A tmpfs that only processes started with [`Disk::attach`] can see. It is unmounted on drop.
+/// A file system that only processes started with [`Disk::attach`] can see. It is unmounted on drop.
 pub(crate) struct Disk {
     /// An idle process that keeps the mount namespace alive.
     holder: Process,
@@ -18,14 +18,23 @@ pub(crate) struct Disk {
 impl Disk {
     /// Creates `directory` and mounts a tmpfs of the given size on it.
     pub(crate) fn mount(directory: &Path, size: &str) -> Self {
+        Self::mount_with(directory, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
+    }
+
+    /// Creates `directory` and mounts the file system in the file `image` on it.
+    pub(crate) fn mount_image(directory: &Path, image: &Path) -> Self {
+        Self::mount_with(directory, &["-o", "loop", image.to_str().unwrap()])
+    }
+
+    fn mount_with(directory: &Path, arguments: &[&str]) -> Self {
         fs::create_dir(directory).unwrap();
-        let script = r#"mount -t tmpfs -o "size=$2" tmpfs "$1" && echo mounted && exec sleep infinity"#;
+        let script = r#"mount "$@" && echo mounted && exec sleep infinity"#;
         let mut holder = Command::new("unshare");
-        holder.args(["--mount", "sh", "-c", script, "sh"]).arg(directory).arg(size);
+        holder.args(["--mount", "sh", "-c", script, "sh"]).args(arguments).arg(directory);
         let mut holder = Process::spawn(holder.stdin(Stdio::null()).stdout(Stdio::piped())).unwrap();
         let mut confirmation = [0; 8];
         std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut confirmation)
-            .expect("the tmpfs should be mounted");
+            .expect("the disk should be mounted");
         let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
         let directory = root.join(directory.strip_prefix("/").unwrap());
         Self { holder, directory }
@@ -61,6 +70,10 @@ impl Disk {
     pub(crate) fn use_up(&self, file: &str) {
         File::options().write(true).truncate(true).open(self.directory.join(file)).unwrap();
         self.fill();
+    }
+
+    pub(crate) fn path(&self, file: &str) -> PathBuf {
+        self.directory.join(file)
     }
 
     pub(crate) fn has(&self, file: &str) -> bool {

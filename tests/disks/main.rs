@@ -1,13 +1,14 @@
-//! Tests of agents whose disk fills up.
+//! Tests of agents whose disk fills up, and of commands whose disk loses power.
 //!
-//! These tests need Linux, root and util-linux. Each disk is a small tmpfs in a mount namespace that ends
-//! with its test.
+//! These tests need Linux, root and util-linux. Each disk is a small tmpfs or image in a mount namespace
+//! that ends with its test.
 
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod budget;
 mod data;
 mod disk;
+mod power_cut;
 mod programs;
 
 use std::fs;

@@ -19,6 +19,7 @@ mod help;
 mod ignored_signals;
 mod installation;
 mod local_files;
+mod local_path;
 mod login;
 #[cfg(test)]
 mod manual;

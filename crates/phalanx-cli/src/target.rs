@@ -18,6 +18,7 @@ use crate::dev_sockets::{self, DevSockets};
 use crate::exit::{Exit, Failure};
 use crate::installation::{own_nodes, running_nodes};
 use crate::local_files::LocalFiles;
+use crate::local_path::LocalPath;
 use crate::login::Logins;
 
 /// The options that select the node to connect to
@@ -25,7 +26,7 @@ use crate::login::Logins;
 pub(crate) struct Target {
     /// Socket of a local agent [default: the socket of --cluster, or the only socket]
     #[arg(long, value_name = "PATH", env = "PHALANX_SOCKET", hide_env_values = true)]
-    socket: Option<PathBuf>,
+    socket: Option<LocalPath>,
     /// Address of a control node; requires --cluster and the secret, or a login. Can be repeated
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
     address: Vec<Address>,
@@ -53,7 +54,7 @@ pub(crate) struct ClusterAccess {
     pub(crate) cluster: Option<String>,
     /// File that contains the cluster's secret; alternatively, set PHALANX_SECRET or PHALANX_SECRET_FILE
     #[arg(long, value_name = "PATH")]
-    pub(crate) secret_file: Option<PathBuf>,
+    pub(crate) secret_file: Option<LocalPath>,
 }
 
 impl ClusterAccess {
@@ -61,7 +62,7 @@ impl ClusterAccess {
     pub(crate) fn secrets(&self) -> Result<Option<phalanx::Secrets>, Failure> {
         let from_environment = || std::env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
         let (file, is_flag) = match &self.secret_file {
-            Some(file) => (Some(file.clone()), true),
+            Some(file) => (Some(file.to_path_buf()), true),
             None => (from_environment(), false),
         };
         let Some(text) = secret_text(file.as_deref(), is_flag)? else { return Ok(None) };
@@ -74,7 +75,7 @@ impl ClusterAccess {
 
 impl Target {
     pub(crate) fn at_socket(socket: PathBuf) -> Self {
-        Self { socket: Some(socket), ..Self::default() }
+        Self { socket: Some(LocalPath::unchecked(socket)), ..Self::default() }
     }
 
     /// Returns the same target for a command that a worker can serve, which must not fall back to a login.
@@ -119,7 +120,7 @@ impl Target {
         let socket = std::env::var_os("PHALANX_SOCKET").map(PathBuf::from);
         let cluster = std::env::var("PHALANX_CLUSTER").ok();
         let flags = [
-            ("--socket", self.socket.is_some() && self.socket != socket),
+            ("--socket", self.socket.is_some() && self.socket.as_deref() != socket.as_deref()),
             ("--address", !self.address.is_empty()),
             ("--cluster", self.access.cluster.is_some() && self.access.cluster != cluster),
             ("--secret-file", self.access.secret_file.is_some()),

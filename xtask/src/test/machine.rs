@@ -47,6 +47,11 @@ const CAPABILITIES: &[Capability] = &[
         ],
     },
     Capability {
+        is_available: can_mount_images,
+        skip_reason: "cannot mount an ext4 image (run as root, with loop devices; Debian: apt-get install e2fsprogs)",
+        tests: &[Tests::Within("power_cut::")],
+    },
+    Capability {
         is_available: has_landlock,
         skip_reason: "cannot use Landlock (needs Linux 5.19, and perl to detect it)",
         tests: &[Tests::Within("isolation::landlock"), Tests::Within("resources::landlock")],
@@ -116,6 +121,11 @@ fn has_landlock() -> bool {
 /// Returns whether a file system can be mounted, by trying it in a temporary mount namespace.
 fn can_mount() -> bool {
     succeeds(Process::new("unshare").args(["--mount", "mount", "-t", "tmpfs", "tmpfs", "/mnt"]))
+}
+
+fn can_mount_images() -> bool {
+    let script = "mount -t tmpfs tmpfs /mnt && mkfs.ext4 /mnt/image 4M && mount -o loop /mnt/image /mnt";
+    succeeds(Process::new("unshare").args(["--mount", "sh", "-c", script]))
 }
 
 /// Returns whether a version 1 cgroup can be created for each controller that the tests use.

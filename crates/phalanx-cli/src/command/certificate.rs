@@ -1,7 +1,6 @@
 //! `phalanx login`, `logout`, `whoami`, `certificates` and `revoke`: manage logins and certificates.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, OperatorRole, Role};
@@ -13,6 +12,7 @@ use phalanx_operator::forms::time;
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
+use crate::local_path::LocalPath;
 use crate::login::{Logins, connect, read_text};
 use crate::output::{Format, FormatArguments, Table, print, print_table};
 use crate::target::Target;
@@ -25,7 +25,7 @@ Example: phalanx login invitation")]
 pub(crate) struct Login {
     /// Invitation file, or - to read from standard input
     #[arg(required_unless_present = "trust_workers")]
-    file: Option<PathBuf>,
+    file: Option<LocalPath>,
     /// Let Python read results of any type, by which a worker could run code here; without FILE, change your login
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     trust_workers: Option<bool>,

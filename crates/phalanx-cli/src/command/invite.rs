@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::num::NonZeroU32;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Args, Subcommand};
 use phalanx::{Address, NodeId, OperatorRole};
@@ -18,6 +18,7 @@ use zeroize::Zeroizing;
 
 use super::join_line::{Allowance, shell_word};
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::login::create;
 use crate::output::{FormatArguments, print, print_unescaped};
 use crate::target::Target;
@@ -58,7 +59,7 @@ pub(crate) struct Workers {
     reach: Vec<Address>,
     /// Write the token to this file instead of into the line, which keeps it out of `ps` and the shell's history
     #[arg(long, value_name = "FILE")]
-    out: Option<PathBuf>,
+    out: Option<LocalPath>,
     /// Print a line that installs a systemd service
     #[arg(long)]
     systemd: bool,
@@ -152,7 +153,7 @@ pub(crate) struct Worker {
 struct InvitationOptions {
     /// File to write the invitation to, or - for standard output
     #[arg(long, value_name = "FILE")]
-    out: PathBuf,
+    out: LocalPath,
     /// Time until the invitation expires if it is not used, at most 24h
     #[arg(long, value_name = "DURATION", default_value = "15m")]
     within: TimeSpan,
@@ -199,7 +200,7 @@ impl Invite {
 /// A newly created invitation file, which is deleted on drop unless the invitation was written to it.
 struct InvitationFile {
     file: File,
-    path: PathBuf,
+    path: LocalPath,
     is_written: bool,
 }
 
@@ -213,7 +214,7 @@ impl Drop for InvitationFile {
 }
 
 impl InvitationFile {
-    fn create(path: PathBuf) -> Result<Self, Failure> {
+    fn create(path: LocalPath) -> Result<Self, Failure> {
         let file = create(&path).map_err(|error| {
             Failure::usage(format!(
                 "cannot create {}: {error}; specify a file that does not exist yet",
@@ -242,7 +243,7 @@ impl InvitationOptions {
         let within = Some(Text(self.within));
         invitation_lifetime(within).map_err(|error| Failure::usage(format!("--{error}")))?;
         let output_file =
-            (self.out != Path::new("-")).then(|| InvitationFile::create(self.out)).transpose()?;
+            (self.out.as_os_str() != "-").then(|| InvitationFile::create(self.out)).transpose()?;
         let request = operation(within, self.reach.into_iter().map(Text).collect());
         let InvitationView { invitation, name, may, classes, until } = self.target.invoke(request).await?;
         let text = Zeroizing::new(invitation + "\n");

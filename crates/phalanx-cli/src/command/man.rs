@@ -1,18 +1,19 @@
 //! `phalanx man`: generates manual pages from the command-line definition.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::{fs, io};
 
 use clap::{Args, Command};
 use clap_mangen::Man;
 
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx man ~/.local/share/man/man1")]
 pub(crate) struct Arguments {
     /// Directory for the pages; created if it does not exist
-    directory: PathBuf,
+    directory: LocalPath,
 }
 
 impl Arguments {
@@ -52,7 +53,9 @@ mod tests {
     fn nested_commands_get_their_own_pages() {
         let temporary = tempfile::tempdir().unwrap();
         let directory = temporary.path().join("man1");
-        Arguments { directory: directory.clone() }.run(crate::arguments::Arguments::command()).unwrap();
+        Arguments { directory: LocalPath::unchecked(directory.clone()) }
+            .run(crate::arguments::Arguments::command())
+            .unwrap();
         let page = |name: &str| fs::read_to_string(directory.join(name)).unwrap();
         assert!(page("phalanx.1").contains(r"phalanx\-batch(1)"));
         assert!(page("phalanx-batch-run.1").contains(r"\-\-range"));

@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::Context;
@@ -11,6 +11,7 @@ use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
 
 use super::backup::manifest::{References, list_names};
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, plural, print};
 use crate::target::Target;
 
@@ -30,7 +31,7 @@ file is replaced once the new one is complete. A snapshot lacks the files of bat
 Example: phalanx snapshot save backup.snap")]
     Save {
         /// The file to write
-        file: PathBuf,
+        file: LocalPath,
         /// Copy the connected node's replica without a quorum; it may lack acknowledged writes
         #[arg(long)]
         stale: bool,
@@ -47,7 +48,7 @@ lacks.
 Example: phalanx snapshot restore backup.snap")]
     Restore {
         /// A file that `phalanx snapshot save` has written
-        file: PathBuf,
+        file: LocalPath,
         /// Accept a snapshot of a cluster with another name
         #[arg(long)]
         force: bool,

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use phalanx_jobs::internal::{SECRET_BYTES_MAX, check_secret_name};
@@ -12,6 +11,7 @@ use tokio::sync::oneshot;
 
 use super::interrupts::Interrupts;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, Table, print_table};
 use crate::size::Size;
 use crate::target::Target;
@@ -39,7 +39,7 @@ pub(crate) struct Put {
     name: String,
     /// Read the value from this file, or - for standard input
     #[arg(long, value_name = "PATH")]
-    file: Option<PathBuf>,
+    file: Option<LocalPath>,
     /// Keep the line ending and byte order mark of a value that is a single line of text
     #[arg(long)]
     raw: bool,
@@ -109,7 +109,7 @@ impl Put {
     async fn run(self) -> Result<(), Failure> {
         let Self { name, file, raw, target, format } = self;
         check_secret_name(&name).map_err(Failure::usage)?;
-        let value = match file.filter(|path| path != Path::new("-")) {
+        let value = match file.filter(|path| path.as_os_str() != "-") {
             Some(path) => File::open(&path)
                 .and_then(read)
                 .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?,

@@ -3,7 +3,7 @@
 use std::fs::{self, Permissions};
 use std::io::{self, BufRead, Read};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -21,6 +21,7 @@ use crate::compat::as_denial;
 use crate::config::Settings;
 use crate::exit::Failure;
 use crate::local_files::is_inherited;
+use crate::local_path::LocalPath;
 use crate::login::read_text;
 
 /// The user of items if root starts the worker. A container image may have no name for it.
@@ -37,7 +38,7 @@ Example: phalanx invite workers --temporary --within 7d --out token
 pub(crate) struct Arguments {
     /// File with a join token, or - for the first line of standard input
     #[arg(long, value_name = "FILE")]
-    join_file: PathBuf,
+    join_file: LocalPath,
     /// Let the cluster run any program as this user, with the current directory and environment variables
     #[arg(long, conflicts_with = "Allowance", required_unless_present = "Allowance")]
     as_me: bool,

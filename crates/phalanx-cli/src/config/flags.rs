@@ -1,11 +1,10 @@
 //! The command-line flags of the configuration, generated from the list of keys.
 
-use std::path::PathBuf;
-
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 use super::key::{Count, KEYS};
 use super::layers::{Layers, Origin};
+use crate::local_path::LocalPath;
 
 /// The command-line arguments that specify an agent's configuration.
 #[derive(Debug, Args)]
@@ -13,7 +12,7 @@ pub(crate) struct ConfigArguments {
     /// Configuration file in TOML. Each key can also be set as a flag, or as an environment variable
     /// PHALANX_KEY_NAME
     #[arg(long, value_name = "PATH", env = "PHALANX_CONFIG", hide_env_values = true)]
-    pub(crate) config: Option<PathBuf>,
+    pub(crate) config: Option<LocalPath>,
     #[command(flatten)]
     pub(crate) flags: Flags,
 }

@@ -613,6 +613,11 @@ impl Key {
     }
 }
 
+/// Returns whether a key names a directory of stored data, which the agent creates if it is missing.
+pub(super) fn is_store_directory(name: &str) -> bool {
+    name == "data-dir" || name.ends_with(".folder")
+}
+
 /// Looks up a configuration key by name.
 pub(crate) fn find(name: &str) -> Option<&'static Key> {
     KEYS.iter().find(|key| key.name == name || key.alias() == Some(name))

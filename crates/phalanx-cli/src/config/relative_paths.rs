@@ -4,7 +4,7 @@
 use std::env;
 use std::path::{Path, PathBuf};
 
-use super::key::KEYS;
+use super::key::{KEYS, is_store_directory};
 use super::layers::{Layers, Origin};
 use crate::exit::Failure;
 
@@ -38,7 +38,7 @@ impl RelativePaths {
     /// Returns a warning for each relative directory of stored data. The agent creates a missing one, so a start
     /// from another working directory causes no error.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        let stores = self.0.iter().filter(|path| path.key == "data-dir" || path.key.ends_with(".folder"));
+        let stores = self.0.iter().filter(|path| is_store_directory(path.key));
         stores.map(|RelativePath { key, value, file }| {
             let resolved = std::path::absolute(value).unwrap_or_else(|_| value.into());
             format!(

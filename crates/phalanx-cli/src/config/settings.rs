@@ -23,6 +23,7 @@ use super::resources::NodeResources;
 use super::syntax::normalize;
 use super::values::{Advertised, AgentRole, Audit, Autoclean, SharedKey, Strategy};
 use super::{ConfigError, key};
+use crate::local_path::LocalPath;
 
 /// A preset of protocol timings for a kind of network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,7 +125,13 @@ impl Reader<'_> {
         let kind = key::find(name).map_or("", |key| key.value);
         for value in &given.values {
             let text = normalize(kind, value, std::env::home_dir().as_deref());
-            match text.and_then(|text| value_of(&text)) {
+            let parsed = text.and_then(|text| {
+                if key::is_store_directory(name) {
+                    LocalPath::new(PathBuf::from(&*text)).map_err(|error| error.to_string())?;
+                }
+                value_of(&text)
+            });
+            match parsed {
                 Ok(value) => all.push(value),
                 Err(error) => {
                     let message = format!("{name} = {value:?}: {error}");

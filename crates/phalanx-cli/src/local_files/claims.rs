@@ -24,7 +24,7 @@ pub(crate) enum Use {
 /// How a batch relates to the other steps of its pipeline, each of which is a batch too.
 #[derive(Default)]
 struct Role {
-    /// Whether another step depends on the batch, so that its successes are neither printed nor saved.
+    /// Whether another step depends on the batch, so that its successes are not printed.
     is_upstream: bool,
     is_saved: bool,
     writes_files: bool,
@@ -55,7 +55,7 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Adds a batch or a step, before any item runs. `is_saved` says whether the run has an output directory.
+    /// Adds a batch or a step, before any item runs. `is_saved` says whether the run saves its files.
     pub(crate) fn add_batch(&self, id: BatchId, spec: &Spec, command: &Command, is_saved: bool) {
         let roles = &mut lock(&self.state).roles;
         let role = roles.entry(id).or_default();
@@ -88,7 +88,8 @@ impl Claims {
         }
         let State { roles, held, .. } = &mut *lock(&self.state);
         for succeeded in roles.entry(batch).or_default().after.drain(..) {
-            held.retain(|(holder, ..), _| *holder != succeeded);
+            // The step needs its inputs no longer, but its files may still wait for the reader that saves them.
+            held.retain(|(holder, purpose, _), _| *holder != succeeded || *purpose == Use::Save);
         }
         self.running.clone()
     }
@@ -129,7 +130,7 @@ impl Claims {
         if files.is_empty() && !role.writes_files {
             files.extend(streams.iter().find(|it| it.content == end.output).cloned());
         }
-        if role.is_saved && !role.is_upstream {
+        if role.is_saved {
             claim(batch, Use::Save, index, &files);
         }
         for &(consumer, purpose) in &role.consumers {

@@ -98,6 +98,8 @@ mod result_cache;
 mod retained;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod rolling_restart;
+#[cfg(feature = "process")]
+mod saved_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod secret_rotation;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -160,7 +160,7 @@ impl CommandBatch {
     ///
     /// A file appears only once it is complete and verified. An equal file is not downloaded again, and a different one of
     /// the same name moves to the subdirectory `.replaced`. A queue's expired results are skipped, as in
-    /// [`results`](Self::results).
+    /// [`results`](Self::results). All files are synced to the disk before the method returns `Ok`.
     ///
     /// # Errors
     /// Fails at once if a transfer fails, or if the directory is that of the builder's `each`. If a file's name is
@@ -179,6 +179,7 @@ impl CommandBatch {
                 // After a retry, the state may count results that were recorded after the last page.
                 let (state, latest) = (this.wait().await?, this.status().await?.round);
                 if latest == round {
+                    directory.sync().await?;
                     return skipped.map_or(Ok(state), Err);
                 }
                 (round, pages) = (latest, this.pages().await?);

@@ -14,7 +14,7 @@ use phalanx_jobs::items::{BatchId, Cause, ChunkStore, Content, ContentError, tra
 
 use super::thread::on_thread;
 use crate::forms::escape;
-use crate::staging::directory::Directory;
+use crate::staging::directory::{Directory, is_name_taken};
 use crate::staging::error::transfer_error;
 
 /// An attempt of an item of a [`CommandBatch`](crate::CommandBatch).
@@ -87,12 +87,15 @@ impl CommandResult {
     }
 
     /// Saves this item's files like [`CommandBatch::save_files`](crate::CommandBatch::save_files). For a failed item, saves
-    /// the files that it has left, which may be incomplete.
+    /// the files that it has left, which may be incomplete. Each call syncs the file system once.
     pub async fn save_files(&self, directory: impl Into<PathBuf>) -> Result<(), BatchError> {
         let (store, mut record, path) = (self.batches.chunks(self.id), self.record.clone(), directory.into());
         on_thread(move || async move {
             record.end.load_partial_files(&*store).await.map_err(|error| unread(record.index, &error))?;
-            save(&Directory::open(&path)?, &[record], &*store).await?.map_or(Ok(()), Err)
+            let directory = Directory::open(&path)?;
+            let skipped = save(&directory, &[record], &*store).await?;
+            directory.sync().await?;
+            skipped.map_or(Ok(()), Err)
         })
         .await
     }
@@ -118,13 +121,8 @@ pub(super) async fn save(
             let Err(cause) = directory.save(index, &file, time, store).await else { return Ok(None) };
             let context = format!("cannot save {} of item {}", escape::bytes(&file.path), index + 1);
             let error = transfer_error(&context, &cause.to_string());
-            match cause.kind() {
-                ErrorKind::AlreadyExists
-                | ErrorKind::IsADirectory
-                | ErrorKind::NotADirectory
-                | ErrorKind::InvalidFilename => Ok(Some(error)),
-                _ => Err(error),
-            }
+            let is_unusable = is_name_taken(&cause) || cause.kind() == ErrorKind::InvalidFilename;
+            if is_unusable { Ok(Some(error)) } else { Err(error) }
         })
     });
     transfer_files(transfers).try_fold(None, |first: Option<_>, next| async { Ok(first.or(next)) }).await

@@ -2,11 +2,12 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -19,17 +20,30 @@ use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, sta
 use rustix::io::Errno;
 
 use super::content::{Discard, store_file};
-use super::error::invalid;
+use super::error::{invalid, storage_error};
 
 /// The subdirectory that keeps the files that results have replaced.
 pub const REPLACED: &str = ".replaced";
 
 /// Refuses a URL, which would otherwise name a local directory such as `s3:`.
 pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
-    match path.to_string_lossy().contains("://") {
-        true => Err(invalid("the output directory is a URL: name a local directory, and copy it afterwards")),
-        false => Ok(()),
+    let text = path.to_string_lossy();
+    let is_scheme =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    match text.split_once("://") {
+        // The rest of the URL may contain a password.
+        Some((scheme, _)) if is_scheme(scheme) => Err(invalid(format!(
+            "{scheme}://… is a URL, but only a local path works here: transfer the files with another tool, or \
+             write ./{scheme}:/… for a local directory of that name"
+        ))),
+        _ => Ok(()),
     }
+}
+
+/// Returns whether [`Directory::save`] has failed because another file or directory has the name.
+pub fn is_name_taken(error: &io::Error) -> bool {
+    use io::ErrorKind::{AlreadyExists, IsADirectory, NotADirectory};
+    matches!(error.kind(), AlreadyExists | IsADirectory | NotADirectory)
 }
 
 /// An item's index, and one of its files with the modification time to set.
@@ -53,12 +67,16 @@ pub trait LocalOutput {
     ) -> LocalBoxFuture<'a, io::Result<()>>;
 }
 
-/// An output directory, and the totals of the files that were saved in it.
+/// An output directory, and the totals of the files that were saved in it. Call [`sync`](Self::sync) before reporting
+/// that they are saved.
 pub struct Directory {
+    path: PathBuf,
     root: OwnedFd,
     local_files: Option<Arc<dyn LocalOutputs>>,
     /// The index of the item to which each path belongs. Paths are hashed, because there may be millions.
     owners: RefCell<BTreeMap<[u8; 16], u64>>,
+    /// A directory on each device that has received files since the last sync. A subdirectory may be a mount point.
+    unsynced: RefCell<BTreeMap<u64, File>>,
     pub totals: Cell<Totals>,
 }
 
@@ -87,9 +105,11 @@ impl Directory {
         };
         let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", path.display()));
         Ok(Self {
+            path: path.to_owned(),
             root: open().map_err(unusable)?,
             local_files: None,
             owners: RefCell::default(),
+            unsynced: RefCell::default(),
             totals: Cell::default(),
         })
     }
@@ -160,6 +180,9 @@ impl Directory {
         let mut names = file.path.split(|byte| *byte == b'/');
         let name = names.next_back().unwrap_or_default();
         let parent = || names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name));
+        // A file that is already there needs the sync too, because a killed run may have written it.
+        self.note_device(parent()?.into())?;
+
         let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
         let is_unchanged =
             is_present(&parent()?, name, file, local.as_deref(), modified).await.unwrap_or(false);
@@ -194,6 +217,28 @@ impl Directory {
         Ok(is_unchanged)
     }
 
+    /// Must precede the writes, because a sync reports only the errors that follow the opening of its descriptor.
+    fn note_device(&self, directory: File) -> io::Result<()> {
+        if let Entry::Vacant(entry) = self.unsynced.borrow_mut().entry(directory.metadata()?.dev()) {
+            entry.insert(directory);
+        }
+        Ok(())
+    }
+
+    /// Makes the saved files and their names survive a power cut, with one sync for each file system.
+    pub async fn sync(&self) -> Result<(), BatchError> {
+        let directories = self.unsynced.take();
+        let syncing =
+            tokio::task::spawn_blocking(move || directories.values().try_for_each(sync_file_system));
+        syncing.await.map_err(io::Error::from).flatten().map_err(|error| {
+            storage_error(format!(
+                "cannot write the files in {} to the disk, so they may be damaged: {error}; check the disk and its \
+                 free space, and save them again in a new directory",
+                self.path.display()
+            ))
+        })
+    }
+
     /// Moves the file `name`, if it exists, to the same `directories` below [`REPLACED`]. Earlier files there stay.
     fn set_aside<'a>(
         &self,
@@ -216,6 +261,18 @@ impl Directory {
         self.totals.update(|totals| Totals { replaced: totals.replaced + 1, ..totals });
         Ok(())
     }
+}
+
+#[cfg(target_os = "linux")]
+fn sync_file_system(directory: &File) -> io::Result<()> {
+    Ok(rustix::fs::syncfs(directory)?)
+}
+
+/// Syncs all file systems, because only Linux can select one. On macOS, the second call empties the drive's cache.
+#[cfg(not(target_os = "linux"))]
+fn sync_file_system(directory: &File) -> io::Result<()> {
+    rustix::fs::sync();
+    directory.sync_all()
 }
 
 fn path_key(path: &[u8]) -> [u8; 16] {

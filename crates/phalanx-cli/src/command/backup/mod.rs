@@ -10,7 +10,6 @@ mod workers;
 
 use std::fs::File;
 use std::num::NonZeroUsize;
-use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
@@ -18,6 +17,7 @@ use self::maintenance::{Pruned, Verdict, prune};
 use self::manifest::{Summary, list_names};
 use self::repository::Repository;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
 use crate::target::Target;
@@ -31,7 +31,7 @@ pub(crate) struct Arguments {
 #[derive(Debug, Args)]
 struct Common {
     /// The directory of backups
-    directory: PathBuf,
+    directory: LocalPath,
     #[command(flatten)]
     format: FormatArguments,
 }

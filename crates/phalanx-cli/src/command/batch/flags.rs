@@ -1,6 +1,6 @@
 //! The flags that define a batch or a schedule. They fill the same [`BatchForm`] as a batch file.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::{Args, ValueEnum, value_parser};
 use phalanx::{BatchError, Selector};
@@ -14,6 +14,7 @@ use phalanx_operator::forms::batch::check_memory_unit;
 use phalanx_operator::staging::definition::Definition;
 
 use crate::exit::Failure;
+use crate::local_path::{LocalPath, to_path_bufs};
 use crate::size::Size;
 
 #[derive(Debug, Args)]
@@ -21,10 +22,10 @@ use crate::size::Size;
 pub(super) struct ProgramArguments {
     /// Copy a file or directory into the working directory of every item; can be repeated
     #[arg(long, value_name = "PATH", conflicts_with = "cwd")]
-    upload: Vec<PathBuf>,
+    upload: Vec<LocalPath>,
     /// Like --upload, for large data that items only read: a worker keeps one read-only copy for all its items
     #[arg(long, value_name = "PATH", conflicts_with = "cwd")]
-    share: Vec<PathBuf>,
+    share: Vec<LocalPath>,
     /// Collect each item's standard output as a file of this name, such as '{}.gz'
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     stdout: Option<String>,
@@ -54,7 +55,7 @@ pub(super) struct ProgramArguments {
     requirements: Vec<String>,
     /// Send this directory of wheels, and install the requirements from it instead of an index
     #[arg(long, value_name = "DIRECTORY", requires = "requirements", conflicts_with = "cwd")]
-    wheels: Option<PathBuf>,
+    wheels: Option<LocalPath>,
     /// Start the program once for many items, which it reads from standard input
     #[arg(long, value_enum, value_name = "FRAMING")]
     pool: Option<Framing>,
@@ -179,10 +180,10 @@ impl ProgramArguments {
             image: self.image.clone(),
             requirements: self.requirements.clone(),
             local: LocalFiles {
-                wheels: self.wheels.clone(),
-                upload: self.upload.clone(),
+                wheels: self.wheels.clone().map(Into::into),
+                upload: to_path_bufs(&self.upload),
                 file_columns: self.file_columns.clone(),
-                share: self.share.clone(),
+                share: to_path_bufs(&self.share),
                 ..LocalFiles::default()
             },
             ..BatchForm::default()

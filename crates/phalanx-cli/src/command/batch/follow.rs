@@ -11,7 +11,7 @@ use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Statu
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, NamedFile, transfer_files};
 use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, expiry_warning, items};
 use phalanx_operator::forms::ApiError;
-use phalanx_operator::staging::directory::{Directory, Listed};
+use phalanx_operator::staging::directory::{Directory, Listed, is_name_taken};
 use tokio::time::sleep;
 
 use super::connection::{Connection, unexpected};
@@ -34,6 +34,10 @@ const CONCURRENCY: usize = 8;
 
 fn stored_size((_, file): &Listed) -> u64 {
     if let Ok((NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file { *len } else { 0 }
+}
+
+fn with_prefix(prefix: &str, file: &NamedFile) -> NamedFile {
+    NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file.clone() }
 }
 
 /// Returns whether a batch is not a step on which one of `steps` depends.
@@ -63,6 +67,10 @@ pub(super) struct Reader<'a> {
     /// The reader of running items, if their output is printed too.
     pub(super) live: Option<LiveReader<'a>>,
     pub(super) directory: Option<&'a Directory>,
+    /// The directory for the files of the steps that are neither final nor temporary, if those are saved too.
+    pub(super) earlier_steps: Option<&'a Directory>,
+    /// Whether this reader saves such a step. It then reads all results, but prints only the failures.
+    pub(super) is_earlier_step: bool,
     pub(super) progress: &'a Progress,
     /// The number of files and outputs that could not be downloaded. Each has been reported.
     pub(super) errors: u64,
@@ -85,6 +93,8 @@ impl<'a> Reader<'a> {
             live: None,
             printer,
             directory,
+            earlier_steps: None,
+            is_earlier_step: false,
             progress,
             errors: 0,
         }
@@ -104,7 +114,11 @@ impl<'a> Reader<'a> {
                 return self.read(&status, true).await;
             };
             // Files do not wait for their turn, so that an interruption loses none.
-            let mut saver = Self { directory: Some(directory), ..Self::new(connection, id, progress) };
+            let mut saver = Self {
+                directory: Some(directory),
+                earlier_steps: self.earlier_steps.take(),
+                ..Self::new(connection, id, progress)
+            };
             let (saved, printed) = try_join(saver.read(&status, true), self.read(&status, true)).await?;
             self.errors += saver.errors;
             // After a retry, one reader may have ended before the other.
@@ -164,8 +178,16 @@ impl<'a> Reader<'a> {
     /// Returns the reader of one step, unless the step is skipped.
     fn of_step(&self, step: &Status, pipeline: &Status) -> Option<Self> {
         let is_final = is_final(&step.spec, pipeline.steps.iter().map(|step| &step.spec));
-        let filter = if is_final { self.filter } else { self.upstream? };
-        let is_live = self.live.is_some() && filter == Filter::Final;
+        let is_earlier_step = !is_final && self.earlier_steps.is_some() && !step.spec.is_temporary();
+        let (filter, directory) = if is_final {
+            (self.filter, self.directory)
+        } else if is_earlier_step {
+            (Filter::Final, self.earlier_steps)
+        } else {
+            (self.upstream?, None)
+        };
+
+        let is_live = self.live.is_some() && filter == Filter::Final && !is_earlier_step;
         Some(Self {
             filter,
             step: step.spec.step.as_ref().map(|step| step.name.clone()),
@@ -173,7 +195,8 @@ impl<'a> Reader<'a> {
             keeps_order: self.keeps_order,
             printer: self.printer.as_ref().map(Printer::fork),
             live: is_live.then(|| LiveReader::new(self.connection, step.id, self.progress)),
-            directory: self.directory.filter(|_| is_final),
+            directory,
+            is_earlier_step,
             ..Self::new(self.connection, step.id, self.progress)
         })
     }
@@ -223,6 +246,9 @@ impl<'a> Reader<'a> {
             let rest = snapshot
                 .map_or(0.0, |it| it.pages.saturating_sub(next) as f64 / next.abs_diff(cursor).max(1) as f64);
             self.save(&results, printing_step.as_ref(), rest).await?;
+            if self.is_earlier_step {
+                results.retain(|result| result.end.failure.is_some());
+            }
             self.print(&mut results).await?;
             if snapshot.is_none() && again.is_none() && is_caught_up {
                 self.print_live(order.as_ref().map(|order| order.next), last.as_ref()).await?;
@@ -358,18 +384,24 @@ impl<'a> Reader<'a> {
         let (meter, is_local) = (&self.progress.meter, self.connection.is_local);
         let chunks = &self.connection.chunks(self.id).counted(meter);
         let prefix = &self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
+        let earlier_step = if self.is_earlier_step { self.step.as_deref() } else { None };
         let mut saved = transfer_files(files.map(|listed| {
             let (size, (index, file)) = (stored_size(&listed), listed);
             (size, async move {
                 let (file, time) =
                     file.map_err(|error| (index + 1, "the files".into(), io::Error::other(error)))?;
-                let file = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file };
-                if directory
-                    .save(index, &file, time, chunks)
-                    .await
-                    .map_err(|error| (index + 1, file.path, error))?
-                    || is_local
+                let mut target = with_prefix(prefix, &file);
+                let mut outcome = directory.save(index, &target, time, chunks).await;
+                // The items of an earlier step may share names, because the next step can take each item alone.
+                if let Some(step) = earlier_step
+                    && outcome.as_ref().is_err_and(is_name_taken)
                 {
+                    target = with_prefix(&format!("{step}@{}/", index + 1), &file);
+                    outcome = directory.save(index, &target, time, chunks).await;
+                }
+
+                let was_present = outcome.map_err(|error| (index + 1, target.path, error))?;
+                if was_present || is_local {
                     meter.counts().done += size;
                 }
                 Ok::<_, (u64, bytes::Bytes, io::Error)>(())

@@ -1,6 +1,6 @@
 //! `phalanx batch wait`, `logs` and `get`, and the summary of a finished batch.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -22,6 +22,7 @@ use super::progress::Progress;
 use super::views::{self, headline, quote};
 use super::warnings::{self, Warnings};
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, RawArguments, escape, plural};
 use crate::size::Size;
 use crate::target::Target;
@@ -292,7 +293,8 @@ impl Logs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A file appears only once it is complete and verified. A different file of the same name moves to DIR/.replaced. \
+A file appears only once it is complete and verified, and all files are synced to the disk before the command \
+succeeds. A different file of the same name moves to DIR/.replaced. \
 Repeat the command to resume: files that are already there are not downloaded again.
 For a pipeline, saves the files of each final step in DIR/STEP. Name PIPELINE:STEP for any other step.")]
 pub(crate) struct Get {
@@ -300,7 +302,7 @@ pub(crate) struct Get {
     batch: String,
     /// Destination directory, which is created if necessary
     #[arg(value_name = "DIR")]
-    directory: PathBuf,
+    directory: LocalPath,
     /// Only the files of the item with this number, counted from 1
     #[arg(long, value_name = "NUMBER", conflicts_with = "follow")]
     item: Option<u64>,
@@ -352,6 +354,8 @@ impl Get {
         };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
+        directory.sync().await?;
+
         let Totals { files, bytes, unchanged, replaced } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let batch = BatchView::from(&status);

@@ -1,7 +1,5 @@
 //! `phalanx batch retry` and `phalanx batch set`, and the hints that suggest them.
 
-use std::path::PathBuf;
-
 use clap::Args;
 use phalanx::{Resources, Selector};
 use phalanx_batch::internal::Status;
@@ -17,6 +15,7 @@ use super::progress::Progress;
 use super::submit::MeteredUplink;
 use super::{Named, views, warnings};
 use crate::exit::Failure;
+use crate::local_path::{LocalPath, to_path_bufs};
 use crate::output::print;
 
 #[derive(Debug, Args)]
@@ -67,10 +66,10 @@ pub(crate) struct Set {
     retention: Option<TimeSpan>,
     /// Replace or add an uploaded file or directory, and keep the others; can be repeated
     #[arg(long, value_name = "PATH")]
-    upload: Vec<PathBuf>,
+    upload: Vec<LocalPath>,
     /// Like --upload, for data that items only read
     #[arg(long, value_name = "PATH")]
-    share: Vec<PathBuf>,
+    share: Vec<LocalPath>,
 }
 
 impl Retry {
@@ -101,7 +100,9 @@ impl Set {
         if !self.upload.is_empty() || !self.share.is_empty() {
             let (progress, warnings) = (Progress::new(common.format.output), warnings::sink());
             let uplink = MeteredUplink { connection: &connection, progress: &progress };
-            let paths = [&self.upload[..], &self.share];
+            let uploads = to_path_bufs(&self.upload);
+            let shared = to_path_bufs(&self.share);
+            let paths = [&uploads[..], &shared];
             let replace = replace_uploads(&uplink, &status, &mut amendment, "".as_ref(), paths, &warnings);
             progress.transfer("uploaded", Box::pin(replace)).await?;
         }

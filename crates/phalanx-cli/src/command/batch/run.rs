@@ -3,7 +3,8 @@
 use std::ffi::OsString;
 use std::mem::take;
 use std::os::unix::ffi::OsStrExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
@@ -11,7 +12,7 @@ use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, BatchView, CacheSetting};
 use phalanx_operator::staging::definition::Definition;
-use phalanx_operator::staging::directory::{Directory, refuse_url};
+use phalanx_operator::staging::directory::Directory;
 use phalanx_operator::staging::part::Part;
 use phalanx_operator::staging::source::SourceOptions;
 use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
@@ -20,7 +21,6 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::dry_run;
 use super::flags::{
     ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments, read_definition,
 };
@@ -37,8 +37,11 @@ use super::submit::{signalled, submit};
 use super::template::{apply_schedule, set_trial_tick};
 use super::views::quote;
 use super::warnings::{self, Warnings};
+use super::{dry_run, earlier_steps};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
+use crate::local_files::LocalFiles;
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, RawArguments, plural, print, print_json_line};
 use crate::target::Target;
 
@@ -50,7 +53,8 @@ file name, its directory, and its file name without the extension. Without any p
 appended. No shell is involved.
 A batch file is TOML whose keys are these flags, and `command`. Its [steps.NAME] tables form a pipeline: \
 after = [\"STEP\"] waits for a step, whose files are then in {inputs}, and each = \"STEP\" takes its files as items. \
-each-item takes all files of an item together with its values, and each-line takes lines.
+each-item takes all files of an item together with its values, and each-line takes lines. --out saves the final steps in \
+DIR/STEP. With --local, --ssh or --slurm, it keeps the others in DIR/.steps/STEP, unless they are temporary.
 --cache does not notice changes of installed programs, of files that items read by absolute path, or of the \
 network: use a new SALT then. With --local, cached items start in a fresh directory, so upload their scripts.
 With --every, local files are captured once, and every run uses those copies.
@@ -69,7 +73,7 @@ pub(crate) struct Run {
         "command", "open", "columns", "SourceArguments", "ProgramArguments", "SchedulingArguments",
         "ResourceArguments",
     ])]
-    file: Option<PathBuf>,
+    file: Option<LocalPath>,
     /// Set one of the batch file's parameters; can be repeated
     #[arg(long = "param", value_name = "NAME=VALUE", requires = "file", conflicts_with_all = ["command", "ProgramArguments"])]
     params: Vec<String>,
@@ -98,7 +102,7 @@ pub(crate) struct Run {
     dry_run: bool,
     /// Save the files that items write to {out} or {outdir} in this directory
     #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
+    out: Option<LocalPath>,
     /// Print outputs in the order of the items, instead of the order in which they end
     #[arg(short, long, conflicts_with_all = ["detach", "every"])]
     keep_order: bool,
@@ -126,6 +130,13 @@ pub(crate) struct Run {
     scheduling: SchedulingArguments,
     #[command(flatten)]
     schedule: ScheduleArguments,
+}
+
+/// The open directories in which a run saves files.
+#[derive(Default)]
+struct Directories {
+    results: Option<Directory>,
+    earlier_steps: Option<Directory>,
 }
 
 impl Run {
@@ -200,10 +211,13 @@ impl Run {
         self.warnings.strict = form.strict;
         self.schedule.fill(form);
         self.cache.take().into_iter().for_each(|flag| form.override_cache(flag));
-        if self.out.is_none() && !self.detach {
-            self.out = form.local.out.as_ref().map(|out| definition.directory.join(out));
+        if let Some(out) = &form.local.out
+            && self.out.is_none()
+            && !self.detach
+        {
+            let out = LocalPath::new(out.into())?;
+            self.out = Some(LocalPath::unchecked(definition.directory.join(out)));
         }
-        self.out.as_deref().map_or(Ok(()), refuse_url)?;
         if self.schedule.every.is_none() {
             set_trial_tick(&mut definition.form);
         }
@@ -223,11 +237,15 @@ impl Run {
         let store = PlanningStore(self.target.local_files());
         let mut parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
         if let Some(files) = &store.0 {
-            parts
-                .iter()
-                .for_each(|it| files.claims.add_batch(it.id, &it.spec, &it.command, self.out.is_some()));
+            for part in &parts {
+                let is_saved = self.destination(part, &parts).is_some();
+                files.claims.add_batch(part.id, &part.spec, &part.command, is_saved);
+            }
         }
         self.check_out(definition, &parts)?;
+        if self.local && self.out.is_none() && !self.dry_run {
+            earlier_steps::report_discarded(&parts);
+        }
         if schedule.is_some() {
             errln!("phalanx: this is a single run; `phalanx schedule apply` creates the file's schedule");
         }
@@ -241,15 +259,14 @@ impl Run {
         pin_directory(&self.target, &connection, &mut parts).await?;
         let has_directory = parts.iter().any(|part| part.command.directory.is_some());
         let hint = file_hint(&parts, has_directory || self.hosts.slurm || store.0.is_some());
-        let directory = self.out.as_deref().map(Directory::open).transpose()?;
-        let directory = directory.map(|it| it.with_local_files(store.0.map(|files| files as _)));
+        let directories = self.open_directories(&parts, store.0.as_ref())?;
         let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
         if !self.detach {
-            let (directory, hint) = (directory.as_ref(), hint.as_deref());
+            let hint = hint.as_deref();
             let following =
-                Box::pin(self.attach(&connection, (id, &name), form, directory, hint, &mut interrupts));
+                Box::pin(self.attach(&connection, (id, &name), form, &directories, hint, &mut interrupts));
             return match local {
                 Some(local) => local.follow(&connection, id, following).await,
                 None => following.await,
@@ -265,15 +282,42 @@ impl Run {
         })
     }
 
-    /// Checks that the files of the batch, or of the pipeline's final steps, have a destination that holds no input.
+    /// Returns the directory below which the files of a batch or step are saved, if they are.
+    fn destination(&self, part: &Part, parts: &[Part]) -> Option<PathBuf> {
+        let out = self.out.as_deref()?;
+        if is_final(&part.spec, parts.iter().map(|other| &other.spec)) {
+            return Some(out.to_owned());
+        }
+        (self.local && !part.spec.is_temporary()).then(|| earlier_steps::path(out))
+    }
+
+    fn open_directories(
+        &self,
+        parts: &[Part],
+        files: Option<&Arc<LocalFiles>>,
+    ) -> Result<Directories, Failure> {
+        let Some(out) = self.out.as_deref() else { return Ok(Directories::default()) };
+        let open = |path: &Path| {
+            Directory::open(path).map(|it| it.with_local_files(files.map(|files| files.clone() as _)))
+        };
+
+        let mut directories = Directories { results: Some(open(out)?), earlier_steps: None };
+        if self.local && earlier_steps::select(parts).next().is_some() {
+            directories.earlier_steps = Some(open(&earlier_steps::path(out))?);
+        }
+        Ok(directories)
+    }
+
+    /// Checks that the files of the batch, or of the pipeline's saved steps, have a destination that holds no input.
     fn check_out(&self, definition: &Definition, parts: &[Part]) -> Result<(), Failure> {
         let mut last =
             parts.iter().filter(|part| is_final(&part.spec, parts.iter().map(|other| &other.spec)));
         let steps = &definition.form.steps;
         let inputs = steps.values().flat_map(|step| &step.local.each);
         let inputs: Vec<_> = inputs.flat_map(|each| definition.directory.join(each).canonicalize()).collect();
-        for step in last.clone().flat_map(|part| &part.spec.step) {
-            if let Some(path) = self.out.as_ref().map(|out| out.join(&step.name))
+        for part in parts {
+            if let Some(step) = &part.spec.step
+                && let Some(path) = self.destination(part, parts).map(|top| top.join(&step.name))
                 && path.canonicalize().is_ok_and(|path| inputs.iter().any(|input| input.starts_with(&path)))
             {
                 return Err(Failure::usage(format!(
@@ -307,7 +351,7 @@ impl Run {
         connection: &Connection,
         (id, name): (BatchId, &str),
         form: &BatchForm,
-        directory: Option<&Directory>,
+        directories: &Directories,
         hint: Option<&str>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
@@ -317,11 +361,31 @@ impl Run {
             (self.line_buffer && format == Format::Table).then(|| LiveReader::new(connection, id, &progress));
         let reader = Reader::new(connection, id, &progress);
         let upstream = Some(Filter::Failed);
-        let mut reader =
-            Reader { keeps_order: self.keep_order, printer, live, directory, upstream, ..reader };
+        let directory = directories.results.as_ref();
+        let earlier_steps = directories.earlier_steps.as_ref();
+        let mut reader = Reader {
+            keeps_order: self.keep_order,
+            printer,
+            live,
+            directory,
+            earlier_steps,
+            upstream,
+            ..reader
+        };
         let outcome = follow_until_signal(&mut reader, interrupts).await;
         let errors = reader.errors;
         drop(progress);
+
+        // Without a lasting cluster, the files of an interrupted run have no other copy either.
+        if connection.is_local || matches!(outcome, Ok(Ok(_))) {
+            for directory in directory.into_iter().chain(earlier_steps) {
+                directory.sync().await?;
+            }
+        }
+        if let Some((directory, out)) = earlier_steps.zip(self.out.as_deref()) {
+            earlier_steps::report_saved(directory, out);
+        }
+
         let mut saved = directory.zip(self.out.as_deref());
         if let Some((directory, path)) = saved.take_if(|_| form.uses_cache()) {
             report_earlier_files(directory, path, matches!(outcome, Ok(Ok(_))));

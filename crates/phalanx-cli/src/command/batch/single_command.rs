@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::env;
-use std::path::{self, Path, PathBuf};
+use std::path::{self, Path};
 
 use clap::{ArgAction, Args};
 use phalanx::{Entropy, Selector, SystemEntropy};
@@ -31,6 +31,7 @@ use super::views::headline;
 use super::{Common, Warnings};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
+use crate::local_path::LocalPath;
 use crate::output::{Format, RawArguments, print, print_json_line};
 
 /// The exit code of `--wait` if the program has none, as with `phalanx exec`.
@@ -55,7 +56,7 @@ pub(crate) struct Submit {
     wait: bool,
     /// Working directory, under one of the worker's roots [default: the current directory]
     #[arg(long, value_name = "PATH")]
-    cwd: Option<PathBuf>,
+    cwd: Option<LocalPath>,
     /// Run in a fresh directory, without your PATH and HOME, for workers that do not share your file system
     #[arg(long, conflicts_with = "cwd")]
     scratch: bool,

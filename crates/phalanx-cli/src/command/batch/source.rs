@@ -1,9 +1,9 @@
 //! The flags that select a batch's items.
 
-use std::path::PathBuf;
-
 use clap::Args;
 use phalanx_operator::staging::source::SourceOptions;
+
+use crate::local_path::LocalPath;
 
 /// The options that select the items
 #[derive(Debug, Clone, Default, Args)]
@@ -14,7 +14,7 @@ pub(super) struct SourceArguments {
     range: Option<String>,
     /// One item for each regular file below a directory; the file is sent to the worker as {in}
     #[arg(long, value_name = "DIR", group = "source")]
-    each: Option<PathBuf>,
+    each: Option<LocalPath>,
     /// Take only the files of --each that match a pattern, such as '*.{jpg,png}'; can be repeated
     #[arg(long, value_name = "PATTERN", requires = "each")]
     include: Vec<String>,
@@ -29,19 +29,19 @@ pub(super) struct SourceArguments {
     no_copy: bool,
     /// One item for each line of a file, or of standard input with -
     #[arg(long, value_name = "FILE", group = "source")]
-    lines: Option<PathBuf>,
+    lines: Option<LocalPath>,
     /// Lines end with a NUL byte instead of a newline, as `find -print0` writes them
     #[arg(short = '0', long, conflicts_with_all = ["range", "each", "csv", "jsonl"])]
     null: bool,
     /// One item for each row of a CSV file, whose first row names the columns
     #[arg(long, value_name = "FILE", group = "source")]
-    csv: Option<PathBuf>,
+    csv: Option<LocalPath>,
     /// The first row of the CSV file is an item too
     #[arg(long, requires = "csv")]
     no_header: bool,
     /// One item for each line of a JSON Lines file
     #[arg(long, value_name = "FILE", group = "source")]
-    jsonl: Option<PathBuf>,
+    jsonl: Option<LocalPath>,
 }
 
 impl From<SourceArguments> for SourceOptions {
@@ -61,16 +61,16 @@ impl From<SourceArguments> for SourceOptions {
         } = flags;
         Self {
             range,
-            each,
+            each: each.map(Into::into),
             include,
             exclude,
             follow_links,
             no_copy,
-            lines,
+            lines: lines.map(Into::into),
             null,
-            csv,
+            csv: csv.map(Into::into),
             no_header,
-            jsonl,
+            jsonl: jsonl.map(Into::into),
             ..Self::default()
         }
     }

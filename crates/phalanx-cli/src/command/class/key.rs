@@ -3,7 +3,6 @@
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::SystemEntropy;
@@ -12,6 +11,7 @@ use serde_json::json;
 use zeroize::Zeroizing;
 
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, print, print_json};
 
 /// File mode of a private key: accessible to its owner only.
@@ -23,7 +23,7 @@ A worker accepts modules signed with this key if drivers.wasm.signers lists the 
 Example: phalanx class keygen build.key")]
 pub(super) struct Keygen {
     /// File to write the private key to; must not exist yet
-    file: PathBuf,
+    file: LocalPath,
     #[command(flatten)]
     format: FormatArguments,
 }

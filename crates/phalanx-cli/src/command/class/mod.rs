@@ -4,8 +4,6 @@
 mod call;
 mod key;
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
 use phalanx::NodeId;
 use phalanx_drivers::wasm::{Signer, WasmClient};
@@ -16,6 +14,7 @@ use phalanx_operator::api::wasm::{
 
 use crate::credential::SecretText;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, Table, print_table};
 use crate::size::Size;
 use crate::target::Target;
@@ -70,13 +69,13 @@ struct Push {
     /// Name of the module
     module: String,
     /// Path of the WebAssembly file
-    file: PathBuf,
+    file: LocalPath,
     /// Name of the new version
     #[arg(long)]
     version: String,
     /// Private key file created by `class keygen`
     #[arg(long, value_name = "PATH")]
-    key: PathBuf,
+    key: LocalPath,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]

@@ -1,6 +1,6 @@
 //! `phalanx data get`: downloads objects.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
@@ -10,6 +10,7 @@ use phalanx_operator::api::data::{DataPath, ObjectView};
 use super::connect;
 use crate::command::progress::Bars;
 use crate::exit::{Exit, Failure};
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, RawArguments, RawOutput, print_json};
 use crate::size::Size;
 use crate::target::Target;
@@ -29,7 +30,7 @@ pub(super) struct Get {
     #[arg(value_name = "SET/NAME")]
     place: DataPath,
     /// Destination file or directory; omit it or use - for standard output
-    file: Option<PathBuf>,
+    file: Option<LocalPath>,
     /// Download every object under a directory
     #[arg(short, long, requires = "file")]
     recursive: bool,
@@ -52,7 +53,7 @@ impl Get {
             Some(directory) if self.recursive => self.download_all(&set, directory).await,
             Some(file) => {
                 let name = self.place.path.rsplit('/').next().unwrap_or_default();
-                let file = if file.is_dir() { file.join(name) } else { file.clone() };
+                let file = if file.is_dir() { file.join(name) } else { file.to_path_buf() };
                 let bars = Bars::new(self.format.output);
                 let bar = bars.bar(&self.place.path);
                 let progress_bar = bar.clone();

@@ -12,6 +12,7 @@ use tokio::io::AsyncReadExt;
 use super::connect;
 use crate::command::progress::Bars;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, print_json};
 use crate::size::Size;
 use crate::target::Target;
@@ -39,7 +40,7 @@ pub(super) struct Put {
     #[arg(value_name = "SET/NAME")]
     place: DataPath,
     /// File to upload, or - to read from standard input
-    file: PathBuf,
+    file: LocalPath,
     /// Upload a directory recursively, following symbolic links
     #[arg(short, long)]
     recursive: bool,
@@ -70,7 +71,7 @@ impl Put {
                 )));
             }
             (true, true) => self.walk()?,
-            (false, _) => vec![(self.place.object(&name(&self.file)?), self.file.clone())],
+            (false, _) => vec![(self.place.object(&name(&self.file)?), self.file.to_path_buf())],
         };
         let bars = Bars::new(self.format.output);
         let (small, large) = files.into_iter().partition(|(_, path)| is_small(path));
@@ -105,7 +106,7 @@ impl Put {
             |path: &Path, error: std::io::Error| Failure::failed(format!("{}: {error}", path.display()));
         let (prefix, mut files) = (self.place.prefix(), Vec::new());
         // Each directory is paired with the canonical paths of its ancestors, to detect symbolic link cycles.
-        let mut directories = vec![(self.file.clone(), Vec::<PathBuf>::new())];
+        let mut directories = vec![(self.file.to_path_buf(), Vec::<PathBuf>::new())];
         while let Some((directory, mut ancestors)) = directories.pop() {
             let real = directory.canonicalize().map_err(|error| failed(&directory, error))?;
             if ancestors.iter().any(|ancestor| ancestor.starts_with(&real)) {

@@ -8,7 +8,6 @@ mod tar;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
 
 use clap::Args;
 use phalanx::{MetricsFormat, SystemWallClock, WallClock};
@@ -21,6 +20,7 @@ use serde_json::{Value, json};
 
 use super::events::newest;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{json_text, print};
 use crate::target::Target;
 use tar::Archive;
@@ -66,7 +66,7 @@ const EVENT_KEYS: &[&str] = &[
 pub(crate) struct Arguments {
     /// File to write the archive to; must not exist yet
     #[arg(value_name = "FILE", default_value = "phalanx-debug.tar")]
-    file: PathBuf,
+    file: LocalPath,
     #[command(flatten)]
     target: Target,
 }

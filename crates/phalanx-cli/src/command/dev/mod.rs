@@ -6,7 +6,6 @@ mod nodes;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, IsTerminal};
 use std::os::unix::fs::DirBuilderExt;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, value_parser};
@@ -25,6 +24,7 @@ use crate::agent::{current_directory, docker_socket};
 use crate::config::{Settings, Source};
 use crate::dev_sockets::{CLUSTER, DevSockets, POLL_INTERVAL, START_TIMEOUT, is_private};
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{escape, print};
 use crate::target::{Target, other_clusters};
 
@@ -52,7 +52,7 @@ pub(crate) struct Arguments {
     controls: Option<u8>,
     /// Directory for the cluster's state and logs [default: ~/.local/state/phalanx/dev]
     #[arg(long, value_name = "PATH")]
-    data_dir: Option<PathBuf>,
+    data_dir: Option<LocalPath>,
     /// Delete the cluster's batches, jobs and stored data first
     #[arg(long)]
     fresh: bool,
@@ -79,13 +79,13 @@ impl Arguments {
 
     /// Returns the configuration of the node that `phalanx dev` has started this process for.
     pub(crate) fn node(self) -> Result<(Settings, Source), Failure> {
-        let data = DataDirectory::new(self.data_dir)?;
+        let data = DataDirectory::new(self.data_dir.map(Into::into))?;
         nodes::configure(&self.node.unwrap_or_default(), &data, self.parent.unwrap_or_default())
     }
 
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let sockets = DevSockets::for_current_user();
-        let data = DataDirectory::new(self.data_dir.clone());
+        let data = DataDirectory::new(self.data_dir.clone().map(Into::into));
         // A running cluster may have another XDG_RUNTIME_DIR. Look for it before this process takes its own lock.
         let last_sockets = data.as_ref().ok().and_then(DataDirectory::owner).map(|(_, sockets)| sockets);
         let running =

@@ -1,7 +1,5 @@
 //! `phalanx docker images`, `pull` and `load`: manage the images on a worker.
 
-use std::path::PathBuf;
-
 use bytes::{Bytes, BytesMut};
 use clap::Args;
 use futures_util::{Stream, stream};
@@ -15,6 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, stdin};
 
 use super::list::short;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, Table, print, print_json, print_table};
 use crate::size::Size;
 use crate::target::Target;
@@ -57,7 +56,7 @@ pub(super) struct Load {
     /// Name of the worker
     node: NodeId,
     /// Archive created by `docker save`, or - to read from standard input
-    file: PathBuf,
+    file: LocalPath,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -32,6 +32,7 @@ use crate::config::{self, ConfigArguments, Layers, Settings, Source};
 use crate::credential::{self, SecretText};
 use crate::exit::Failure;
 use crate::installation::Installation;
+use crate::local_path::LocalPath;
 use crate::output::print;
 use creation::Creation;
 use file::{PRIVATE, PUBLIC, StagedFile, cannot_write, create_directory, create_once, remove_leftovers};
@@ -89,7 +90,7 @@ pub(crate) struct Arguments {
     peer: Vec<Address>,
     /// File with the secret of the cluster, or - for standard input [default: generate a secret]
     #[arg(long, value_name = "PATH")]
-    secret_file: Option<PathBuf>,
+    secret_file: Option<LocalPath>,
 }
 
 impl Arguments {
@@ -138,7 +139,10 @@ impl Arguments {
             }
             std::future::pending().await
         };
-        let arguments = ConfigArguments { config: Some(paths.config), flags: config::Flags::default() };
+        let arguments = ConfigArguments {
+            config: Some(LocalPath::unchecked(paths.config)),
+            flags: config::Flags::default(),
+        };
         let (settings, source) = Source::read(arguments)?;
         tokio::select! {
             biased;

@@ -2,11 +2,11 @@
 
 use std::fs::{self, File};
 use std::io::{ErrorKind, Write};
-use std::path::PathBuf;
 
 use clap::Args;
 
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::print;
 
 const EXAMPLE: &str = include_str!("example.toml");
@@ -16,7 +16,7 @@ const EXAMPLE: &str = include_str!("example.toml");
 pub(crate) struct Init {
     /// File to create, or - to write to standard output; an existing file is never overwritten
     #[arg(default_value = "job.toml")]
-    file: PathBuf,
+    file: LocalPath,
 }
 
 impl Init {

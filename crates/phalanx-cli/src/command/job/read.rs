@@ -2,7 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use bytes::Bytes;
 use clap::Args;
@@ -12,16 +12,17 @@ use phalanx_operator::forms::job_warnings;
 
 use super::artifact::{LocalArtifact, resolve};
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 
 /// The job file of a command, given with or without `-f`
 #[derive(Debug, Args)]
 pub(super) struct FileArgument {
     /// Job file, or - to read from standard input
     #[arg(required_unless_present = "flag")]
-    file: Option<PathBuf>,
+    file: Option<LocalPath>,
     /// Job file, as an alternative to the argument
     #[arg(short = 'f', long = "file", value_name = "FILE", conflicts_with = "file")]
-    flag: Option<PathBuf>,
+    flag: Option<LocalPath>,
 }
 
 impl FileArgument {

@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::ApiOperation;
@@ -12,6 +11,7 @@ use phalanx_operator::api::mqtt::{
 };
 
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
 use crate::target::Target;
@@ -47,7 +47,7 @@ pub(super) struct List {
 #[derive(Debug, Args)]
 pub(crate) struct Import {
     /// The file to import, or - for standard input
-    file: PathBuf,
+    file: LocalPath,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]

@@ -2,8 +2,6 @@
 
 mod views;
 
-use std::path::PathBuf;
-
 use clap::{Args, Subcommand};
 use phalanx_operator::api::schedules::{
     DescribeSchedule, ListSchedules, PauseSchedule, RemoveSchedule, ResumeSchedule, RunSchedule,
@@ -13,6 +11,7 @@ use super::batch::{ScheduleArguments, Warnings, apply_schedule, read_definition}
 use super::common::Common;
 use crate::compat::remote_failure;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{escape, print, print_table};
 
 #[derive(Debug, Subcommand)]
@@ -42,7 +41,7 @@ update them. The schedule runs with the permissions of the operator who last app
 Example: phalanx schedule apply nightly.toml")]
 pub(crate) struct Apply {
     /// Batch file, or - to read from standard input
-    file: PathBuf,
+    file: LocalPath,
     /// Set one of the file's parameters; can be repeated
     #[arg(long = "param", value_name = "NAME=VALUE")]
     params: Vec<String>,

@@ -13,6 +13,7 @@ use tokio::time::timeout;
 
 use crate::credential::SecretText;
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{plural, print};
 use crate::target::Target;
 use file::SecretsFile;
@@ -27,17 +28,17 @@ pub(crate) enum Command {
         /// Derive the worker credential, which cannot run a control node, from the secret in this file, or -
         /// for standard input
         #[arg(long, value_name = "FILE")]
-        worker: Option<PathBuf>,
+        worker: Option<LocalPath>,
     },
     /// Start a rotation: add a new secret to the file, and keep the current one valid
     Rotate {
         /// File that contains the cluster's secret
-        file: PathBuf,
+        file: LocalPath,
     },
     /// Finish a rotation: remove the old secret from the file
     Retire {
         /// File that contains the cluster's secret
-        file: PathBuf,
+        file: LocalPath,
         /// Only list the credentials that would stop working, and leave the file unchanged
         #[arg(long)]
         dry_run: bool,
@@ -49,9 +50,9 @@ pub(crate) enum Command {
 impl Command {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Generate { worker } => generate(worker),
-            Self::Rotate { file } => rotate(file),
-            Self::Retire { file, dry_run, target } => retire(file, dry_run, &target).await,
+            Self::Generate { worker } => generate(worker.map(Into::into)),
+            Self::Rotate { file } => rotate(file.into()),
+            Self::Retire { file, dry_run, target } => retire(file.into(), dry_run, &target).await,
         }
     }
 }

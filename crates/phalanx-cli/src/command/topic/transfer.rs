@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,6 +16,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::{Map, Value, json};
 
 use crate::exit::Failure;
+use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, json_line, plural, print, print_json_lines_while_read};
 use crate::target::Target;
 
@@ -77,7 +77,7 @@ is invalid. Each message replaces its topic's retained message, and current subs
 messages, and those that mosquitto did not mark as retained, are skipped.")]
 pub(super) struct Import {
     /// File with one message per line, or - for standard input
-    file: PathBuf,
+    file: LocalPath,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]

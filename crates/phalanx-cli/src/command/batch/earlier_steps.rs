@@ -1,0 +1,47 @@
+//! The files of a pipeline's earlier steps, which a run without a lasting cluster keeps in `DIR/.steps`.
+
+use std::path::{Path, PathBuf};
+
+use phalanx_batch::internal::Spec;
+use phalanx_operator::staging::directory::{Directory, REPLACED, Totals};
+use phalanx_operator::staging::part::Part;
+
+use super::follow::is_final;
+use super::views::quote;
+use crate::output::plural;
+use crate::size::Size;
+
+/// Returns the directory of the earlier steps below the output directory `out`.
+pub(super) fn path(out: &Path) -> PathBuf {
+    out.join(".steps")
+}
+
+/// Returns the steps that are neither final nor temporary.
+pub(super) fn select(parts: &[Part]) -> impl Iterator<Item = &Part> {
+    let is_earlier = |spec: &Spec| !is_final(spec, parts.iter().map(|other| &other.spec));
+    parts.iter().filter(move |part| is_earlier(&part.spec) && !part.spec.is_temporary())
+}
+
+/// Names the steps whose files a run without an output directory discards.
+pub(super) fn report_discarded(parts: &[Part]) {
+    let writers = select(parts).filter(|part| part.command.writes_files());
+    for step in writers.flat_map(|part| &part.spec.step) {
+        errln!(
+            "phalanx: the files of step {} are not kept: add --out DIR to save them, or set `temporary = true`",
+            step.name
+        );
+    }
+}
+
+/// Reports what was saved. Replaced files are no warning here, because they are not the run's results.
+pub(super) fn report_saved(directory: &Directory, out: &Path) {
+    let Totals { files, bytes, replaced, .. } = directory.totals.get();
+    let show = |path: PathBuf| quote(path.as_os_str().as_encoded_bytes());
+    if files > 0 {
+        errln!("kept {} ({}) of earlier steps in {}", plural(files, "file"), Size(bytes), show(path(out)));
+    }
+    if replaced > 0 {
+        let kept = show(path(out).join(REPLACED));
+        errln!("earlier steps replaced {}, now in {kept}", plural(replaced, "different file"));
+    }
+}
