@@ -69,6 +69,24 @@ fn attempt_of_a_stopped_or_killed_worker_is_reported() {
 }
 
 #[test]
+fn start_of_the_next_attempt_is_marked_after_a_lost_worker() {
+    let env = TestEnv::new();
+    let mut cluster = Cluster::start(&env);
+    let command = ["sh", "-c", "echo first; exec sleep 600"];
+    batch(&env, "run --name a --detach --range 1..1 --lost-after 3s", &command).exits_with(0);
+    let mut running = follow(&env, "batch logs a --follow", &[]);
+
+    cluster.worker.signal(Signal::KILL);
+    cluster.worker.wait();
+    let _successor = start_worker(&env, "worker-2", &cluster.listen);
+    running.child().stdout.as_mut().unwrap().read_exact(&mut [0; 6]).unwrap();
+
+    running.signal(Signal::TERM);
+    let notes = running.wait().err;
+    assert!(notes.contains("on worker-2 starts here") || notes.contains("was discarded"), "{notes}");
+}
+
+#[test]
 fn last_attempt_is_not_reported() {
     let env = TestEnv::new();
     let _cluster = Cluster::start(&env);

@@ -245,8 +245,13 @@ impl<'a> LiveReader<'a> {
         let (at, end) = (stream as usize, if self.is_unbuffered { piece.len() } else { lines });
         it.fetched[at] = it.printed[at] + piece.len() as u64;
         it.printed[at] += end as u64;
-        if end > 0 {
-            self.attempts.insert(key.0, &key.2, it.live);
+
+        // A lost worker may still return with the result, so the earlier attempt is not known to be discarded yet.
+        let (index, attempt, worker) = key;
+        if end > 0 && self.attempts.insert(*index, worker, it.live) {
+            let note = format!("item {} runs again: attempt {attempt} on {worker} starts here", index + 1);
+            printer.end(Stream::Err, self.progress)?;
+            printer.note(&note, self.progress)?;
         }
 
         match (piece.len(), end) {

@@ -26,11 +26,14 @@ pub(super) struct PrintedAttempts {
 }
 
 impl PrintedAttempts {
-    pub(super) fn insert(&mut self, index: u64, worker: &NodeId, live: LiveAttempt) {
+    /// Records that an attempt prints. Returns whether it is new, and follows another one that is still undecided.
+    pub(super) fn insert(&mut self, index: u64, worker: &NodeId, live: LiveAttempt) -> bool {
         let attempts = self.undecided.entry(index).or_default();
-        if !attempts.iter().any(|it| it.is(worker, &live)) {
-            attempts.push(PrintedAttempt { index, worker: worker.clone(), live });
+        if attempts.iter().any(|it| it.is(worker, &live)) {
+            return false;
         }
+        attempts.push(PrintedAttempt { index, worker: worker.clone(), live });
+        attempts.len() > 1
     }
 
     /// Records that an attempt is being repeated.
