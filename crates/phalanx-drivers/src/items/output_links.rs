@@ -38,7 +38,9 @@ impl LinkError {
     fn at(self, link: &Path) -> ItemFailure {
         let reason = match self {
             Self::Dangling => "whose target is not in out/: remove it, or copy with `cp -rL`",
-            Self::Outside => "that is absolute or leaves out/: copy its target, for example with `cp -rL`",
+            Self::Outside => {
+                "that is absolute or leaves out/: use `ln -sr` within out/, or copy with `cp -rL`"
+            }
             Self::Loop => "that forms a loop: remove it",
             Self::TooMany => {
                 let message = "out/ has too many directories and symbolic links: pack them into an archive";
