@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, OnceLock};
 
 use clap::Args;
-use phalanx::{Address, Boot, ClusterId, Credential, Login, TraceParent};
+use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, TraceParent};
 use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
 use phalanx_operator::{AskError, Calls, Client, ConnectError, FailureKind, Part, default_socket};
 
@@ -81,6 +81,21 @@ impl Target {
     /// Returns the same target for a command that a worker can serve, which must not fall back to a login.
     pub(crate) fn local(&self) -> Self {
         Self { accepts_worker: true, ..self.clone() }
+    }
+
+    /// Returns the same target, but keeps a login from connecting to the control node `avoided` if there are others.
+    pub(crate) async fn avoiding(&self, avoided: &NodeId) -> Result<Self, Failure> {
+        let status = self.connect().await?.status().await?;
+        let mut target = self.clone();
+        if let Part::Control(control) = status.part
+            && self.login.get().is_some()
+            && self.address.is_empty()
+            && status.node.node == *avoided
+        {
+            let others = control.members.into_iter().filter(|member| member.node.node != *avoided);
+            target.address = others.flat_map(|member| member.addresses).collect();
+        }
+        Ok(target)
     }
 
     /// Makes all connections go to a cluster inside this process.

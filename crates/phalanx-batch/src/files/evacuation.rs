@@ -20,8 +20,8 @@ use super::server::{Reply, Request};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::removal_model::CopyProgress;
 
-/// The approximate size of the chunks that are copied between two progress reports.
-const STEP_BYTES: u64 = 4 << 20;
+/// The duration to which the size of a step adapts, so that progress is visible on a slow link.
+const STEP_DURATION: Duration = Duration::from_secs(2);
 
 /// How long one step is retried. The failure detector reports a dead node well within this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
@@ -42,6 +42,8 @@ pub(crate) struct Evacuation<'a> {
     progress: &'a watch::Sender<CopyProgress>,
     /// The targets that have not responded. Later steps skip them for as long as the other targets suffice.
     unresponsive: BTreeMap<NodeId, Failure>,
+    /// The number of chunks in the next step.
+    step_chunks: usize,
 }
 
 impl Files {
@@ -66,7 +68,7 @@ impl<'a> Evacuation<'a> {
         leaving: &'a NodeId,
         progress: &'a watch::Sender<CopyProgress>,
     ) -> Self {
-        Self { replicas, leaving, progress, unresponsive: BTreeMap::new() }
+        Self { replicas, leaving, progress, unresponsive: BTreeMap::new(), step_chunks: 1 }
     }
 
     /// Copies every chunk of `sources` to its three remaining replicas. Fails if a chunk ends up with fewer copies than
@@ -102,24 +104,29 @@ impl<'a> Evacuation<'a> {
 
     async fn copy_replica(&mut self, replica: &Replica) -> Result<(), BatchError> {
         let mean_bytes = replica.usage.bytes / replica.usage.chunks.max(1);
-        let step_chunks = ((STEP_BYTES / mean_bytes.max(1)) as usize).clamp(1, REPAIRS_IN_FLIGHT);
 
         let mut after = None;
         loop {
             let request = Request::List(replica.holder, after);
-            let Reply::Hashes(page) = self.query(&replica.node, &request).await? else {
+            let Reply::Hashes(mut page) = self.query(&replica.node, &request).await? else {
                 return Err(unreadable(&replica.node, Failure::invalid_reply()));
             };
             let Some(last) = page.last() else { return Ok(()) };
             after = Some(*last);
 
             // Background repair may be sending the same page from its start, so begin at the other end.
-            for hashes in page.rchunks(step_chunks) {
+            while !page.is_empty() {
+                let hashes = page.split_off(page.len().saturating_sub(self.step_chunks));
                 let started = Instant::now();
-                while let Err(error) = self.copy_step(replica, hashes).await {
+                while let Err(error) = self.copy_step(replica, &hashes).await {
                     self.unresponsive.clear();
                     self.back_off(&replica.node, started, error).await?;
                 }
+
+                self.step_chunks = match started.elapsed() < STEP_DURATION {
+                    true => REPAIRS_IN_FLIGHT.min(2 * self.step_chunks),
+                    false => self.step_chunks.div_ceil(2),
+                };
                 self.progress.send_modify(|progress| progress.advance(mean_bytes * hashes.len() as u64));
             }
         }

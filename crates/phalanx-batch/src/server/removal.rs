@@ -97,6 +97,7 @@ impl Removals {
         node: &NodeId,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<(), BatchError> {
+        tracing::info!(%node, "copying the files of a control node, in order to remove it");
         self.files.evacuation(node, progress).copy_from(std::slice::from_ref(node)).await?;
 
         // Small results are in the cluster state, and a leader may be the only node that has all of it.

@@ -9,6 +9,7 @@ use phalanx_operator::REQUEST_BYTES_MAX;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::cluster::{Broadcast, JoinCluster, JoinOutcome, LeaveCluster, RemoveControlNode};
 
+use super::interrupts::{Interrupts, signalled};
 use crate::exit::{Exit, Failure};
 use crate::output::{FormatArguments, Table, print_table};
 use crate::target::Target;
@@ -78,7 +79,17 @@ pub(crate) struct Remove {
 
 impl Remove {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        self.format.done(&self.target.invoke(RemoveControlNode { name: Text(self.node) }).await?)
+        let node = self.node;
+        let cx = self.target.avoiding(&node).await?.context().await?;
+
+        let mut interrupts = Interrupts::listen()?;
+        tokio::select! {
+            biased;
+            removed = cx.invoke(RemoveControlNode { name: Text(node.clone()) }) => self.format.done(&removed?),
+            signal = interrupts.next() => Err(signalled(signal, &format!(
+                "the removal of {node} continues in the cluster; keep its data until `phalanx remove {node}` succeeds"
+            ))),
+        }
     }
 }
 

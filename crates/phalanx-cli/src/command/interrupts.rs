@@ -5,7 +5,7 @@ use std::task::Poll;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::Failure;
+use crate::exit::{Exit, Failure};
 use crate::ignored_signals::is_ignored;
 
 /// Handlers for SIGINT, SIGTERM, SIGQUIT and SIGHUP. Once they are installed, those signals no longer terminate
@@ -31,4 +31,9 @@ impl Interrupts {
         })
         .await
     }
+}
+
+/// Returns a failure with the exit code that a shell reports for a signal.
+pub(crate) fn signalled(signal: i32, message: &str) -> Failure {
+    Failure::new(Exit::Program(128 + (signal & 0x7f) as u8), message)
 }

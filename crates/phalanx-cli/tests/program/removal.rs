@@ -28,6 +28,12 @@ fn start_with_results(env: &TestEnv) -> Agent {
 fn join(env: &TestEnv, name: &str, peer: &Agent) -> Agent {
     let node = env.agent(name, &["--discover", &peer.listen()]);
     cli(&node, "status --writable --wait 1m").exits_with(0);
+    for agent in [peer, &node] {
+        eventually("both nodes are active members", || {
+            let members = agent.status()["members"].take();
+            members.as_array().unwrap().iter().filter(|it| it["state"] == "active").count() == 2
+        });
+    }
     node
 }
 
@@ -48,6 +54,21 @@ fn running_node_hands_over_its_files() {
     let removed = cli(&new, "remove c1 -o json").exits_with(0);
     assert_eq!(removed.json(), json!({"node": "c1", "removed": true}));
     assert!(removed.err.contains("other control nodes have its files"), "{}", removed.err);
+    assert_eq!(cli(&new, "state -o json").json()["leader"], "c2");
+    old.wait();
+    assert_has_results(&env, &new);
+}
+
+#[test]
+fn login_removes_the_node_that_it_connects_to() {
+    let env = TestEnv::new();
+    let mut old = start_with_results(&env);
+    cli(&old, "state strict").exits_with(0);
+    cli(&old, "invite operator ada --role admin --out invitation").exits_with(0);
+    env.run(&["login", "invitation"]).exits_with(0);
+    let new = join(&env, "c2", &old);
+
+    env.run(&["remove", "c1"]).exits_with(0);
     old.wait();
     assert_has_results(&env, &new);
 }

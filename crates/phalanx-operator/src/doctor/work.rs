@@ -143,7 +143,8 @@ pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
         let description = format!("Files of batches {problem}, as reported by {}.", name_list(&nodes));
         (!nodes.is_empty()).then(|| Finding::new(code, nodes, description, remedy))
     };
-    let lost = "If a forgotten storage worker is back, run `phalanx node store NODE`. If a backup has the files, \
+    let lost = "If a removed control node still has its data, start it, and run `phalanx remove NODE` again. \
+         If a forgotten storage worker is back, run `phalanx node store NODE`. If a backup has the files, \
          run `phalanx backup restore`, which also resets the state. Otherwise remove each batch \
          for which `phalanx batch describe` shows the loss, and submit it again.";
     let unavailable = "Start the missing control nodes and storage workers.";

@@ -125,7 +125,9 @@ impl Service {
                 "a node cannot remove itself; run `phalanx remove {node}` on another control node, or select \
                  one with --address"
             )),
-            RemoveFailed::Refused(RemoveError::Unknown { .. }) => ApiError::new(Code::NotFound, error),
+            RemoveFailed::Refused(RemoveError::Unknown { .. }) => {
+                ApiError::new(Code::NotFound, format!("{error}, or use `phalanx node forget` for a worker"))
+            }
             _ => ApiError::failed(error),
         };
         let not_copied = |error| {

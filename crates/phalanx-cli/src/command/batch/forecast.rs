@@ -12,8 +12,8 @@ use serde_json::json;
 
 use super::connection::{Connection, unexpected};
 use super::dry_run::print_item;
-use super::submit::{signalled, submit};
-use crate::command::interrupts::Interrupts;
+use super::submit::submit;
+use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::Failure;
 use crate::local_files::LocalFiles;
 use crate::output::{Format, plural, print_json_while_read, print_while_read};

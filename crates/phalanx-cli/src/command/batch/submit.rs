@@ -15,14 +15,9 @@ use super::connection::Connection;
 use super::mistakes::file_hint;
 use super::progress::Progress;
 use super::warnings;
-use crate::command::interrupts::Interrupts;
-use crate::exit::{Exit, Failure};
+use crate::command::interrupts::{Interrupts, signalled};
+use crate::exit::Failure;
 use crate::output::{Format, plural};
-
-/// Returns a failure with the exit code that a shell reports for a signal.
-pub(super) fn signalled(signal: i32, message: &str) -> Failure {
-    Failure::new(Exit::Program(128 + (signal & 0x7f) as u8), message)
-}
 
 /// Stores the batch or pipeline `id`, applies `start`, and returns the number of items. No item runs unless all
 /// of them are stored. After a failure or a signal, removes what was submitted.

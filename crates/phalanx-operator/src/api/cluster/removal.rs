@@ -3,8 +3,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use phalanx::NodeId;
 use phalanx::OperatorRole::Admin;
+use phalanx::{Control, NodeId};
 use phalanx_batch::internal::{CopyProgress, FileLosses, Handover};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -16,6 +16,9 @@ use crate::api::{ApiOperation, Context, Notice, Spec, Text};
 use crate::forms::{ApiError, Size};
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long the command waits for the successor of a removed leader.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of names in a warning. The response has all of them.
 const NAMES_MAX: usize = 100;
@@ -57,7 +60,10 @@ impl ApiOperation for RemoveControlNode {
 
         let progress = watch::Sender::default();
         let removal = Box::pin(service.remove(&node, &progress));
-        match with_progress(cx, &format!("copying the files of {node}"), &progress, removal).await? {
+        let handover = with_progress(cx, &format!("copying the files of {node}"), &progress, removal).await?;
+        wait_for_leader(cx.control()?, &node).await;
+
+        match handover {
             Handover::Complete => {
                 let done = *progress.borrow();
                 if done.total_bytes > 0 {
@@ -70,6 +76,16 @@ impl ApiOperation for RemoveControlNode {
         }
         Ok(removed)
     }
+}
+
+/// Waits briefly until a remaining node leads the cluster state, so that the operator's next command succeeds.
+async fn wait_for_leader(control: &Control, removed: &NodeId) {
+    if control.consensus().group().is_none() {
+        return;
+    }
+    let mut status = control.consensus().status_changes();
+    let elected = status.wait_for(|now| now.leader.as_ref().is_some_and(|leader| leader != removed));
+    drop(timeout(ELECTION_TIMEOUT, elected).await);
 }
 
 /// Replaces the copies of a node that was down, and adds what is lost or doubtful to `removed`.
