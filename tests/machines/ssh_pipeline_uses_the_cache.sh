@@ -19,6 +19,7 @@ run() { as_tester timeout 120 phalanx batch run --ssh @hosts.txt --cache -f step
 for runs in 3 4; do
     run --out out$runs || fail "the pipeline"
     cat in/* | cmp - out$runs/join/all || fail "the output differs"
+    diff -r in out$runs/.steps/copy || fail "the files of the earlier step differ"
     [ "$(wc -l < runs)" = $runs ] || fail "cached items ran again"
     echo changed >> in/2
 done

@@ -30,7 +30,7 @@ fn local_pipeline_keeps_earlier_steps_unless_they_are_temporary() {
         assert!(done.err.contains("kept 4 files") && done.err.contains("out/.steps"), "{}", done.err);
         assert!(read(&env, "out/.steps/make/2") == numbers);
         assert_eq!(read(&env, "out/.steps/head/1"), "1\n");
-        assert_eq!(fs::read_dir(env.path("out/.steps")).unwrap().count(), 2);
+        assert!(!env.path("out/.steps/scratch").exists() && !env.path("out/.steps/join").exists());
         fs::remove_dir_all(env.path("out")).unwrap();
     }
     let unsaved = run(&env, "batch run --local --strict -f steps.toml").exits_with(0);
@@ -47,6 +47,14 @@ fn failed_local_pipeline_keeps_finished_items() {
     assert_eq!(run(&env, "batch run --local -f steps.toml --out out").exits_with(1).out, "item 2\n");
     assert_eq!(read(&env, "out/.steps/make/1"), "item 1\n");
     assert!(!env.path("out/.steps/make/2").exists());
+
+    // A later command sees only the results, and a directory of that name that the user has made.
+    fs::create_dir_all(env.path("out/own/.steps")).unwrap();
+    env.write("out/own/.steps/a", "").unwrap();
+    assert_eq!(run(&env, "batch run --local --each out -- echo {}").out, "own/.steps/a\n");
+    fs::rename(env.path("out"), env.path("done")).unwrap();
+    let uploaded = run(&env, "batch run --local --upload done -- find {} -type f ::: done").exits_with(0);
+    assert_eq!(uploaded.out, "done/own/.steps/a\n");
 }
 
 #[test]

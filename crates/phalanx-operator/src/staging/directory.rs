@@ -25,6 +25,17 @@ use super::error::{invalid, storage_error};
 /// The subdirectory that keeps the files that results have replaced.
 pub const REPLACED: &str = ".replaced";
 
+/// The subdirectory that keeps the files of a pipeline's earlier steps.
+pub const STEPS: &str = ".steps";
+
+/// The empty directory in [`STEPS`] that distinguishes it from a user's own directory of that name.
+pub const STEPS_MARKER: &str = ".phalanx";
+
+/// Returns whether a directory holds files that a run has kept beside its results. Inputs and uploads skip those.
+pub(super) fn is_kept_aside(directory: &Path) -> bool {
+    directory.ends_with(REPLACED) || directory.ends_with(STEPS) && directory.join(STEPS_MARKER).is_dir()
+}
+
 /// Refuses a URL, which would otherwise name a local directory such as `s3:`.
 pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
     let text = path.to_string_lossy();

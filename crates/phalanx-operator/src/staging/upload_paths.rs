@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
-use super::directory::REPLACED;
+use super::directory::is_kept_aside;
 use super::error::unreadable;
 
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
@@ -37,7 +37,7 @@ impl Root {
     }
 
     fn skips(&self, directory: &Path) -> bool {
-        directory.ends_with(REPLACED) || self.output.is_some() && directory.canonicalize().ok() == self.output
+        is_kept_aside(directory) || self.output.is_some() && directory.canonicalize().ok() == self.output
     }
 }
 

@@ -3,7 +3,7 @@
 use std::fs::{self, FileType};
 use std::path::{Path, PathBuf};
 
-use super::directory::REPLACED;
+use super::directory::is_kept_aside;
 use super::error::unreadable;
 use super::pattern::Patterns;
 use super::warnings::WarningSink;
@@ -81,7 +81,7 @@ impl Walk {
             return Ok(Some(path));
         } else if !kind.is_dir() {
             self.special.get_or_insert((path, 0)).1 += 1;
-        } else if !path.ends_with(REPLACED) {
+        } else if !is_kept_aside(&self.root.join(&path)) {
             self.enter(&path)?;
         }
         Ok(None)

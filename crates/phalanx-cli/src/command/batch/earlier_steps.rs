@@ -3,17 +3,29 @@
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::internal::Spec;
-use phalanx_operator::staging::directory::{Directory, REPLACED, Totals};
+use phalanx_operator::staging::directory::{Directory, REPLACED, STEPS, STEPS_MARKER, Totals};
 use phalanx_operator::staging::part::Part;
 
 use super::follow::is_final;
 use super::views::quote;
+use crate::exit::Failure;
 use crate::output::plural;
 use crate::size::Size;
 
 /// Returns the directory of the earlier steps below the output directory `out`.
 pub(super) fn path(out: &Path) -> PathBuf {
-    out.join(".steps")
+    out.join(STEPS)
+}
+
+/// Creates that directory, and returns its path.
+pub(super) fn create(out: &Path) -> Result<PathBuf, Failure> {
+    let path = path(out);
+    match std::fs::create_dir_all(path.join(STEPS_MARKER)) {
+        Ok(()) => Ok(path),
+        Err(error) => {
+            Err(Failure::usage(format!("cannot write to the directory {}: {error}", path.display())))
+        }
+    }
 }
 
 /// Returns the steps that are neither final nor temporary.

@@ -303,7 +303,7 @@ impl Run {
 
         let mut directories = Directories { results: Some(open(out)?), earlier_steps: None };
         if self.local && earlier_steps::select(parts).next().is_some() {
-            directories.earlier_steps = Some(open(&earlier_steps::path(out))?);
+            directories.earlier_steps = Some(open(&earlier_steps::create(out)?)?);
         }
         Ok(directories)
     }
