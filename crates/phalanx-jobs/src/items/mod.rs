@@ -3,6 +3,7 @@
 pub mod artifact;
 mod command;
 mod content;
+mod file_name;
 mod launcher;
 mod layout;
 mod outputs;
@@ -28,6 +29,7 @@ pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
 };
+pub use file_name::file_name_key;
 pub use launcher::{ItemRun, Launcher};
 pub use layout::{Feed, FileList, ItemLayout};
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};

@@ -15,7 +15,7 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use phalanx::{BatchError, Entropy, SystemEntropy};
 use phalanx_batch::internal::ItemResult;
-use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile};
+use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile, file_name_key};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
@@ -84,11 +84,19 @@ pub struct Directory {
     path: PathBuf,
     root: OwnedFd,
     local_files: Option<Arc<dyn LocalOutputs>>,
-    /// The index of the item to which each path belongs. Paths are hashed, because there may be millions.
-    owners: RefCell<BTreeMap<[u8; 16], u64>>,
+    ignores_case: bool,
+    /// The item to which each path belongs. Paths are hashed, because there may be millions.
+    owners: RefCell<BTreeMap<[u8; 16], Owner>>,
     /// A directory on each device that has received files since the last sync. A subdirectory may be a mount point.
     unsynced: RefCell<BTreeMap<u64, File>>,
     pub totals: Cell<Totals>,
+}
+
+#[derive(Clone, Copy)]
+struct Owner {
+    index: u64,
+    /// A hash of the path as the item has written it.
+    spelling: [u8; 8],
 }
 
 /// The numbers of saved files.
@@ -108,16 +116,19 @@ impl Directory {
     /// Creates the directory if necessary, and checks that it is writable.
     pub fn open(path: &Path) -> Result<Self, BatchError> {
         refuse_url(path)?;
-        let open = || -> io::Result<OwnedFd> {
+        let open = || -> io::Result<(OwnedFd, bool)> {
             fs::create_dir_all(path)?;
             let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-            drop(Temporary::create(&root, false)?);
-            Ok(root)
+            let ignores_case = Temporary::create(&root, false)?.exists_in_uppercase()?;
+            Ok((root, ignores_case))
         };
         let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", path.display()));
+        let (root, ignores_case) = open().map_err(unusable)?;
+
         Ok(Self {
             path: path.to_owned(),
-            root: open().map_err(unusable)?,
+            root,
+            ignores_case,
             local_files: None,
             owners: RefCell::default(),
             unsynced: RefCell::default(),
@@ -137,7 +148,11 @@ impl Directory {
 
     /// Returns whether an item has had a file with this relative path.
     pub fn is_result(&self, path: &Path) -> bool {
-        self.owners.borrow().contains_key(&path_key(path.as_os_str().as_encoded_bytes()))
+        self.owners.borrow().contains_key(&self.path_key(path.as_os_str().as_encoded_bytes()))
+    }
+
+    fn path_key(&self, path: &[u8]) -> [u8; 16] {
+        short_hash(&file_name_key(path, self.ignores_case))
     }
 
     /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
@@ -147,16 +162,22 @@ impl Directory {
         {
             return Err(io::Error::other("the name is not a path below the output directory"));
         }
-        match *self.owners.borrow_mut().entry(path_key(path)).or_insert(index) {
-            owner if owner == index => Ok(()),
-            owner => Err(io::Error::new(
-                io::ErrorKind::AlreadyExists,
-                format!(
-                    "item {} has a file of the same name; use {{out}} or {{#}} to make names unique",
-                    owner + 1
-                ),
-            )),
-        }
+
+        let spelling = short_hash(path);
+        let owner = *self.owners.borrow_mut().entry(self.path_key(path)).or_insert(Owner { index, spelling });
+        let conflict = if owner.spelling != spelling {
+            "whose name differs only in case or in the encoding of accents, which this file system ignores; use a \
+             case-sensitive file system"
+        } else if owner.index != index {
+            "of the same name; use {out} or {#} to make names unique"
+        } else {
+            return Ok(());
+        };
+
+        // Saving the items separately does not resolve a conflict within one item.
+        let kind =
+            if owner.index == index { io::ErrorKind::InvalidFilename } else { io::ErrorKind::AlreadyExists };
+        Err(io::Error::new(kind, format!("item {} has a file {conflict}", owner.index + 1)))
     }
 
     /// Returns the current time of the directory's file system.
@@ -286,7 +307,7 @@ fn sync_file_system(directory: &File) -> io::Result<()> {
     directory.sync_all()
 }
 
-fn path_key(path: &[u8]) -> [u8; 16] {
+fn short_hash<const BYTES: usize>(path: &[u8]) -> [u8; BYTES] {
     let hash = blake3::hash(path);
     std::array::from_fn(|at| hash.as_bytes()[at])
 }
@@ -365,6 +386,10 @@ impl<'a> Temporary<'a> {
         let file =
             openat(parent, &name, flags, Mode::from_raw_mode(if is_executable { 0o777 } else { 0o666 }))?;
         Ok(Self { parent, name, file: file.into() })
+    }
+
+    fn exists_in_uppercase(&self) -> io::Result<bool> {
+        Ok(file_type(self.parent, self.name.to_uppercase().as_bytes())?.is_some())
     }
 }
 

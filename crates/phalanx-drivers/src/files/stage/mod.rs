@@ -5,9 +5,12 @@
 //! renamed into place. An interrupted copy is found by a name derived from its manifest, hashed again,
 //! compared with the source, and resumed.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::PermissionsExt;
+
+use phalanx_jobs::items::file_name_key;
 
 use super::dir::{Dir, FileKind, mode_of};
 use super::error::{At, FilesError};
@@ -367,6 +370,8 @@ mod tests;
 impl Stage {
     /// Checks in advance, as far as possible, that the copy can be moved to `path`.
     pub(in crate::files) fn check_destination(&self, path: &RelativePath) -> Result<(), FilesError> {
+        self.check_names()?;
+
         let Some((parents, name)) = path.split() else {
             let is_directory = self.manifest.is_directory();
             return if is_directory { Ok(()) } else { Err(FilesError::IsAFolder { path: String::new() }) };
@@ -386,6 +391,26 @@ impl Stage {
             (FileKind::SymbolicLink, true) => Err(FilesError::SymbolicLink { path }),
             _ => Ok(()),
         }
+    }
+
+    /// Refuses two entries whose names the destination's file system cannot tell apart.
+    fn check_names(&self) -> Result<(), FilesError> {
+        let ignores_case = self.dir.find(&LOCK.to_uppercase())? != FileKind::Missing;
+
+        let mut paths = BTreeMap::new();
+        for entry in self.manifest.entries().iter().filter(|entry| entry.skip_error().is_none()) {
+            let path = entry.plain_path();
+            let first = *paths.entry(file_name_key(path.as_bytes(), ignores_case)).or_insert(path);
+            if first != path {
+                let why = format!(
+                    "the destination's file system cannot tell it from {:?}; rename one of them, or use a \
+                     case-sensitive file system",
+                    shown(first)
+                );
+                return Err(FilesError::Path { path: shown(path), why });
+            }
+        }
+        Ok(())
     }
 
     /// Moves the completed content to `path`.
