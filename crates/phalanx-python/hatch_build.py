@@ -33,8 +33,6 @@ class ProgramHook(interface.BuildHookInterface):  # type: ignore[misc, type-arg,
         """Builds the executable, and returns its path."""
         command = [os.environ.get("CARGO", "cargo"), "rustc", "--release", "--locked", "-p", "phalanx-cli"]
         command += ["--bin", "phalanx", "--message-format=json-render-diagnostics"]
-        if sys.platform != "linux":
-            command += ["--no-default-features", "--features=kv,files"]
         command += shlex.split(os.environ.get("PHALANX_CARGO_ARGS", ""))
         try:
             output = subprocess.check_output(command, cwd=self.root)

@@ -30,6 +30,21 @@ pub(crate) fn missing(feature: &str) -> String {
     )
 }
 
+/// Checks that this build can run programs on its own machine.
+pub(crate) fn require_programs() -> Result<(), String> {
+    if !cfg!(target_os = "linux") {
+        return Err(
+            "only a worker on Linux can run programs: use Linux hosts with `phalanx batch run --ssh HOSTS`, \
+                    or connect to a cluster with `phalanx login`"
+                .to_owned(),
+        );
+    }
+    if !cfg!(feature = "process") {
+        return Err(missing("process"));
+    }
+    Ok(())
+}
+
 /// Replaces the error for an unknown subcommand if the subcommand belongs to a feature. `given` is the
 /// command line.
 pub(crate) fn explain(error: Error, given: &[OsString]) -> Error {

@@ -104,3 +104,9 @@ pub(crate) fn running_nodes() -> impl Iterator<Item = (String, PathBuf)> {
     let own = roles.into_iter().filter_map(|role| Installation::for_current_user(role).ok());
     own.chain(roles.map(Installation::system)).filter_map(|node| Some((node.running_cluster()?, node.socket)))
 }
+
+/// Returns the first label of this machine's host name, after which a node is named by default.
+pub(crate) fn host_name() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().split('.').next().unwrap_or_default().to_owned()
+}

@@ -3,6 +3,10 @@
     not(feature = "kv"),
     doc = "Built-in job classes of Phalanx, each behind a feature; see the README."
 )]
+#![cfg_attr(
+    not(target_os = "linux"),
+    allow(dead_code, unused_imports, reason = "only the caller's side of the process driver is built")
+)]
 
 mod compat;
 #[cfg(all(feature = "docker", unix))]
@@ -14,35 +18,35 @@ pub mod docker;
     feature = "wasm"
 ))]
 mod explain;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod fault;
 #[cfg(all(feature = "files", unix))]
 pub mod files;
 #[cfg(feature = "functions")]
 pub mod functions;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 pub mod health;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod items;
 #[cfg(feature = "kv")]
 pub mod kv;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod options;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod output;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 pub mod ports;
 #[cfg(any(all(feature = "process", target_os = "linux"), feature = "kv", feature = "wasm"))]
 mod private;
-#[cfg(all(feature = "process", target_os = "linux"))]
+#[cfg(all(feature = "process", unix))]
 pub mod process;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod secrets;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod task_variables;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod timeout;
-#[cfg(any(all(feature = "docker", unix), all(feature = "process", target_os = "linux")))]
+#[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod usage;
 #[cfg(feature = "wasm")]
 pub mod wasm;

@@ -35,7 +35,7 @@ const FOREIGN: &[Foreign] = &[
     ("phalanx-discovery/src/http/mod.rs", &["not valid for any names"], "rustls"),
     ("phalanx-discovery/src/http/tls.rs", &["BEGIN CERTIFICATE"], "a PEM encoder"),
     ("phalanx-discovery/src/kubernetes/error.rs", &["peer certificate"], "rustls"),
-    ("phalanx-drivers/src/process/items/python/environments.rs", &["# python: "], "a requirements.txt"),
+    ("phalanx-drivers/src/process/linux/items/python/environments.rs", &["# python: "], "a requirements.txt"),
     ("phalanx-drivers/src/docker/archive.rs", &["LOADED"], "Docker"),
     (
         "phalanx-drivers/src/docker/daemon.rs",
@@ -45,7 +45,7 @@ const FOREIGN: &[Foreign] = &[
     ("phalanx-drivers/src/docker/handler.rs", &["no such image"], "Docker"),
     ("phalanx-drivers/src/docker/images.rs", &["access denied", "manifest unknown"], "a registry"),
     ("phalanx-drivers/src/docker/items/mod.rs", &["memory limit"], "Docker"),
-    ("phalanx-drivers/src/process/orphans.rs", &["Max file locks"], "Linux"),
+    ("phalanx-drivers/src/process/linux/orphans.rs", &["Max file locks"], "Linux"),
     ("phalanx-jobs/src/any_error.rs", &["cause_message"], "the application"),
     ("phalanx-operator/src/api/jobs/json_file.rs", &[" at line "], "serde_json"),
     ("phalanx-operator/src/api/jobs/json_file.rs", &["key.name"], "the user, as a job file's key"),

@@ -78,7 +78,9 @@ impl Embedded {
         let parent = std::path::absolute(std::env::temp_dir()).unwrap_or_else(|_| "/tmp".into());
         let directory = self.directory.get_or_try_init(|| async { Scratch::create(&parent) }).await?;
         let mut keys = Personal::new(NAME, NAME, directory.data());
-        keys.allow_programs(true)?;
+        if self.listen.is_none() {
+            keys.allow_programs(true)?;
+        }
         let cache = self.cache.clone();
         if cache.is_some() {
             keys.isolate_items(is_inherited);
@@ -95,7 +97,7 @@ impl Embedded {
         let (mut settings, _) = keys.read()?;
         settings.is_scratch = true;
         if let Some(ip) = self.listen {
-            (settings.listen, settings.drivers.process) = (Some((ip, 0).into()), None);
+            settings.listen = Some((ip, 0).into());
         }
         super::files::raise_limit();
         let secret = NodeCredential::Shared(Secret::generate(&SystemEntropy::new()).into());

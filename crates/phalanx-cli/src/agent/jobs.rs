@@ -3,7 +3,7 @@
 #[cfg(any(
     feature = "kv",
     feature = "files",
-    feature = "process",
+    all(feature = "process", target_os = "linux"),
     feature = "docker",
     feature = "wasm"
 ))]
@@ -16,7 +16,7 @@ use crate::exit::Failure;
 #[derive(Default)]
 pub(super) struct Handlers {
     #[cfg_attr(
-        not(any(feature = "process", feature = "docker")),
+        not(any(all(feature = "process", target_os = "linux"), feature = "docker")),
         allow(dead_code, reason = "no driver runs items")
     )]
     pub(super) local_files: Option<std::sync::Arc<crate::local_files::LocalFiles>>,
@@ -25,9 +25,9 @@ pub(super) struct Handlers {
     pub(super) kv: Option<drivers::kv::KvStore>,
     #[cfg(feature = "files")]
     pub(super) files: Option<drivers::files::FileServer>,
-    #[cfg(feature = "process")]
+    #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) process: Option<drivers::process::Programs>,
-    #[cfg(feature = "process")]
+    #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) python: Option<drivers::process::Interpreters>,
     #[cfg(feature = "docker")]
     pub(super) docker: Option<drivers::docker::Containers>,
@@ -40,9 +40,9 @@ impl Handlers {
     /// Docker daemon.
     pub(super) async fn open(settings: &Settings) -> Result<Self, Failure> {
         let allowed = &settings.drivers;
-        #[cfg(any(feature = "process", feature = "docker"))]
+        #[cfg(any(all(feature = "process", target_os = "linux"), feature = "docker"))]
         let ports = allowed.port_range.clone().map(drivers::ports::PortPool::new).unwrap_or_default();
-        #[cfg(feature = "process")]
+        #[cfg(all(feature = "process", target_os = "linux"))]
         let (programs, python) = match &allowed.process {
             Some(allowed) => {
                 let programs = process(allowed, settings)?;
@@ -53,7 +53,7 @@ impl Handlers {
         };
         Ok(Self {
             local_files: None,
-            #[cfg(feature = "process")]
+            #[cfg(all(feature = "process", target_os = "linux"))]
             python,
             data: allowed.data.as_ref().map(|allowed| data(allowed, &settings.cluster)).transpose()?,
             #[cfg(feature = "kv")]
@@ -63,7 +63,7 @@ impl Handlers {
             },
             #[cfg(feature = "files")]
             files: allowed.files.as_ref().map(files).transpose()?,
-            #[cfg(feature = "process")]
+            #[cfg(all(feature = "process", target_os = "linux"))]
             process: programs.map(|it| it.port_pool(ports.clone())),
             #[cfg(feature = "docker")]
             docker: match (&allowed.docker, &settings.node) {
@@ -78,9 +78,9 @@ impl Handlers {
 
     /// Adds the labels that describe the drivers to the configured ones.
     pub(super) fn labels(&self, settings: &Settings) -> Result<phalanx::Labels, Failure> {
-        #[cfg(not(feature = "process"))]
+        #[cfg(not(all(feature = "process", target_os = "linux")))]
         let values: [(&str, Option<&str>); 0] = [];
-        #[cfg(feature = "process")]
+        #[cfg(all(feature = "process", target_os = "linux"))]
         let values = [
             ("python", self.python.as_ref().map(|it| it.version()).filter(|it| !it.is_empty())),
             (
@@ -106,7 +106,7 @@ pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
     let _allowed = &settings.drivers;
     #[cfg(feature = "files")]
     _allowed.files.as_ref().map(files).transpose()?;
-    #[cfg(feature = "process")]
+    #[cfg(all(feature = "process", target_os = "linux"))]
     if let Some(allowed) = &_allowed.process {
         process_policy(allowed, settings)?.verify().map_err(|error| policy_failure(allowed, &error))?;
     }
@@ -164,7 +164,7 @@ fn files(allowed: &crate::config::FilesSettings) -> Result<drivers::files::FileS
     FileServer::open(&policy).map_err(Failure::usage)
 }
 
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 fn process(
     allowed: &crate::config::ProcessSettings,
     settings: &Settings,
@@ -173,7 +173,7 @@ fn process(
     programs.map_err(|error| policy_failure(allowed, &error))
 }
 
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 async fn python(
     allowed: &crate::config::ProcessSettings,
     programs: &drivers::process::Programs,
@@ -197,7 +197,7 @@ async fn python(
 
 /// Converts an error in the process driver's policy into a usage error that names the offending configuration
 /// key.
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 fn policy_failure(
     allowed: &crate::config::ProcessSettings,
     error: &drivers::process::PolicyError,
@@ -221,7 +221,7 @@ fn policy_failure(
     Failure::usage(format!("drivers.process.{key}: {error}"))
 }
 
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 fn process_policy(
     allowed: &crate::config::ProcessSettings,
     settings: &Settings,
@@ -410,7 +410,7 @@ macro_rules! with_jobs {
         if let Some(files) = handlers.files {
             builder = builder.job::<phalanx_drivers::files::Files>(files);
         }
-        #[cfg(feature = "process")]
+        #[cfg(all(feature = "process", target_os = "linux"))]
         if let Some(process) = handlers.process {
             use phalanx_drivers::process::Process;
             builder = match handlers.local_files.clone() {
@@ -418,7 +418,7 @@ macro_rules! with_jobs {
                 None => builder.job::<Process>(process),
             };
         }
-        #[cfg(feature = "process")]
+        #[cfg(all(feature = "process", target_os = "linux"))]
         if let Some(python) = handlers.python {
             builder = builder.job::<phalanx_drivers::process::Python>(python);
         }

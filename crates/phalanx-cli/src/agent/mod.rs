@@ -29,7 +29,7 @@ mod signals;
 mod systemd;
 pub(crate) mod temporary;
 mod traces;
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 mod user;
 
 use std::time::Duration;

@@ -89,6 +89,8 @@ fn limit(text: &str) -> Result<Duration, String> {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        crate::features::require_programs().map_err(Failure::usage)?;
+
         let mut token = read_token(&self.join_file).map_err(|problem| {
             Failure::usage(format!(
                 "--join-file: {problem}; `phalanx invite workers --temporary --out FILE` writes a join token"
@@ -187,8 +189,8 @@ fn read_token(path: &Path) -> Result<Login, String> {
 }
 
 fn random_name() -> Result<NodeId, Failure> {
-    let host = fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let host = host.trim().split('.').next().filter(|host| NodeId::new(host).is_ok()).unwrap_or("worker");
+    let host = crate::installation::host_name();
+    let host = if NodeId::new(&host).is_ok() { &host } else { "worker" };
     NodeId::new(&format!("{host:.48}-{:06x}", SystemEntropy::new().bits64() >> 40)).map_err(Failure::usage)
 }
 

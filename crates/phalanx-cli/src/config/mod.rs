@@ -34,7 +34,7 @@ pub(crate) use drivers::Docker as DockerSettings;
 pub(crate) use drivers::Files as FilesSettings;
 #[cfg(feature = "kv")]
 pub(crate) use drivers::Kv as KvSettings;
-#[cfg(feature = "process")]
+#[cfg(all(feature = "process", target_os = "linux"))]
 pub(crate) use drivers::Process as ProcessSettings;
 pub(crate) use drivers::Shell;
 #[cfg(feature = "wasm")]

@@ -4,7 +4,7 @@
 //! is removed once the command has saved or printed the output, and no later step needs it.
 
 #![cfg_attr(
-    not(any(feature = "process", feature = "docker")),
+    not(any(all(feature = "process", target_os = "linux"), feature = "docker")),
     allow(unused, reason = "no driver runs items")
 )]
 

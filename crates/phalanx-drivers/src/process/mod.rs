@@ -1,4 +1,4 @@
-//! Runs programs on a worker's machine as tasks. Linux only.
+//! Runs programs on a worker's machine as tasks. The worker needs Linux, and a caller may use any Unix.
 //!
 //! A task runs one program with the given arguments, without a shell, in an environment that contains only
 //! the given variables. Its output is emitted as events and stored in a size-limited log that outlives the
@@ -67,42 +67,14 @@
 //! Unlike output, the program's exit status is never sent twice. If the worker dies while sending it, the
 //! status appears only in the log.
 
-mod cgroup;
-mod child;
 mod class;
 mod client;
-mod deadlines;
-mod emitter;
-mod entry;
 mod environment;
-mod exit;
 mod flow;
-mod handler;
-mod health_check;
-mod inheritance;
-mod isolation;
-mod items;
-mod launch;
 mod limits;
-mod live;
-mod log;
-mod monitor;
-mod orphans;
-mod parent;
-mod policy;
-mod ports;
-mod protocol;
-mod readopt;
-mod record;
-mod requests;
-mod retention;
+#[cfg(target_os = "linux")]
+mod linux;
 mod run;
-mod supervision;
-mod supervisor;
-mod task_dir;
-mod terminal;
-mod tree;
-mod usage;
 
 pub use class::{
     ARGUMENT_BYTES_MAX, ARGUMENTS_BYTES_MAX, ARGUMENTS_MAX, Chunk, Exit, Finished, Follow, Gap, InForce,
@@ -110,12 +82,10 @@ pub use class::{
     ProcessError, Run, STDIN_WRITES_MAX, Said, Stream, Tell, TerminalSize, WRITE_BYTES_MAX, WhenAgentEnds,
 };
 pub use client::{Program, ProgramError, follow, run, why_missing};
-pub use entry::supervise_if_asked;
 pub use environment::CODE as CODE_VARIABLES;
 pub use flow::{Output, OutputError};
-pub use handler::Programs;
+#[cfg(target_os = "linux")]
+pub use linux::{Interpreters, Policy, PolicyError, Programs, Python, Supervisor, supervise_if_asked};
+#[cfg(target_os = "linux")]
 #[doc(hidden)]
-pub use isolation::{Isolation, IsolationLevel};
-pub use items::{Interpreters, Python};
-pub use policy::{Policy, PolicyError};
-pub use supervisor::Supervisor;
+pub use linux::{Isolation, IsolationLevel};

@@ -132,7 +132,9 @@ pub(super) struct Local {
 impl Local {
     /// Points `target` at a new embedded cluster.
     pub(super) fn prepare(target: &mut Target, options: &Options<'_>) -> Result<Self, Failure> {
+        crate::features::require_programs().map_err(|why| Failure::usage(format!("--local: {why}")))?;
         options.check(target, "--local")?;
+
         let docker = options.has_image.then(docker_socket).transpose();
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
         let files = match options.has_cache {

@@ -100,9 +100,8 @@ impl Arguments {
         if let Some(running) = running {
             return Err(already_running(&running));
         }
-        if !cfg!(feature = "process") {
-            return Err(Failure::usage(crate::features::missing("process")));
-        }
+        crate::features::require_programs()
+            .map_err(|why| Failure::usage(format!("cannot start a development cluster: {why}")))?;
         let _claim = Claim::take(&sockets)?;
         self.serve(&data?, &sockets).await
     }

@@ -5,6 +5,9 @@ use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::io::Errno;
+use rustix::process::{Pid, getpid, test_kill_process};
+
 use crate::exit::Failure;
 use crate::login::create;
 
@@ -71,7 +74,6 @@ impl Drop for StagedFile {
 pub(super) fn remove_leftovers(path: &Path) {
     let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
     let Some(Ok(entries)) = path.parent().map(fs::read_dir) else { return };
-    let is_stale = |id: u32| id == std::process::id() || !Path::new(&format!("/proc/{id}")).exists();
     for entry in entries.flatten() {
         let name = entry.file_name();
         if name.to_str().and_then(|name| name.strip_prefix(&prefix)?.parse().ok()).is_some_and(is_stale) {
@@ -79,6 +81,12 @@ pub(super) fn remove_leftovers(path: &Path) {
             let _ = fs::remove_file(entry.path());
         }
     }
+}
+
+/// Returns whether no other process has this ID.
+fn is_stale(id: u32) -> bool {
+    let pid = id.try_into().ok().and_then(Pid::from_raw);
+    pid.is_none_or(|pid| pid == getpid() || test_kill_process(pid) == Err(Errno::SRCH))
 }
 
 /// Creates a file unless it exists. Returns whether it was created.

@@ -273,8 +273,7 @@ impl Arguments {
         if let Some(node) = &self.node {
             return Ok(node.clone());
         }
-        let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-        NodeId::new(host.trim().split('.').next().unwrap_or_default()).map_err(|error| {
+        NodeId::new(&crate::installation::host_name()).map_err(|error| {
             Failure::usage(format!("cannot name the node after this host: {error}; pass --node NAME"))
         })
     }

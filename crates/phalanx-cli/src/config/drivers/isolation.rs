@@ -20,7 +20,10 @@ const PRIVATE_KEYS: [&str; 9] = [
 ];
 
 #[derive(Debug)]
-#[cfg_attr(not(feature = "process"), allow(dead_code, reason = "no driver reads the settings"))]
+#[cfg_attr(
+    not(all(feature = "process", target_os = "linux")),
+    allow(dead_code, reason = "no driver reads the settings")
+)]
 pub(crate) struct Isolation {
     pub(crate) is_required: bool,
     pub(crate) writable: Vec<PathBuf>,

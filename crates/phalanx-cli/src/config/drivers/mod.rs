@@ -33,7 +33,14 @@ const VALUE_BYTES_MAX: u64 = u64::MAX;
 /// The settings of a node's drivers. Each is `None` unless the configuration enables that driver.
 #[derive(Debug, Default)]
 #[cfg_attr(
-    not(all(feature = "kv", feature = "files", feature = "process", feature = "docker", feature = "wasm")),
+    not(all(
+        feature = "kv",
+        feature = "files",
+        feature = "process",
+        feature = "docker",
+        feature = "wasm",
+        target_os = "linux"
+    )),
     allow(dead_code, reason = "a build without a driver does not read its settings")
 )]
 pub(crate) struct Drivers {
@@ -82,7 +89,10 @@ pub(crate) enum Access {
 
 /// Settings of the process driver.
 #[derive(Debug)]
-#[cfg_attr(not(feature = "process"), allow(dead_code, reason = "no driver reads the settings"))]
+#[cfg_attr(
+    not(all(feature = "process", target_os = "linux")),
+    allow(dead_code, reason = "no driver reads the settings")
+)]
 pub(crate) struct Process {
     pub(crate) programs: Vec<String>,
     pub(crate) roots: Vec<PathBuf>,
@@ -113,7 +123,10 @@ pub(crate) struct Process {
 
 /// The working directory of a node that runs programs as its user's shell would.
 #[derive(Debug)]
-#[cfg_attr(not(feature = "process"), allow(dead_code, reason = "no driver reads the settings"))]
+#[cfg_attr(
+    not(all(feature = "process", target_os = "linux")),
+    allow(dead_code, reason = "no driver reads the settings")
+)]
 pub(crate) struct Shell {
     pub(crate) directory: PathBuf,
     /// Whether batch items start in the directory too, and not only tasks.
@@ -176,10 +189,15 @@ impl Drivers {
             wasm: wasm::read(reader, data_dir),
             port_range: reader.one::<docker::PortRange>("drivers.port-range").map(|range| range.0),
         };
+
+        if drivers.process.is_some()
+            && let Err(why) = crate::features::require_programs()
+        {
+            reader.add_error("drivers.process", why);
+        }
         for (is_given, is_built, name) in [
             (drivers.kv.is_some(), cfg!(feature = "kv"), "kv"),
             (drivers.files.is_some(), cfg!(feature = "files"), "files"),
-            (drivers.process.is_some(), cfg!(feature = "process"), "process"),
             (drivers.docker.is_some(), cfg!(feature = "docker"), "docker"),
             (drivers.wasm.is_some(), cfg!(feature = "wasm"), "wasm"),
         ] {

@@ -9,23 +9,19 @@
 //! carries at most [`TRANSFER_BYTES_MAX`] bytes. Completing a transfer confirms its bytes, and the next
 //! transfer starts where it ended.
 
-mod outlet;
 mod reader;
-mod record;
-mod serve;
+pub(super) mod record;
 
 use serde::{Deserialize, Serialize};
 
 use super::class::{Exit, Run};
 use crate::options::RunOptions;
 
-pub(super) use outlet::Outlet;
 pub use reader::{Output, OutputError};
-pub(super) use serve::{refuse, serve};
 
 /// The maximum size of one transfer of output. This also bounds the output that a worker retains until the
 /// reader confirms it. The limit allows about 30 MB/s at a round-trip time of 100 ms.
-const TRANSFER_BYTES_MAX: u64 = 4 << 20;
+pub(super) const TRANSFER_BYTES_MAX: u64 = 4 << 20;
 
 impl Run {
     /// Makes the program wait for the reader of its output, as with a pipe.
@@ -48,9 +44,9 @@ const NOTE_VERSION: u8 = 1;
 /// A reader's request for a program's output. It is sent as the `note` that describes which data a fetch asks
 /// for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct ReadRequest {
+pub(super) struct ReadRequest {
     /// The position to read from. Confirms everything before it.
-    from: u64,
+    pub(super) from: u64,
 }
 
 impl ReadRequest {
@@ -60,7 +56,7 @@ impl ReadRequest {
         note
     }
 
-    fn from_note(note: &[u8]) -> Option<Self> {
+    pub(super) fn from_note(note: &[u8]) -> Option<Self> {
         let (version, wanted) = note.split_first()?;
         postcard::from_bytes(wanted).ok().filter(|_| *version == NOTE_VERSION)
     }
@@ -68,10 +64,10 @@ impl ReadRequest {
 
 /// The last record: the program's exit status and total output size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct End {
-    exit: Exit,
-    stdout_bytes: u64,
-    stderr_bytes: u64,
+pub(super) struct End {
+    pub(super) exit: Exit,
+    pub(super) stdout_bytes: u64,
+    pub(super) stderr_bytes: u64,
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ const CONTROL_BYTES_MAX: usize = 4 << 10;
 /// The kind of a record. Readers skip unknown kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(super) enum Kind {
+pub(in crate::process) enum Kind {
     Stdout = 1,
     Stderr = 2,
     End = 3,
@@ -32,7 +32,7 @@ impl From<Stream> for Kind {
 }
 
 /// Encodes a record.
-pub(super) fn record(kind: Kind, content: &[u8]) -> Vec<u8> {
+pub(in crate::process) fn record(kind: Kind, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEADER_BYTES + content.len());
     bytes.push(kind as u8);
     bytes.extend(u32::try_from(content.len()).unwrap_or(u32::MAX).to_le_bytes());
@@ -42,7 +42,7 @@ pub(super) fn record(kind: Kind, content: &[u8]) -> Vec<u8> {
 
 /// Encodes the greeting that precedes the records of each transfer. Its text is empty or a warning for the
 /// user. It does not count toward positions.
-pub(super) fn greeting(text: &str) -> Vec<u8> {
+pub(in crate::process) fn greeting(text: &str) -> Vec<u8> {
     let text = &text.as_bytes()[..text.len().min(CONTROL_BYTES_MAX)];
     let length = u32::try_from(text.len()).unwrap_or(u32::MAX);
     [&length.to_le_bytes()[..], text].concat()

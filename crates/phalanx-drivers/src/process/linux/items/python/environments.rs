@@ -1,0 +1,349 @@
+//! Builds Python environments with uv, and caches them for each user.
+//!
+//! A build runs in a slot of its own, so it has the user and the limits of programs.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::panic::RefUnwindSafe;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use phalanx_jobs::items::{BatchId, Cause, Command, Content, Item, ItemEnd, ItemFailure, ItemRun};
+use tokio::time::Instant;
+
+use crate::items::{Capture, Template, before_start, blocking, lock, not_started};
+use crate::process::linux::items::directory::Directory;
+use crate::process::linux::items::site::{create_base, worker_directory};
+use crate::process::linux::items::slot::{Attempt, Outcome};
+use crate::process::linux::items::supervision::{Request, Spawn};
+use crate::process::linux::items::{add_default_variables, cause, files, start_slot};
+use crate::process::linux::policy::Policy;
+
+const BUILD_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// How long the items of a batch get the error of a failed build, instead of repeating it.
+const FAILURE_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The extension of the file beside a complete entry of the cache. Its modification time is that of the last use.
+const STAMP: &str = "used";
+
+/// Takes uv, the environment and the request for Python. Joins uv's error into one line, which becomes the message.
+/// A long error loses its middle, because the cause comes last.
+const BUILD: &str = r#"set -f
+log=$("$0" venv -q --no-project --python "$2" "$1" 2>&1 &&
+    "$0" pip install -q --python "$1" -r in/requirements.txt 2>&1) && exit
+echo ${log%%hint:*} | sed -E 's/^(.{200}).{5,}(.{170})$/\1 ... \2/' >&2
+exit 1"#;
+
+/// The description of an environment.
+pub(in crate::process) struct Recipe {
+    /// The text of a `requirements.txt`.
+    pub(super) requirements: Content,
+    /// A path, a version or a range of versions.
+    pub(super) python: String,
+    /// Whether the packages come from the batch's files.
+    pub(super) has_wheels: bool,
+}
+
+impl Recipe {
+    /// Removes the requirements from a command.
+    pub(in crate::process) fn take(command: &mut Command) -> Option<Self> {
+        let word = command.environment.remove(Command::REQUIREMENTS)?;
+        let bytes = word.expand(0, &Item::default(), &Default::default(), b"");
+        let text = String::from_utf8_lossy(&bytes);
+        let python = text.lines().find_map(|line| line.strip_prefix("# python: ")).unwrap_or("3").to_owned();
+        let has_wheels = text.lines().any(|line| line == "--no-index");
+        Some(Self { requirements: Content::Inline(bytes.into()), python, has_wheels })
+    }
+}
+
+/// A directory of the cache: an environment, or a user's downloads. A reference protects it from eviction.
+#[derive(Debug)]
+pub(in crate::process) struct Entry {
+    pub(in crate::process) path: PathBuf,
+    /// The last failed build. The lock is held while the directory is built or removed.
+    failure: tokio::sync::Mutex<Option<(BatchId, Instant, ItemFailure)>>,
+}
+
+// `Policy` holds an entry, and is unwind safe in the released API. `failure` is only ever replaced as a whole, so a
+// panic cannot leave it inconsistent.
+impl RefUnwindSafe for Entry {}
+
+impl Entry {
+    /// Returns the path of a program that the environment has installed.
+    pub(in crate::process) fn program(&self, name: &str) -> Option<PathBuf> {
+        Some(self.path.join("bin").join(name)).filter(|path| !name.contains('/') && path.is_file())
+    }
+
+    /// Changes environment variables as the script `activate` does.
+    pub(in crate::process) fn activate(&self, variables: &mut BTreeMap<String, Vec<u8>>) {
+        variables.insert("VIRTUAL_ENV".to_owned(), bytes(&self.path));
+        prepend_path(variables, &self.path.join("bin"));
+    }
+
+    /// Marks the entry as complete and recently used.
+    fn stamp(&self, base: &Directory) -> io::Result<()> {
+        fs::write(base.entry(self.name()).with_extension(STAMP), "")
+    }
+
+    fn name(&self) -> &Path {
+        self.path.file_name().unwrap_or_default().as_ref()
+    }
+
+    fn remove(&self, base: &Directory) -> io::Result<()> {
+        base.remove(&self.path.with_extension(STAMP))?;
+        base.remove(&self.path)
+    }
+
+    /// Returns whether the environment is complete, and if so notes its use.
+    async fn reuse(self: &Arc<Self>, policy: &Arc<Policy>) -> bool {
+        let (this, policy) = (self.clone(), policy.clone());
+        let check = move || {
+            let base = open(&policy)?;
+            base.entry(this.name()).with_extension(STAMP).metadata()?;
+            this.path.join("bin/python").metadata()?;
+            this.stamp(&base)
+        };
+        blocking(check).await.is_ok()
+    }
+}
+
+/// A worker's cache of environments.
+#[derive(Debug)]
+pub(in crate::process) struct Environments {
+    pub(super) uv: String,
+    bytes_max: u64,
+    entries: Mutex<BTreeMap<PathBuf, Arc<Entry>>>,
+}
+
+impl Environments {
+    pub(in crate::process) fn new(uv: String, bytes_max: u64) -> Self {
+        Self { uv, bytes_max, entries: Mutex::default() }
+    }
+
+    /// Returns the cache of a worker, or why the worker refuses requirements.
+    pub(in crate::process) fn of(policy: &Policy) -> Result<&Arc<Self>, &'static str> {
+        let refusal = "the worker builds no Python environments: install uv there, and set drivers.python.uv";
+        policy.environments.as_ref().ok_or(refusal)
+    }
+
+    fn entry(&self, path: PathBuf) -> Arc<Entry> {
+        let new = |path: &PathBuf| Arc::new(Entry { path: path.clone(), failure: None.into() });
+        lock(&self.entries).entry(path).or_insert_with_key(new).clone()
+    }
+
+    fn locate(&self, policy: &Policy, recipe: &Recipe, files: &Template, run: &ItemRun) -> Arc<Entry> {
+        let shared = files.files.trees.as_ref().and_then(|trees| trees.shared.as_ref());
+        let wheels = recipe.has_wheels.then(|| shared.ok_or((&files.command.uploads, &files.files.trees)));
+        self.entry(path(policy, "env", &(&run.owner, &recipe.python, &recipe.requirements, wheels)))
+    }
+
+    /// Returns the environment if it is cached.
+    pub(super) async fn cached(
+        policy: &Arc<Policy>,
+        (recipe, files): (&Recipe, &Template),
+        run: &ItemRun,
+    ) -> Option<Arc<Entry>> {
+        let entry = policy.environments.as_ref()?.locate(policy, recipe, files, run);
+        let _guard = entry.failure.lock().await;
+        entry.reuse(policy).await.then(|| entry.clone())
+    }
+
+    /// Returns the environment, and builds it beside the uploads of `files` unless it is cached.
+    pub(in crate::process) async fn provide(
+        policy: &Arc<Policy>,
+        (recipe, files): (&Recipe, &Template),
+        run: &ItemRun,
+    ) -> Result<Arc<Entry>, ItemFailure> {
+        let this = Self::of(policy).map_err(not_started)?;
+        // Clients show an attempt without output as being prepared.
+        run.probe.lock().output = None;
+        let entry = this.locate(policy, recipe, files, run);
+        let mut last = entry.failure.lock().await;
+        if entry.reuse(policy).await {
+            return Ok(entry.clone());
+        }
+        if let Some((_, _, failure)) = last.as_ref().filter(|it| it.0 == run.batch && Instant::now() < it.1) {
+            return Err(failure.clone());
+        }
+        let built = Box::pin(this.build(policy, &entry, (recipe, files), run)).await;
+        // Another worker's disk may be large enough for the wheels.
+        let built = built.map_err(|failure| match failure.cause {
+            Cause::Storage => ItemFailure::new(Cause::NotStarted, &failure.message),
+            _ => failure,
+        });
+        let lasting = built.clone().err().filter(|failure| failure.cause == Cause::NotStarted);
+        *last = lasting.map(|failure| (run.batch, Instant::now() + FAILURE_LIFETIME, failure));
+        let (this, policy, own, is_built) = (this.clone(), policy.clone(), entry.clone(), built.is_ok());
+        let finish = move || {
+            let base = open(&policy)?;
+            if let Err(error) = this.evict(&policy, &base) {
+                tracing::warn!(%error, "cannot remove unused Python environments");
+            }
+            if !is_built {
+                return own.remove(&base);
+            }
+            // A power failure must not leave a stamp beside empty files. A local run's cache does not outlive one.
+            if !policy.runs_items_in_place() {
+                rustix::fs::syncfs(&base.0)?;
+            }
+            own.stamp(&base)
+        };
+        built.and(blocking(finish).await.map_err(before_start)).map(|()| entry.clone())
+    }
+
+    async fn build(
+        &self,
+        policy: &Arc<Policy>,
+        entry: &Arc<Entry>,
+        (recipe, files): (&Recipe, &Template),
+        run: &ItemRun,
+    ) -> Result<(), ItemFailure> {
+        let (needs, probe) = Default::default();
+        let run = &ItemRun { timeout: Some(BUILD_TIMEOUT), needs, probe, ..run.clone() };
+        let [downloads, pythons] = ["uv", "python"].map(|kind| self.entry(path(policy, kind, &run.owner)));
+        // An eviction may have begun before this reference existed.
+        drop(downloads.failure.lock().await);
+        let (shared, entries) = (policy.clone(), [entry, &downloads, &pythons].map(Arc::clone));
+        let create = move || {
+            let base = open(&shared)?;
+            entries[0].remove(&base)?;
+            entries.iter().try_for_each(|it| base.descend(it.name(), Some(shared.user)).map(drop))?;
+            entries[1].stamp(&base)
+        };
+        blocking(create).await.map_err(before_start)?;
+        let writable = [entry, &downloads, &pythons].map(|it| it.path.clone()).into();
+        let mut slot = start_slot(policy, policy.limits, writable, files, run).await?;
+        let file = files::create(&slot.site, b"in/requirements.txt", false, policy.user).await;
+        let text = recipe.requirements.read(&*run.store).await?;
+        files::append(file.map_err(before_start)?, text).await.map_err(before_start)?;
+        let mut environment = build_variables(policy, recipe, [&downloads.path, &pythons.path]);
+        add_default_variables(&mut environment, policy, &slot.site);
+        let words =
+            ["sh", "-c", BUILD, &self.uv, &entry.path.to_string_lossy(), &recipe.python].map(Vec::from);
+        let request = Request::Start(Spawn {
+            program: "/bin/sh".into(),
+            words: words.into(),
+            environment,
+            directory: slot.site.path.clone(),
+            inputs: Vec::new(),
+            has_private_frames: false,
+        });
+        slot.send(&request).await;
+        let mut capture = Capture::new(slot.site.spools.clone(), None, policy.item_bytes_max);
+        let why = match slot.watch(Attempt { capture: &mut capture, exchange: None, run }).await {
+            Ok(Outcome::Exited { exit, .. }) if !exit.is_success() => capture.failure(cause(exit)).message,
+            Ok(_) => return Ok(()),
+            Err(failure @ ItemFailure { cause: Cause::Cancelled | Cause::Shortage, .. }) => {
+                return Err(failure);
+            }
+            Err(failure) => failure.cause.to_string(),
+        };
+        let advice = if recipe.has_wheels { "" } else { " (offline, install Python there and send wheels)" };
+        Err(ItemFailure::new(Cause::NotStarted, &format!("uv cannot build the environment: {why}{advice}")))
+    }
+
+    /// Removes unused entries, the least recently used first, until the cache is within its limit. Blocks.
+    fn evict(&self, policy: &Policy, base: &Directory) -> io::Result<()> {
+        let names =
+            fs::read_dir(base.entry(""))?.flatten().filter_map(|it| it.file_name().into_string().ok());
+        // Environments link to the interpreters that uv has downloaded.
+        let mut names: Vec<_> =
+            names.filter(|it| !it.ends_with(STAMP) && !it.starts_with("python")).collect();
+        names.sort_by_cached_key(|it| base.entry(it).with_extension(STAMP).metadata().ok()?.modified().ok());
+        for name in names {
+            let entry = self.entry(directory(policy).join(name));
+            let Ok(_guard) = entry.failure.try_lock() else { continue };
+            if Arc::strong_count(&entry) > 2 {
+                continue;
+            } else if usage(base)? <= self.bytes_max {
+                break;
+            }
+            entry.remove(base)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the paths that a user's slot reads: uv, the activated environment, and the interpreters to which that links.
+pub(in crate::process) fn readable(policy: &Policy, user: &str) -> Vec<PathBuf> {
+    let activated = policy.activated.iter().flat_map(|it| [it.path.clone(), path(policy, "python", &user)]);
+    activated.chain(policy.environments.iter().map(|it| PathBuf::from(&it.uv))).collect()
+}
+
+/// Returns the settings of uv. Those of the agent's own process name indexes, proxies and certificates.
+fn build_variables(
+    policy: &Policy,
+    recipe: &Recipe,
+    [downloads, pythons]: [&Path; 2],
+) -> BTreeMap<String, Vec<u8>> {
+    let own = std::env::vars_os().filter_map(|(name, value)| Some((name.into_string().ok()?, bytes(value))));
+    let is_setting = |name: &str| {
+        name.starts_with("UV_") || name.starts_with("SSL_CERT_") || name.to_uppercase().ends_with("_PROXY")
+    };
+    let mut variables: BTreeMap<_, _> = own.filter(|(name, _)| is_setting(name)).collect();
+    if policy.isolation.is_some() {
+        // With a common cache, the environments of all users would have hard links to the same files.
+        variables.remove("UV_CACHE_DIR");
+    }
+    let mut set = |name: &str, value: Vec<u8>| _ = variables.entry(name.to_owned()).or_insert(value);
+    // A worker that runs as its only user shares that user's downloads, which outlive a temporary worker.
+    if !policy.inherited().any(|(name, _)| name == "HOME") {
+        set("UV_CACHE_DIR", bytes(downloads));
+        set("UV_PYTHON_INSTALL_DIR", bytes(pythons));
+    }
+    if !policy.runs_items_in_place() {
+        set("UV_COMPILE_BYTECODE", "1".into());
+    }
+    if recipe.has_wheels {
+        // uv caches a local wheel under its path, which differs for each build.
+        set("UV_NO_CACHE", "1".into());
+        set("TMPDIR", bytes(downloads));
+    }
+    variables
+}
+
+/// Returns the size of a directory in which uv has created hard links.
+fn usage(base: &Directory) -> io::Result<u64> {
+    let mut bytes = 0;
+    base.walk(&mut |_, _, metadata| {
+        bytes += metadata.blocks() * 512 / metadata.nlink().max(1);
+        Ok(true)
+    })?;
+    Ok(bytes)
+}
+
+fn directory(policy: &Policy) -> PathBuf {
+    worker_directory(policy, ".phalanx-python-").unwrap_or_default()
+}
+
+fn open(policy: &Policy) -> io::Result<Directory> {
+    create_base(&directory(policy), policy)
+}
+
+fn path(policy: &Policy, kind: &str, key: &impl serde::Serialize) -> PathBuf {
+    let hash = blake3::hash(&postcard::to_extend(key, Vec::new()).expect("a vector has no size limit"));
+    directory(policy).join(format!("{kind}-{:.32}", hash.to_hex().as_str()))
+}
+
+fn bytes(path: impl AsRef<Path>) -> Vec<u8> {
+    path.as_ref().as_os_str().as_bytes().to_vec()
+}
+
+pub(super) fn prepend_path(variables: &mut BTreeMap<String, Vec<u8>>, directory: &Path) {
+    if let Some(search) = variables.get_mut("PATH") {
+        search.splice(..0, bytes(directory).into_iter().chain(*b":"));
+    }
+}
+
+/// Marks the worker as unfit if Python could not start, so that another worker gets the item.
+pub(in crate::process) fn blame_worker(mut end: ItemEnd) -> ItemEnd {
+    if end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::NotStarted) {
+        end.set_unfit();
+    }
+    end
+}

@@ -1,0 +1,41 @@
+//! The worker's side of the driver, which relies on Linux for subreapers, cgroups, `/proc` and Landlock.
+
+mod cgroup;
+mod child;
+mod deadlines;
+mod emitter;
+mod entry;
+mod exit;
+mod handler;
+mod health_check;
+mod inheritance;
+mod isolation;
+mod items;
+mod launch;
+mod live;
+mod log;
+mod monitor;
+mod orphans;
+mod outlet;
+mod output_server;
+mod parent;
+mod policy;
+mod ports;
+mod protocol;
+mod readopt;
+mod record;
+mod requests;
+mod retention;
+mod supervision;
+mod supervisor;
+mod task_dir;
+mod terminal;
+mod tree;
+mod usage;
+
+pub use entry::supervise_if_asked;
+pub use handler::Programs;
+pub use isolation::{Isolation, IsolationLevel};
+pub use items::{Interpreters, Python};
+pub use policy::{Policy, PolicyError};
+pub use supervisor::Supervisor;
