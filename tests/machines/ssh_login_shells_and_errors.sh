@@ -10,7 +10,7 @@ fails_with() {
 }
 set_shell() { passwd=$(sed "/^tester:/s|[^:]*\$|$(command -v $1)|" $TOP/etc/passwd); echo "$passwd" > $TOP/etc/passwd; }
 
-as_tester mkdir -p .config/fish stubs noexec
+as_tester mkdir -p .config/fish noexec
 printf '%s\n' 'seq 30000; echo Welcome >&2; printf "Welcome \377"' > noise
 echo 'sh ~/noise' | tee .tcshrc .zshenv .bashrc > .config/fish/config.fish
 set_shell nologin; fails_with 'h1: .*not available' --ssh h1
@@ -27,10 +27,6 @@ fails_with 'h1: .*Host key' --ssh h1 --ssh-option UserKnownHostsFile=/dev/null
 fails_with 'h1: .*colour' --ssh h1 --ssh-option colour=red
 sed -i 's/^/no-port-forwarding /' .ssh/authorized_keys; fails_with 'h1: .*forwarding' --ssh h1
 sed -i 's/^no-port-forwarding //' .ssh/authorized_keys
-
-printf '#!/bin/sh\necho Linux sparc64\n' > stubs/uname && chmod +x stubs/uname && : > stubs/libm.so.6
-echo 'PATH=~/stubs:$PATH' > .bashrc; fails_with "h1: .*sparc64.*$(uname -m)" --ssh h1
-echo 'export LD_LIBRARY_PATH=~/stubs' > .bashrc; fails_with 'h1: .*libm.*glibc' --ssh h1
 
 : > .bashrc; truncate -s 1000 .cache/phalanx/bin/*; works "a truncated copy"
 rm -r .cache/phalanx

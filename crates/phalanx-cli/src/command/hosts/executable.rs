@@ -2,12 +2,16 @@
 
 use std::fs::File;
 use std::io;
-use std::process::Command;
 
 use crate::command::join_line::shell_word;
 
-/// This path stays valid if an upgrade replaces the executable.
-pub(super) const PATH: &str = "/proc/self/exe";
+pub(super) fn open() -> io::Result<File> {
+    if cfg!(target_os = "linux") {
+        // This path stays valid if an upgrade replaces the executable.
+        return File::open("/proc/self/exe");
+    }
+    File::open(std::env::current_exe()?)
+}
 
 pub(super) struct Executable {
     /// The operating system and the architecture, as `uname -sm` prints them.
@@ -18,10 +22,11 @@ pub(super) struct Executable {
 
 impl Executable {
     pub(super) fn read() -> io::Result<Self> {
-        let system = Command::new("/bin/sh").args(["-c", "command -p uname -sm"]).output()?.stdout;
+        let names = rustix::system::uname();
+        let system = format!("{} {}", names.sysname().to_string_lossy(), names.machine().to_string_lossy());
+
         let mut hasher = blake3::Hasher::new();
-        hasher.update_reader(File::open(PATH)?)?;
-        let system = String::from_utf8_lossy(&system).trim().to_owned();
+        hasher.update_reader(open()?)?;
         Ok(Self { system, hash: hasher.finalize(), size: hasher.count() })
     }
 
@@ -31,7 +36,8 @@ impl Executable {
         let shared = std::env::current_exe().ok().filter(|_| is_shared).unwrap_or_default();
         // A startup file of the login shell may consume a line.
         format!(
-            "\n\n\n{{\nsystem={} hash={:.32} size={} shared={}\nset -- {}\n{}}}\n",
+            "\n\n\n{{\nversion={} system={} hash={:.32} size={} shared={}\nset -- {}\n{}}}\n",
+            env!("CARGO_PKG_VERSION"),
             shell_word(&self.system),
             self.hash.to_hex(),
             self.size,

@@ -1,8 +1,8 @@
 # Starts a temporary worker on a host. The CLI sends this text to the standard input of `sh`, so that no login shell
 # parses it. It wraps the text in braces, so that `sh` has read all of it before the executable and the token follow.
 #
-# The CLI sets $system, $hash and $size for its executable, $shared to a path at which the host may already have that
-# file, and the arguments to those of the worker.
+# The CLI sets $version, $system, $hash and $size for its executable, $shared to a path at which the host may already
+# have that file, and the arguments to those of the worker.
 exec 2>&1
 report() { printf '\nphalanx-launch %s\n' "$1"; }
 fail() { echo "$2"; report "$1"; exit 1; }
@@ -19,14 +19,20 @@ prepare() {
     return 1
 }
 
-report started
-[ "$(uname -sm)" = "$system" ] || fail unfit "the host runs $(uname -sm), but this executable is for $system"
-program=$shared partial=
-if ! is_complete "$program"; then
-    prepare "${XDG_CACHE_HOME:-$HOME/.cache}/phalanx/bin" || prepare "${TMPDIR:-/tmp}/phalanx-bin-$(id -u)" ||
-        fail failed "no directory can hold the executable: set XDG_CACHE_HOME on the host"
-fi
-if [ -n "$partial" ]; then
+# Sets $program to the host's own installation, or fails with the verdict $1 and the reason $2. Another version could
+# give other results. The PATH of a command that ssh runs usually lacks the directories of pip and cargo.
+use_installed() {
+    other=
+    for program in "$(command -v phalanx)" "$HOME/.local/bin/phalanx" "$HOME/.cargo/bin/phalanx"; do
+        found=$("$program" --version 2> /dev/null < /dev/null) || continue
+        [ "$found" = "phalanx $version" ] && return 0
+        other=", where $program is $found"
+    done
+    fail "$1" "$2; install phalanx $version in the PATH or ~/.local/bin of the host$other"
+}
+
+# Reads the executable from standard input into $program.
+receive() {
     trap 'rm -f "$partial"' EXIT
     trap 'exit 1' HUP INT TERM PIPE
     report send-program
@@ -34,9 +40,20 @@ if [ -n "$partial" ]; then
     # Another host may share the directory. Over NFS, replacing the file would crash that host's worker.
     ln "$partial" "$program" 2> /dev/null || is_complete "$program" || mv -f "$partial" "$program"
     rm -f "$partial"
+}
+
+report started
+program=$shared partial=
+if [ "$(uname -sm)" != "$system" ]; then
+    use_installed unfit "the host runs $(uname -sm), but this executable is for $system"
+elif is_complete "$program" ||
+    prepare "${XDG_CACHE_HOME:-$HOME/.cache}/phalanx/bin" || prepare "${TMPDIR:-/tmp}/phalanx-bin-$(id -u)"; then
+    [ -z "$partial" ] || receive
+    "$program" --version > /dev/null < /dev/null || use_installed unfit \
+        "this executable does not run on the host, which has $(getconf GNU_LIBC_VERSION 2> /dev/null || echo no glibc)"
+else
+    use_installed failed "no directory can hold the executable, neither in XDG_CACHE_HOME nor in TMPDIR"
 fi
-"$program" --version > /dev/null < /dev/null ||
-    fail unfit "this executable does not run on the host, which has $(getconf GNU_LIBC_VERSION 2> /dev/null || echo no glibc)"
 
 # Slurm signals every process, and kills the worker as soon as this shell has exited.
 trap : HUP INT TERM

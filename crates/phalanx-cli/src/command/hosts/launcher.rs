@@ -1,6 +1,5 @@
 //! Starts the worker of a host, and replaces it whenever it ends.
 
-use std::fs::File;
 use std::io::Read;
 use std::num::NonZeroU32;
 use std::ops::Range;
@@ -117,8 +116,8 @@ impl Launcher {
         let mut shell = Shell::spawn(host.shell(tunnel, control, self.lost_after))?;
         shell.send(self.executable.script(&arguments, !is_ssh).as_bytes()).await?;
         while let Request::Program = shell.request().await? {
-            let (mut file, mut buffer) =
-                (File::open(executable::PATH).map_err(End::failed)?, vec![0; COPY_BYTES]);
+            let mut file = executable::open().map_err(End::failed)?;
+            let mut buffer = vec![0; COPY_BYTES];
             while let length @ 1.. = file.read(&mut buffer).map_err(End::failed)? {
                 shell.send(&buffer[..length]).await?;
             }

@@ -59,7 +59,7 @@ impl Workers {
         has_cache: bool,
     ) -> Result<Self, Failure> {
         let executable = Executable::read()
-            .map_err(|error| Failure::failed(format!("cannot read {}: {error}", executable::PATH)))?;
+            .map_err(|error| Failure::failed(format!("cannot read this executable: {error}")))?;
         errln!("phalanx: starting workers on {}; they run any program as you", plural(hosts.len(), "host"));
         let launcher = Arc::new(Launcher {
             states: watch::Sender::new(vec![State::Starting; hosts.len()]),
