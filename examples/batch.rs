@@ -16,7 +16,7 @@ fn is_prime(number: &u64) -> bool {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let secret = Secret::random();
     let control = || Control::builder("demo", &secret).listen("127.0.0.1:0").expected_controls(2);
     let first = control().start().await?;

@@ -10,7 +10,7 @@ use phalanx::prelude::*;
 job_class! { struct Double = "double", version 1 { request: u64 => u64 } }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let secret = Secret::random();
     let control = Control::builder("demo", &secret).listen("127.0.0.1:0").start().await?;
     let worker = Worker::builder("demo", &secret)

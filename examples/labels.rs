@@ -34,7 +34,7 @@ async fn picture(cx: RequestContext, (): ()) -> Result<String, Nothing> {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
     let secret = Secret::random();
     let athens = control("athens", &secret, "").await?;

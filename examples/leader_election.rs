@@ -23,7 +23,7 @@ const LEADER: &str = "leader";
 const BACKOFF: Duration = Duration::from_millis(200);
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let directory = std::env::temp_dir().join(format!("phalanx-leader-election-{}", std::process::id()));
     std::fs::create_dir(&directory)?;
     let result = run(&directory).await;

@@ -96,7 +96,7 @@ impl EventHandler<Launch> for Monitor {
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     tracing_subscriber::fmt().with_max_level(LevelFilter::WARN).init();
     let secret = Secret::random();
     let control = Control::builder("cape", &secret)

@@ -17,7 +17,7 @@ const HEAT: Topic<f32> = Topic::json("plant/+/heat");
 const OWN_HEAT: Topic<f32> = Topic::json("workers/+/heat");
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let secret = Secret::random();
     let athens = control("athens", &secret, "").await?;
     let sparta = control("sparta", &secret, athens.local_addr()).await?;

@@ -65,7 +65,7 @@ async fn transcode(cx: TaskContext<Transcode>, source: String) -> Result<u64, St
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let secret = Secret::random(); // or parse a string from `secret.expose()`
 
     // The control node handles the task's events. In a cluster with several control nodes, use `peers` to

@@ -34,7 +34,7 @@ const HOUR_MS: u64 = 60 * 60 * 1_000;
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.as_slice() {
         [] => cluster().await,

@@ -4,8 +4,8 @@ use std::fs;
 
 use tests::until;
 
-use crate::files::deploy;
-use crate::machine::{Machine, MachineSetup};
+use crate::deploy::files::deploy;
+use crate::deploy::machine::{Machine, MachineSetup};
 
 /// The configuration of a worker that looks for a control node on loopback.
 const WORKER: &str = "cluster = \"media\"\nrole = \"worker\"\ndiscover = [\"phalanx://127.0.0.1:7000\"]\n";

@@ -7,8 +7,8 @@ use std::process::{Command, Output};
 
 use tests::program;
 
-use crate::files::{deploy, files};
-use crate::manifests::documents;
+use crate::deploy::files::{deploy, files};
+use crate::deploy::manifests::documents;
 
 /// Runs `phalanx config check` on a configuration, with a freshly generated secret.
 fn check(configuration: &Path) -> Output {

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use test_kit::Process;
 use tests::{program, until};
 
-use crate::files::deploy;
+use crate::deploy::files::deploy;
 
 /// Paths that the units refer to, and their replacements inside the machine.
 const PATH_OVERRIDES: [(&str, &str); 2] =

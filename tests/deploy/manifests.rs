@@ -15,7 +15,7 @@ use serde::Serialize;
 use serde::de::{Deserialize, DeserializeOwned};
 use serde_json::{Value, json};
 
-use crate::files::files;
+use crate::deploy::files::files;
 
 /// Returns every YAML document in the manifests, with its location.
 pub(crate) fn documents() -> Vec<(String, Value)> {

@@ -8,7 +8,7 @@ use std::process::Command;
 use phalanx::{Config, Control, MetricFamily, MetricKind, Secret, SystemEntropy};
 use serde_json::Value;
 
-use crate::files::files;
+use crate::deploy::files::files;
 
 /// The prefixes of metric names, which distinguish them from PromQL functions, labels and keywords.
 const PREFIXES: [&str; 2] = ["phalanx_", "process_"];

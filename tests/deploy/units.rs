@@ -7,7 +7,7 @@ use std::process::Command;
 
 use tests::program;
 
-use crate::files::files;
+use crate::deploy::files::files;
 
 /// The path of the `phalanx` binary in the units.
 const INSTALLED: &str = "/usr/local/bin/phalanx";

@@ -3,7 +3,7 @@
 use phalanx::{FileStore, Store};
 use serde_json::Value;
 
-use crate::Fixture;
+use crate::disks::Fixture;
 
 fn start() -> Fixture {
     let mut fixture = Fixture::with_disk("48m");

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::Fixture;
+use crate::disks::Fixture;
 
 #[test]
 fn deleting_objects_frees_space_on_a_full_disk() {

@@ -6,7 +6,7 @@ use std::process::Command;
 use test_kit::{CommandOutput, Launcher};
 use tests::program;
 
-use crate::disk::Disk;
+use crate::disks::disk::Disk;
 
 /// Runs a command that saves files in `disk`, cuts the power, and returns the disk as it is after a restart.
 fn cut_power_after(launcher: &Launcher, command: impl FnOnce(&Launcher) -> CommandOutput) -> Disk {

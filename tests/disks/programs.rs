@@ -6,8 +6,8 @@ use std::fs;
 use test_kit::{Agent, CommandOutput, Launcher, within};
 use tests::program;
 
-use crate::TIMEOUT;
-use crate::disk::Disk;
+use crate::disks::TIMEOUT;
+use crate::disks::disk::Disk;
 
 /// The worker's configuration, with placeholders for the test directory and the control node's address.
 const WORKER: &str = r#"

@@ -6,7 +6,7 @@ use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, Said, Stream};
 use tests::{soon, until};
 
-use crate::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
+use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stopping_the_daemon_ends_container_tasks() {

@@ -7,7 +7,7 @@ use phalanx_drivers::docker::{DockerError, Run, Said};
 use test_kit::docker::IMAGE;
 use tests::{soon, until};
 
-use crate::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, shell};
+use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn container_runs_the_image_command_and_is_removed_afterwards() {
@@ -118,7 +118,7 @@ async fn aborted_task_and_stopped_worker_leave_no_container() {
 
     let container = fixture.shell(IGNORES_SIGTERM).await;
     fixture.ready(&container).await;
-    drop(fixture.cluster.take_worker(crate::fixture::WORKER));
+    drop(fixture.cluster.take_worker(crate::docker::fixture::WORKER));
     until("no container is left", async || fixture.daemon.containers().is_empty()).await;
     fixture.shutdown().await;
 }

@@ -7,7 +7,7 @@ use phalanx_drivers::docker::{Container, DockerError};
 use phalanx_drivers::health::{HealthCheck, Probe};
 use tests::{first, soon, until};
 
-use crate::fixture::{Fixture, TRAPS_SIGNALS, shell};
+use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell};
 
 /// Returns a health check that runs `script` in the container, with no start period.
 fn check(script: &str, timeout: Duration) -> HealthCheck {

@@ -7,8 +7,8 @@ use phalanx_drivers::docker::{DockerError, ImageError, Pull, Run, Said, load, lo
 use test_kit::docker::{IMAGE, archive, image};
 use tests::soon;
 
-use crate::fixture::{Fixture, shell};
-use crate::registry::Registry;
+use crate::docker::fixture::{Fixture, shell};
+use crate::docker::registry::Registry;
 
 fn failed<T: std::fmt::Debug>(result: Result<T, ImageError>) -> DockerError {
     match result {

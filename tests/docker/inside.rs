@@ -6,7 +6,7 @@ use phalanx::CallError;
 use phalanx_drivers::docker::{DockerError, EXEC_OUTPUT_BYTES_MAX, Exec};
 use tests::soon;
 
-use crate::fixture::{Fixture, IGNORES_SIGTERM, shell};
+use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 fn command(script: &str) -> Exec {
     Exec { command: ["sh", "-c", script].map(str::to_owned).into(), ..Exec::default() }

@@ -14,8 +14,8 @@ use phalanx_jobs::items::{Cause, Command, ItemRun, WarningKind};
 use tests::CLUSTER_NAME;
 
 use self::batch::{Batch, command, failure, scripts, warning};
-use crate::fixture::Fixture;
-use crate::registry::Registry;
+use crate::docker::fixture::Fixture;
+use crate::docker::registry::Registry;
 use test_kit::docker::{IMAGE, image};
 
 #[tokio::test(flavor = "multi_thread")]

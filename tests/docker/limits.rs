@@ -5,7 +5,7 @@ use phalanx_drivers::docker::{DockerError, Limits, MountSource};
 use test_kit::docker::Engine;
 use tests::{first, soon, until};
 
-use crate::fixture::{Fixture, IGNORES_SIGTERM, shell};
+use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_and_process_limits_are_enforced() {

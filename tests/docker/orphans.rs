@@ -9,7 +9,7 @@ use test_kit::Process;
 use test_kit::docker::{IMAGE, archive, image};
 use tests::{first, known_result, soon, until};
 
-use crate::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, WORKER, shell};
+use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, WORKER, shell};
 
 /// Starts a worker in a separate process.
 fn start_worker(fixture: &Fixture, on_orphans: &str) -> Process {

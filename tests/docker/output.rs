@@ -3,7 +3,7 @@
 use phalanx_drivers::docker::{Said, Stream};
 use tests::soon;
 
-use crate::fixture::{Fixture, shell, text};
+use crate::docker::fixture::{Fixture, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn stdout_and_stderr_arrive_separately_with_exact_offsets() {

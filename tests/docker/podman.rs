@@ -5,7 +5,7 @@ use phalanx_drivers::docker::{DockerError, Exec, Limits, Stream};
 use test_kit::docker::Engine;
 use tests::soon;
 
-use crate::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
+use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn podman_containers_run_as_tasks() {

@@ -5,7 +5,7 @@ use phalanx_drivers::docker::{DockerError, ImageError, MountSource, Pull, Run, l
 use test_kit::docker::{IMAGE, archive, image};
 use tests::soon;
 
-use crate::fixture::{Fixture, shell};
+use crate::docker::fixture::{Fixture, shell};
 
 async fn refusal(fixture: &Fixture, run: Run) -> DockerError {
     let container = fixture.run(run).await;

@@ -1,7 +1,7 @@
 //! Control nodes that detect their own advertised address. The other nodes initially know only the first one.
 
-use crate::cluster::{Cluster, TIMEOUT};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, TIMEOUT};
+use crate::namespaces::test_lock::TestLock;
 
 /// Adds an interface on a network without other hosts. The kernel lists its route first.
 const ADD_DEAD_END: &str = "ip link add lonely type veth peer name nobody; ip link set nobody up

@@ -8,8 +8,8 @@ use test_kit::{Host, Launcher, Network, within};
 use tests::program;
 use tokio::time::Instant;
 
-use crate::cli_output::Status;
-use crate::node::{Node, Role, Settings};
+use crate::namespaces::cli_output::Status;
+use crate::namespaces::node::{Node, Role, Settings};
 
 /// The default timeout, which is long enough to only catch hangs.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
@@ -166,7 +166,7 @@ impl Cluster {
             if !status.ready || !status.majority {
                 return Err(format!("{}: {}", agent.name, status.explanation));
             }
-            let is_unhealthy = |member: &&crate::cli_output::Member| {
+            let is_unhealthy = |member: &&crate::namespaces::cli_output::Member| {
                 member.liveness != "alive" || member.state.as_deref() != Some("active")
             };
             if let Some(member) = status.members.iter().find(is_unhealthy) {
@@ -240,7 +240,7 @@ impl Cluster {
     /// Checks that the control node `who` reports each of `others` with the given liveness.
     pub(crate) fn sees(&self, who: &str, others: &[&str], liveness: &str) -> Result<(), String> {
         let status = self.agent(who).status().ok_or_else(|| format!("{who} does not respond"))?;
-        let differs = |member: &&crate::cli_output::Member| {
+        let differs = |member: &&crate::namespaces::cli_output::Member| {
             others.contains(&member.node.as_str()) && member.liveness != liveness
         };
         match status.members.iter().find(differs) {

@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, Snapshot, TIMEOUT};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, Snapshot, TIMEOUT};
+use crate::namespaces::test_lock::TestLock;
 
 fn unplugged_for(hold: Duration) -> (Cluster, Snapshot) {
     let mut cluster = Cluster::start(&[(3, 2)]);

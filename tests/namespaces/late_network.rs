@@ -5,7 +5,7 @@ use std::process::Command;
 
 use tests::program;
 
-use crate::test_lock::TestLock;
+use crate::namespaces::test_lock::TestLock;
 
 /// The test script, which runs in its own namespace with the binary and a directory as arguments. It exits
 /// with 0 if the node advertises each new address.

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use serde::de::DeserializeOwned;
 use test_kit::{Agent, Host, Launcher};
 
-use crate::cli_output::{Event, Listing, Status};
+use crate::namespaces::cli_output::{Event, Listing, Status};
 
 /// The timeout of one CLI command, in seconds.
 const CLI_TIMEOUT_SECONDS: &str = "15";

@@ -3,8 +3,8 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use crate::cluster::{Cluster, TIMEOUT};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, TIMEOUT};
+use crate::namespaces::test_lock::TestLock;
 
 /// How long the one-way partition between two nodes lasts. It exceeds the failure detection time.
 const HOLD: Duration = Duration::from_secs(20);

@@ -1,7 +1,7 @@
 //! Network partitions: two-way, three-way and repeated.
 
-use crate::cluster::{Cluster, SERVED_IN, TIMEOUT};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, SERVED_IN, TIMEOUT};
+use crate::namespaces::test_lock::TestLock;
 
 const OCCURRED: &str = "partition-occurred";
 const HEALED: &str = "partition-healed";

@@ -2,8 +2,8 @@
 
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, TIMEOUT, seconds};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, TIMEOUT, seconds};
+use crate::namespaces::test_lock::TestLock;
 
 #[test]
 fn node_started_without_a_network_joins_once_it_is_connected() {

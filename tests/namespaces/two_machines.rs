@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use test_kit::{Host, Network, Process};
 use tests::{program, until};
 
-use crate::test_lock::TestLock;
+use crate::namespaces::test_lock::TestLock;
 
 #[path = "../../crates/phalanx-cli/tests/program/page.rs"]
 #[allow(dead_code, reason = "this test runs only one page")]

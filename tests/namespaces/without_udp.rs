@@ -2,8 +2,8 @@
 
 use tokio::time::Instant;
 
-use crate::cluster::{Cluster, TIMEOUT, seconds};
-use crate::test_lock::TestLock;
+use crate::namespaces::cluster::{Cluster, TIMEOUT, seconds};
+use crate::namespaces::test_lock::TestLock;
 
 /// Drops all outgoing UDP packets, as many firewalls do.
 const BLOCK_UDP: &str = "ip rule add ipproto udp blackhole";

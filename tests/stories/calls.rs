@@ -7,8 +7,8 @@ use phalanx::{CallError, CallOptions, Reason};
 use tests::{Story, StoryRequest, soon, until};
 use tokio::time::Instant;
 
-use crate::fixture::Fault;
-use crate::{Fixture, WORKER, run_with_each_fault};
+use crate::stories::fixture::Fault;
+use crate::stories::{Fixture, WORKER, run_with_each_fault};
 
 fn within(milliseconds: u64) -> CallOptions {
     CallOptions { deadline: Duration::from_millis(milliseconds), ..CallOptions::default() }

@@ -7,7 +7,7 @@ use phalanx_drivers::files::FilesClient;
 use phalanx_drivers::kv::{Condition, KvClient};
 use tests::within;
 
-use crate::{WORKER, run_with_each_fault};
+use crate::stories::{WORKER, run_with_each_fault};
 
 /// The timeout for transferring a gigabyte in a debug build while other tests run.
 const LARGE_DEADLINE: Duration = Duration::from_secs(300);

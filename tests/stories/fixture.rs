@@ -8,7 +8,7 @@ use phalanx::{Generation, NodeId, NodeStatus, Secret, SystemEntropy, WorkerHandl
 use phalanx_operator::{Client, EventKind, Nodes, Told};
 use tests::{Relay, first, soon, until};
 
-use crate::node::Node;
+use crate::stories::node::Node;
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 

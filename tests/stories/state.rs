@@ -3,7 +3,7 @@
 use phalanx::{Secret, SystemEntropy};
 use test_kit::{eventually, free_port};
 
-use crate::node::Node;
+use crate::stories::node::Node;
 
 #[test]
 fn acknowledged_write_survives_sigkill_of_all_control_nodes() {

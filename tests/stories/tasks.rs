@@ -6,8 +6,8 @@ use phalanx::{CallError, NodeStatus, Reason, TaskError, TaskId, TaskState};
 use phalanx_operator::EventKind;
 use tests::{Story, StoryTask, soon, until};
 
-use crate::fixture::{Fault, Fixture};
-use crate::{WORKER, run_with_each_fault};
+use crate::stories::fixture::{Fault, Fixture};
+use crate::stories::{WORKER, run_with_each_fault};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn running_task_accepts_commands_and_ended_task_refuses_them() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::{Story, StoryRequest, until};
 
-use crate::{Fault, Fixture, WORKER};
+use crate::stories::{Fault, Fixture, WORKER};
 
 /// The control node that the ring assigns to the worker. It depends only on the nodes' names.
 const OWNER: &str = "control-2";

@@ -20,28 +20,28 @@ const CAPABILITIES: &[Capability] = &[
     Capability {
         is_available: can_make_namespaces,
         skip_reason: "cannot create a network namespace (run as root)",
-        tests: &[Tests::Binary("multicast_netns"), Tests::Binary("namespaces")],
+        tests: &[Tests::Module("multicast_netns"), Tests::Module("namespaces")],
     },
     Capability {
         is_available: can_translate_addresses,
         skip_reason: "cannot create a NAT router (run as root; Debian: apt-get install iptables)",
-        tests: &[Tests::Within("advertised_address::behind_routers")],
+        tests: &[Tests::Within("namespaces::advertised_address::behind_routers")],
     },
     Capability {
         is_available: can_run_containers,
         skip_reason: "cannot run containers (run as root)",
-        tests: &[Tests::Binary("docker")],
+        tests: &[Tests::Module("docker")],
     },
     Capability {
         is_available: has_podman,
         skip_reason: "podman is missing (Debian: apt-get install podman)",
-        tests: &[Tests::Within("podman::")],
+        tests: &[Tests::Within("docker::podman::")],
     },
     Capability {
         is_available: can_mount,
         skip_reason: "cannot mount a file system (run as root)",
         tests: &[
-            Tests::Binary("disks"),
+            Tests::Module("disks"),
             Tests::Within("files::resume::a_full_disk"),
             Tests::Within("isolation::item_runs_again"),
         ],
@@ -49,7 +49,7 @@ const CAPABILITIES: &[Capability] = &[
     Capability {
         is_available: can_mount_images,
         skip_reason: "cannot mount an ext4 image (run as root, with loop devices; Debian: apt-get install e2fsprogs)",
-        tests: &[Tests::Within("power_cut::")],
+        tests: &[Tests::Within("disks::power_cut::")],
     },
     Capability {
         is_available: has_landlock,
@@ -61,7 +61,7 @@ const CAPABILITIES: &[Capability] = &[
         skip_reason: "cannot create a version 1 cgroup (run as root)",
         tests: &[
             Tests::Within("process::cgroups::"),
-            Tests::Within("limits::a_limit_that_the_daemon_cannot_hold"),
+            Tests::Within("docker::limits::a_limit_that_the_daemon_cannot_hold"),
         ],
     },
     Capability {
@@ -77,17 +77,17 @@ const CAPABILITIES: &[Capability] = &[
     Capability {
         is_available: has_systemd,
         skip_reason: "systemd-analyze is missing (Debian: apt-get install systemd)",
-        tests: &[Tests::Within("units::systemd_finds_nothing_wrong")],
+        tests: &[Tests::Within("deploy::units::systemd_finds_nothing_wrong")],
     },
     Capability {
         is_available: can_boot_systemd,
         skip_reason: "cannot run systemd as PID 1 of a namespace (run as root; Debian: apt-get install systemd)",
-        tests: &[Tests::Within("boot::")],
+        tests: &[Tests::Within("deploy::boot::")],
     },
     Capability {
         is_available: has_node,
         skip_reason: "node is missing (Debian: apt-get install nodejs)",
-        tests: &[Tests::Within("boot::programs_that_compile")],
+        tests: &[Tests::Within("deploy::boot::programs_that_compile")],
     },
 ];
 

@@ -104,7 +104,7 @@ pub(super) fn skipped(tools: &Tools, lane: Lane) -> impl Iterator<Item = Step> {
 
 /// A nextest filter for the tests that only a full run includes, because they take the most CPU time.
 pub(super) const EXPENSIVE: &str = "binary(=seeds) and not test(/^two_seeds/) or \
-                         package(cluster-demo) and test(/^(cluster_survives|wasm_module|containers_exit)/) or \
+                         package(cluster-demo) and test(/::(cluster_survives|wasm_module|containers_exit)/) or \
                          test(/^forming::(nodes_that_start_together|partitions_of_every_shape)/)";
 
 /// The git revisions of the releases that the current version must be compatible with.
@@ -112,11 +112,11 @@ const RELEASED: [&str; 4] = ["1a76be2", "a87fc83", "65f1317", "401c7de0"];
 
 /// A nextest filter for the ignored tests that are run only by hand, optimized: measurements, the test
 /// that takes screenshots, and those that would use a large part of a full run's CPU time.
-const BY_HAND: &str = "test(/^(benchmarks|figures|pictures|scale)::/) or test(/gigabyte|hundred_races|croniter|idle_schedules/) or \
-                       test(=move_survives_a_control_node_crash)";
+const BY_HAND: &str = "test(/^(benchmarks|figures|browser::pictures|scale)::/) or test(/gigabyte|hundred_races|croniter|idle_schedules/) or \
+                       test(=ownership_model::move_survives_a_control_node_crash)";
 
 /// A nextest filter for the tests that run one at a time in network namespaces.
-const NETWORK: &str = "binary(=namespaces)";
+const NETWORK: &str = "test(/^namespaces::/)";
 
 /// The packages whose ignored tests only compute, and are too slow without optimization.
 const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
@@ -401,14 +401,13 @@ pub(super) mod tests {
 
     #[test]
     fn tests_without_their_server_are_skipped_by_name() {
-        let etcd = skipped::Tests::Binary("etcd");
+        let etcd = skipped::Tests::Module("etcd");
         let skipped = vec![SkippedTests { tests: etcd, reason: "etcd is missing".to_owned() }];
         let lines = listed(&Tools { skipped, ..ALL });
         assert!(lines.contains(&"test of etcd: SKIP, etcd is missing".to_owned()), "{lines:?}");
         assert!(
-            lines
-                .iter()
-                .any(|line| line.contains(&format!("--filterset=not ({EXPENSIVE} or binary(=etcd))"))),
+            lines.iter().any(|line| line
+                .contains(&format!("--filterset=not ({EXPENSIVE} or kind(test) and test(/^etcd::/))"))),
             "{lines:?}"
         );
     }

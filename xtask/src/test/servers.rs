@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
 use super::machine::is_root;
-use super::skipped::Tests::{self, Binary, Within};
+use super::skipped::Tests::{self, Module, Within};
 
 /// A program that some tests need.
 #[derive(Debug)]
@@ -19,37 +19,37 @@ struct Server {
 }
 
 const SERVERS: &[Server] = &[
-    Server { program: "knotd", package: "knot", tests: &[Binary("dns")] },
-    Server { program: "dnsmasq", package: "dnsmasq-base", tests: &[Binary("dns")] },
-    Server { program: "etcd", package: "etcd-server", tests: &[Binary("etcd")] },
-    Server { program: "kubectl", package: "kubernetes-client", tests: &[Within("kubectl_")] },
+    Server { program: "knotd", package: "knot", tests: &[Module("dns")] },
+    Server { program: "dnsmasq", package: "dnsmasq-base", tests: &[Module("dns")] },
+    Server { program: "etcd", package: "etcd-server", tests: &[Module("etcd")] },
+    Server { program: "kubectl", package: "kubernetes-client", tests: &[Within("kubernetes::kubectl_")] },
     Server { program: "squid", package: "squid", tests: &[Within("proxy::tests::squid_")] },
     Server { program: "haproxy", package: "haproxy", tests: &[Within("service_tutorial::")] },
-    Server { program: "ip", package: "iproute2", tests: &[Binary("multicast_netns"), Binary("namespaces")] },
+    Server { program: "ip", package: "iproute2", tests: &[Module("multicast_netns"), Module("namespaces")] },
     Server { program: "iptables", package: "iptables", tests: &[] },
     Server { program: "vde_switch", package: "vde-switch", tests: &[] },
     Server { program: "wirefilter", package: "vde-wirefilter", tests: &[] },
-    Server { program: "dockerd", package: "docker.io", tests: &[Binary("docker")] },
-    Server { program: "busybox", package: "busybox-static", tests: &[Binary("docker")] },
+    Server { program: "dockerd", package: "docker.io", tests: &[Module("docker")] },
+    Server { program: "busybox", package: "busybox-static", tests: &[Module("docker")] },
     Server {
         program: "promtool",
         package: "prometheus",
-        tests: &[Within("metrics::promtool::"), Within("prometheus::")],
+        tests: &[Within("deploy::metrics::promtool::"), Within("prometheus::")],
     },
     Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_")] },
     Server { program: "bwa", package: "bwa", tests: &[Within("variant_calling::")] },
     Server { program: "samtools", package: "samtools", tests: &[Within("variant_calling::")] },
     Server { program: "bcftools", package: "bcftools", tests: &[Within("variant_calling::")] },
-    Server { program: "chromium", package: "chromium", tests: &[Binary("browser")] },
+    Server { program: "chromium", package: "chromium", tests: &[Module("browser")] },
     Server { program: "python3", package: "python3", tests: &[Within("cannot_open_the_workers_terminal")] },
-    Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Binary("paho"), Binary("clients")] },
+    Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Module("paho"), Module("clients")] },
     Server {
         program: "mosquitto_sub",
         package: "mosquitto-clients",
         tests: &[
             Within("topics::mosquitto::"),
             Within("manual::the_commands_of_the_pages"),
-            Binary("clients"),
+            Module("clients"),
         ],
     },
 ];

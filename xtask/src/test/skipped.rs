@@ -8,8 +8,8 @@ use super::{machine, python, servers};
 /// A selection of tests.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Tests {
-    /// All tests of the named test binary.
-    Binary(&'static str),
+    /// The integration tests in the top-level module of this name.
+    Module(&'static str),
     /// The tests whose full name, including the module path, starts with this prefix.
     Within(&'static str),
 }
@@ -25,7 +25,7 @@ impl Tests {
     /// Returns the nextest filter expression that selects these tests.
     pub(super) fn filter(self) -> String {
         match self {
-            Tests::Binary(name) => format!("binary(={name})"),
+            Tests::Module(name) => format!("kind(test) and test(/^{name}::/)"),
             Tests::Within(start) => format!("test(/^{start}/)"),
         }
     }
@@ -34,7 +34,7 @@ impl Tests {
 impl fmt::Display for Tests {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Tests::Binary(name) => f.write_str(name),
+            Tests::Module(name) => f.write_str(name),
             Tests::Within(start) => f.write_str(start.trim_end_matches(':')),
         }
     }
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn tests_with_two_missing_prerequisites_are_skipped_once() {
-        let docker = Tests::Binary("docker");
+        let docker = Tests::Module("docker");
         let found = [(docker, "no dockerd".to_owned()), (docker, "no containers".to_owned())];
         assert_eq!(
             deduplicate(found.into_iter()),
@@ -73,8 +73,8 @@ mod tests {
     }
 
     #[test]
-    fn tests_are_selected_by_binary_or_by_name() {
-        assert_eq!(Tests::Binary("dns").filter(), "binary(=dns)");
+    fn tests_are_selected_by_module_or_by_name() {
+        assert_eq!(Tests::Module("dns").filter(), "kind(test) and test(/^dns::/)");
         let groups = Tests::Within("process::cgroups::");
         assert_eq!(
             (groups.filter(), groups.to_string()),

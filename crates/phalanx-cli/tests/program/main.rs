@@ -14,14 +14,17 @@ mod artifacts;
 mod backups;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod batches;
+mod browser;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "wasm"))]
 mod classes;
+mod clients;
 mod cluster;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod cluster_view;
 mod connection_errors;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod cp;
+mod data;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod debug;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

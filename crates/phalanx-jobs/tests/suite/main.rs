@@ -18,6 +18,8 @@ mod lifecycle;
 mod mass_failure;
 mod operations;
 mod ownership;
+mod ownership_model;
 mod properties;
 mod tokens;
 mod traces;
+mod wire;

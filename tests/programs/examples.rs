@@ -1,0 +1,33 @@
+//! Runs the example that the environment variable `EXAMPLE` names. One executable for all tested examples compiles the
+//! framework's generic code only once.
+
+#[path = "../../examples/batch.rs"]
+mod batch;
+#[path = "../../examples/double.rs"]
+mod double;
+#[path = "../../examples/labels.rs"]
+mod labels;
+#[path = "../../examples/leader_election.rs"]
+mod leader_election;
+#[path = "../../examples/task_and_commands.rs"]
+mod task_and_commands;
+#[path = "../../examples/time_series/main.rs"]
+mod time_series;
+#[path = "../../examples/topics.rs"]
+mod topics;
+#[path = "../../examples/transcode.rs"]
+mod transcode;
+
+fn main() -> Result<(), Box<dyn std::error::Error>> {
+    match std::env::var("EXAMPLE")?.as_str() {
+        "batch" => batch::main(),
+        "double" => double::main(),
+        "labels" => labels::main(),
+        "leader_election" => leader_election::main(),
+        "task_and_commands" => task_and_commands::main(),
+        "time_series" => time_series::main(),
+        "topics" => topics::main(),
+        "transcode" => transcode::main(),
+        unknown => Err(format!("there is no example {unknown:?}").into()),
+    }
+}
