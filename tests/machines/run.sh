@@ -35,6 +35,7 @@ install_pip() {
 # Installs the test's packages. Prints the reason if the test cannot run.
 prepare() {
     $ISOLATE true 2> /dev/null || { echo "cannot create namespaces (run as root)"; return; }
+    for path in $(header needs); do [ -e "$path" ] || { echo "$path is missing"; return; }; done
     for source in apt conda pip; do
         for package in $(header $source) $([ $source = apt ] && echo iproute2 jq); do
             install_$source "$package" > /dev/null 2>&1 || { echo "cannot install $package with $source"; return; }

@@ -8,6 +8,7 @@ mod bench;
 mod cargo;
 mod cluster_demo;
 mod compat;
+mod cross;
 mod fuzz;
 mod instructions;
 mod interpreters;
@@ -65,8 +66,11 @@ const USAGE: &str = "cargo xtask TASK
       fuzz the decoders of untrusted input, for ten seconds each by default
   instructions [--write]
       count the instructions of the hot paths, and compare them with the recorded counts; needs valgrind
-  release [--profile PROFILE | --program PATH] [--check]
+  check-macos
+      type-check the CLI and the facade for macOS on Apple silicon
+  release [--arch NAME] [--profile PROFILE | --program PATH] [--check]
       build the tarball, the .deb, the wheel, a bill of materials and checksums in target/release-VERSION
+        --arch NAME        build only for x86_64 or aarch64 (default: both)
         --profile PROFILE  build with this cargo profile (default: dist)
         --program PATH     package this prebuilt executable, which must have all features
         --check            install each package in a minimal Debian system and run a batch; needs root
@@ -100,6 +104,7 @@ fn main() -> ExitCode {
         "fuzz" => fuzz::run(rest),
         "instructions" => instructions::run(rest),
         "release" => release::run(rest),
+        "check-macos" => cross::check_macos(rest),
         "compat" => compat::run(rest),
         "semver" => semver::run(rest),
         "record-api" => api::record(rest),

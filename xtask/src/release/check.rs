@@ -25,7 +25,7 @@ const ENTER: &str = r#"ip link set lo up
     mount -t proc proc "$1/proc"
     exec env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin chroot "$1" sh -ec "cd /packages; $2""#;
 
-const CREATE_USER: &str = "sha256sum --check --quiet SHA256SUMS
+const CREATE_USER: &str = "sha256sum --check --quiet --ignore-missing SHA256SUMS
     echo user:x:1000:1000::/srv/user:/bin/sh >> /etc/passwd
     install -d -o 1000 -g 1000 /srv/user";
 
@@ -78,7 +78,10 @@ fn bootstrap(release: &Release, mirror: &Mirror, root: &Path, options: &[&str]) 
     let mut command = Command::new("unshare");
     command.args(["--mount", "mmdebstrap", "--quiet", "--variant=essential"]).args(options);
     cargo::run(command.arg(&mirror.suite).arg(root).arg(&mirror.address).stdin(Stdio::null()))?;
-    files::copy(&release.output, &root.join("packages"))?;
+
+    for name in release.packages.iter().map(String::as_str).chain(["SHA256SUMS"]) {
+        files::copy(&release.output.join(name), &root.join("packages").join(name))?;
+    }
     enter(root, CREATE_USER).map(drop)
 }
 

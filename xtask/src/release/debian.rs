@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use super::platform::Linkage;
 use super::{LICENCES, PROGRAM, Release, files, stdout_of};
 use crate::cargo::run;
 
@@ -26,11 +27,11 @@ const INSTALLED: [(&str, &str); 8] = [
 ];
 
 /// Builds the package, and returns its file name.
-pub(super) fn pack(release: &Release) -> Result<String, String> {
+pub(super) fn pack(release: &Release, linkage: &Linkage) -> Result<String, String> {
     let root = release.scratch.join("deb");
     // A tilde sorts a pre-release before its release.
     let version = release.version.replacen('-', "~", 1);
-    let architecture = stdout_of(Command::new("dpkg").arg("--print-architecture"))?;
+    let architecture = release.architecture.debian;
     let maintainer = release.git(&["log", "-1", "--format=%cn <%ce>"])?;
     let date = release.git(&["log", "-1", "--format=%cD"])?;
     let values = [("VERSION", &*version), ("MAINTAINER", &maintainer), ("DATE", &date)];
@@ -41,8 +42,8 @@ pub(super) fn pack(release: &Release) -> Result<String, String> {
     files::write(&root.join("DEBIAN/md5sums"), &sums)?;
     let sizes = installed.iter().flat_map(|path| root.join(path).metadata());
     let kibibytes = sizes.map(|file| file.len().div_ceil(1024)).sum::<u64>().to_string();
-    let depends = libraries(release)?;
-    let computed = [("ARCHITECTURE", architecture.trim()), ("SIZE", &kibibytes), ("DEPENDS", &depends)];
+    let depends = libraries(linkage);
+    let computed = [("ARCHITECTURE", architecture), ("SIZE", &kibibytes), ("DEPENDS", &depends)];
     let control = release.template("debian/control", &[values, computed].concat())?;
     files::write(&root.join("DEBIAN/control"), &control)?;
     for script in ["postinst", "prerm", "postrm"] {
@@ -51,7 +52,7 @@ pub(super) fn pack(release: &Release) -> Result<String, String> {
     }
 
     files::normalize(&root, &release.time)?;
-    let name = format!("{PACKAGE}_{version}_{}.deb", architecture.trim());
+    let name = format!("{PACKAGE}_{version}_{architecture}.deb");
     let mut command = Command::new("dpkg-deb");
     command.args(["--root-owner-group", "-Zxz", "--build"]).arg(&root).arg(release.output.join(&name));
     stdout_of(command.env("SOURCE_DATE_EPOCH", &release.time))?;
@@ -81,13 +82,9 @@ fn install(release: &Release, usr: &Path, values: &[(&str, &str)]) -> Result<(),
 }
 
 /// Returns the packages of the shared libraries that the executable needs, with their minimum versions.
-fn libraries(release: &Release) -> Result<String, String> {
-    // dpkg-shlibdeps expects to run in a source package.
-    files::write(&release.scratch.join("debian/control"), "Source: phalanx\n")?;
-    let mut command = Command::new("dpkg-shlibdeps");
-    let output = stdout_of(command.arg("-O").arg(release.tree.join(PROGRAM)).current_dir(&release.scratch))?;
-    let depends = output.lines().find_map(|line| line.strip_prefix("shlibs:Depends="));
-    Ok(depends.ok_or("dpkg-shlibdeps found no libraries: link the executable with glibc")?.to_owned())
+fn libraries(linkage: &Linkage) -> String {
+    let libgcc = if linkage.needs_libgcc { ", libgcc-s1" } else { "" };
+    format!("libc6 (>= 2.{}){libgcc}", linkage.glibc)
 }
 
 #[cfg(test)]

@@ -34,10 +34,11 @@ pub(super) fn write_sbom(release: &Release) -> Result<String, String> {
     let workspace = &release.workspace;
     let package = workspace.packages.iter().find(|package| package.name == PACKAGE);
     let manifest = &package.ok_or("cannot find the phalanx-cli package in the workspace")?.manifest_path;
-    let stem = format!("{PROGRAM}-{}.cdx", release.version);
+    let target = release.architecture.target();
+    let stem = format!("{PROGRAM}-{}-{target}.cdx", release.version);
     let name = format!("{stem}.json");
     let mut command = cargo(&workspace.root);
-    command.args(["cyclonedx", "--format", "json", "--all-features", "--target", &release.target]);
+    command.args(["cyclonedx", "--format", "json", "--all-features", "--target", &target]);
     command.args(["--override-filename", &stem, "--manifest-path"]).arg(manifest);
     let sbom = stdout_of(command.env("SOURCE_DATE_EPOCH", &release.time))
         .and_then(|_| files::read(&manifest.with_file_name(&name)));
@@ -59,9 +60,12 @@ pub(super) fn licences(release: &Release) -> Result<String, String> {
     let query = |line: &str| {
         stdout_of(cargo(&release.workspace.root).args(line.split(' ')).args(["--locked", "--all-features"]))
     };
-    let tree = query(&format!("tree --package {PACKAGE} --edges normal,no-proc-macro --prefix none"))?;
+    let target = release.architecture.target();
+    let tree = query(&format!(
+        "tree --package {PACKAGE} --target {target} --edges normal,no-proc-macro --prefix none"
+    ))?;
     let linked: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(" (").next()).collect();
-    let metadata = query(&format!("metadata --format-version 1 --filter-platform {}", release.target))?;
+    let metadata = query(&format!("metadata --format-version 1 --filter-platform {target}"))?;
     let metadata: Metadata = serde_json::from_str(&metadata)
         .map_err(|error| format!("cannot parse the output of cargo metadata: {error}"))?;
     let mut document = INTRODUCTION.to_owned();

@@ -25,6 +25,8 @@ pub(super) struct Tools {
     nemesis_skip_reason: Option<&'static str>,
     /// The same for `cargo xtask lab`.
     lab_skip_reason: Option<&'static str>,
+    /// The same for `cargo xtask check-macos`.
+    macos_skip_reason: Option<String>,
     /// The version on which `cargo xtask python` runs, if it can.
     python: Option<Version>,
     has_oldest_python: bool,
@@ -42,6 +44,7 @@ impl Tools {
             semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
             lab_skip_reason: crate::lab::missing_prerequisite(),
+            macos_skip_reason: crate::cross::missing_prerequisite(crate::cross::MACOS),
             python: Suite::Complete.version(workspace),
             has_oldest_python: Suite::Oldest.version(workspace).is_some(),
             skipped: skipped::find(target, is_full),
@@ -143,6 +146,11 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
         step(Background, "mutants", run("xtask sim --mutants")),
         step(Background, "semver", semver(tools)),
+        step(
+            Background,
+            "macos",
+            tools.macos_skip_reason.clone().map_or(run("xtask check-macos"), Action::Skip),
+        ),
         // Users build these two with their default features, and without the rest of the workspace.
         step(Background, "default phalanx", run("clippy --package phalanx -- -D warnings")),
         step(Background, "default phalanx-cli", run("clippy --package phalanx-cli -- -D warnings")),
@@ -346,6 +354,7 @@ pub(super) mod tests {
         deny: true,
         semver_checks: true,
         lab_skip_reason: None,
+        macos_skip_reason: None,
         nemesis_skip_reason: None,
         python: Some(Version::NEWEST),
         has_oldest_python: true,
@@ -356,6 +365,7 @@ pub(super) mod tests {
         deny: false,
         semver_checks: false,
         lab_skip_reason: Some("no tap"),
+        macos_skip_reason: None,
         nemesis_skip_reason: Some("no iptables"),
         python: None,
         has_oldest_python: false,
@@ -441,6 +451,7 @@ pub(super) mod tests {
                 "sim",
                 "mutants",
                 "semver",
+                "macos",
                 "default",
                 "default",
                 "alone"
