@@ -24,6 +24,8 @@ mod resources;
 mod roster;
 mod saved_text;
 mod seal;
+#[doc(hidden)]
+pub mod sorted;
 mod spawn;
 mod status;
 mod time_span;

@@ -4,12 +4,12 @@
 //! Each frame is progress for the end that receives it. Buffers hide that progress from the sender, so the receiver
 //! reports it with an occasional empty message.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::{Frame, Kind};
 use phalanx_jobs::{FrameSink, FrameSource, Stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
@@ -125,7 +125,7 @@ async fn drive(
     dropped: oneshot::Receiver<()>,
 ) {
     let ((outbox, outgoing), progress) = (channel(), Progress::new());
-    let (window, callers) = (Arc::new(Semaphore::new(WINDOW_BYTES)), Mutex::new(BTreeMap::new()));
+    let (window, callers) = (Arc::new(Semaphore::new(WINDOW_BYTES)), Mutex::new(SortedMap::new()));
     let callers = || callers.lock().unwrap_or_else(PoisonError::into_inner);
     let send = async {
         let mut id = REPORT;

@@ -6,6 +6,7 @@
 //! 2. Each step is submitted as an ordinary batch, but not started: `Create` without `start`, `PutChunk`, `Add`.
 //! 3. `Change::Start` with the pipeline's ID starts all steps in one transaction.
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{BatchId, Command, Feed, Piece};
 
 use crate::error::BatchError;
@@ -108,7 +109,7 @@ pub fn plan_pipeline(
 ) -> Result<Vec<(BatchId, Spec)>, StepError> {
     let (pipeline, count) = (name, steps.len());
     let link = |(position, StepPlan { name, mut after, each, spec })| {
-        after.sort();
+        after.shared_sort();
         after.dedup();
         let (batch, pipeline) = (step_id(id, &name), pipeline.to_owned());
         let step = Step { pipeline, pipeline_id: id, name, position, count, after, each, inputs: None };

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{ControlContext, Records};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -34,7 +35,7 @@ pub(crate) struct Allowance {
 pub(crate) struct Measurements {
     quotas: BTreeMap<String, Quota>,
     jobs: BTreeMap<String, Amount>,
-    stored: BTreeMap<String, u64>,
+    stored: SortedMap<String, u64>,
 }
 
 /// A control node's handle to the measurements. Cheap to clone.

@@ -2,6 +2,7 @@
 
 use phalanx_base::NodeId;
 use phalanx_base::extensions::Extension;
+use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ItemResult, Totals};
@@ -42,7 +43,7 @@ impl Totals {
         {
             peak_memory = peak_memory.max(end.usage().peak_memory.map(|bytes| (bytes, *index)));
             if end.failure.is_some() && workers.iter().all(|it| it.worker != *worker) {
-                workers.sort_by_key(|it| i128::from(it.here[0]) - i128::from(it.here[1]));
+                workers.shared_sort_by_key(|it| i128::from(it.here[0]) - i128::from(it.here[1]));
                 workers.truncate(WORKERS_MAX - 1);
                 workers.push(Comparison { worker: worker.clone(), here: [0; 2], elsewhere: [0; 2] });
             }

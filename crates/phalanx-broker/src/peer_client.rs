@@ -1,6 +1,5 @@
 //! Sends requests about topics to other control nodes, one at a time per node.
 
-use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing, Reason};
 use phalanx_node::internal::builtin_class;
 use phalanx_topics::{Answer, Exchange, Now, Question};
@@ -89,13 +89,19 @@ struct InFlight<Class> {
     pending: FuturesUnordered<BoxFuture<'static, (u64, NodeId, Answer)>>,
     /// The number of the latest request to each node. Only its response counts, because an older request may
     /// still be pending from before that node restarted.
-    last: BTreeMap<NodeId, u64>,
+    last: SortedMap<NodeId, u64>,
     sent: u64,
 }
 
 impl<Class: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>> InFlight<Class> {
     fn new(control: ControlService) -> Self {
-        Self { class: PhantomData, control, pending: FuturesUnordered::new(), last: BTreeMap::new(), sent: 0 }
+        Self {
+            class: PhantomData,
+            control,
+            pending: FuturesUnordered::new(),
+            last: SortedMap::new(),
+            sent: 0,
+        }
     }
 
     fn send(&mut self, request: Question) {

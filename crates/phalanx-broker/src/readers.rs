@@ -1,9 +1,10 @@
 //! The service's state for the subscribers of applications on this node.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, TopicName};
 
 use super::queue::{Queue, QueuedMessage};
@@ -19,7 +20,7 @@ const LATE_MAX: Duration = Duration::from_secs(5);
 /// All application subscribers on this node.
 #[derive(Default)]
 pub(super) struct Readers {
-    readers: BTreeMap<SubscriberId, Reader>,
+    readers: SortedMap<SubscriberId, Reader>,
     /// The subscribers that recently finished receiving the stored retained messages. Each has a deadline,
     /// until which it also gets retained messages that arrive late from other nodes.
     recent: VecDeque<(Instant, SubscriberId)>,
@@ -43,7 +44,7 @@ struct Reader {
 struct CatchUp {
     after: Option<TopicName>,
     /// The topics whose retained message this subscriber has already received as a newly published message.
-    seen: BTreeSet<TopicName>,
+    seen: SortedSet<TopicName>,
     /// Whether the reader has received all retained messages that this node has. For a while afterwards, the
     /// reader still receives retained messages that arrive late from other nodes.
     is_done: bool,

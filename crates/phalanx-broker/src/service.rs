@@ -1,12 +1,13 @@
 //! The task that owns a control node's topic state. It receives all input through its inbox and dispatches
 //! the resulting output.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, ClusterSeal, NodeId};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::ControlService;
@@ -115,7 +116,7 @@ pub(super) struct Service {
     peer_client: PeerClient,
     /// The application requests that are waiting for other control nodes to confirm them, each with its
     /// deadline. The keys are issued in increasing order, so the first entry expires first.
-    waiting: BTreeMap<Receipt, (Done, Instant)>,
+    waiting: SortedMap<Receipt, (Done, Instant)>,
     /// The unpublished messages that wait until the node can store them, in order, each with its deadline.
     deferred: VecDeque<(Message, Done, Instant)>,
     deliveries: Vec<Delivery>,
@@ -147,7 +148,7 @@ impl Service {
             wall_clock,
             retained_store,
             peer_client: PeerClient::new(control),
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             deferred: VecDeque::new(),
             deliveries: Vec::new(),
             early: Vec::new(),

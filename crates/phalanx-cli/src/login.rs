@@ -12,6 +12,7 @@ use phalanx::{
     StoreError, SystemWallClock, WallClock,
 };
 use phalanx_base::saved_text;
+use phalanx_base::sorted::SharedSort;
 use phalanx_operator::{Client, ConnectError};
 use zeroize::Zeroizing;
 
@@ -108,7 +109,7 @@ impl Logins {
         if clusters.len() <= 1 {
             return Ok(clusters.pop());
         }
-        clusters.sort();
+        clusters.shared_sort();
         Err(Failure::usage(format!(
             "you are logged in to several clusters: specify --cluster {}",
             clusters.join(" or --cluster ")

@@ -8,6 +8,7 @@ use std::sync::{Arc, Once, OnceLock};
 
 use clap::Args;
 use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, TraceParent};
+use phalanx_base::sorted::SharedSort;
 use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
 use phalanx_operator::{AskError, Calls, Client, ConnectError, FailureKind, Part, default_socket};
 
@@ -392,7 +393,7 @@ fn sockets(directory: &Path) -> Vec<PathBuf> {
         .flatten()
         .filter(|path| path.extension().is_some_and(|end| end == "sock"))
         .collect();
-    sockets.sort();
+    sockets.shared_sort();
     sockets
 }
 

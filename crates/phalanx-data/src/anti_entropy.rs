@@ -1,10 +1,10 @@
 //! Anti-entropy between two replicas: finds missing entries by comparing sums, and copies them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use crate::cluster::{Cluster, NoAnswer, ask, options};
 use crate::digest::ObjectDigest;
@@ -168,8 +168,8 @@ impl Comparison {
         mut begin: u64,
         end: u64,
         step: u64,
-    ) -> Result<BTreeMap<u64, (u64, u128)>, NoAnswer> {
-        let mut sums = BTreeMap::new();
+    ) -> Result<SortedMap<u64, (u64, u128)>, NoAnswer> {
+        let mut sums = SortedMap::new();
         loop {
             let (shard_id, shard_config) = (self.shard_id.clone(), self.shard_config.clone());
             let request =
@@ -208,8 +208,8 @@ impl Comparison {
         &self,
         worker: &NodeId,
         minutes: (u64, u64),
-    ) -> Result<BTreeMap<ObjectName, Entry>, NoAnswer> {
-        let (mut written, mut after) = (BTreeMap::new(), None);
+    ) -> Result<SortedMap<ObjectName, Entry>, NoAnswer> {
+        let (mut written, mut after) = (SortedMap::new(), None);
         loop {
             let request = CopyQuestion::WrittenIn { of: self.shard_id.clone(), minutes, after };
             let CopyAnswer::WrittenIn(page) = ask(self.cluster.as_ref(), worker, request).await? else {

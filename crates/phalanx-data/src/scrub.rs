@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::{StreamExt, stream};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use crate::client::DataSet;
 use crate::cluster::Cluster;
@@ -42,7 +43,7 @@ impl DataSet {
     pub async fn scrub(&self) -> Result<Option<BTreeMap<NodeId, Scrubbed>>, String> {
         let cluster = self.cluster().as_ref();
         let Some(known) = cluster.set(self.name()).await? else { return Ok(None) };
-        let mut shards: BTreeMap<NodeId, Vec<PartOf>> = BTreeMap::new();
+        let mut shards: SortedMap<NodeId, Vec<PartOf>> = SortedMap::new();
         for (shard, shard_config) in Part::all().zip(&known.parts) {
             for worker in shard_config.places.readers() {
                 shards

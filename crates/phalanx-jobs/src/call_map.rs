@@ -12,6 +12,8 @@
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
+use phalanx_base::sorted::SharedSort;
+
 use crate::wire::CallId;
 
 /// The largest capacity that a map of calls keeps once it is empty. This is enough for a few dozen regular
@@ -67,14 +69,14 @@ impl<V> CallMap<V> {
     pub(crate) fn ids_where(&self, mut predicate: impl FnMut(&V) -> bool) -> Vec<CallId> {
         let mut ids: Vec<CallId> =
             self.0.iter().filter(|(_, value)| predicate(value)).map(|(id, _)| id.clone()).collect();
-        ids.sort_unstable();
+        ids.shared_sort();
         ids
     }
 
     /// Removes and returns all entries, sorted by ID.
     pub(crate) fn take(&mut self) -> Vec<(CallId, V)> {
         let mut entries: Vec<(CallId, V)> = std::mem::take(&mut self.0).into_iter().collect();
-        entries.sort_unstable_by(|(a, _), (b, _)| a.cmp(b));
+        entries.shared_sort_by(|(a, _), (b, _)| a.cmp(b));
         entries
     }
 }

@@ -6,7 +6,9 @@
 //! attempts that this worker process has forgotten or that run on other workers. The job supervisor orders
 //! those.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use phalanx_base::sorted::SortedMap;
 
 use crate::outcome::Reason;
 use crate::wire::{Instance, TaskId};
@@ -33,10 +35,10 @@ struct InstanceState {
 /// instance runs at a time, and that an older attempt never runs after a newer one.
 #[derive(Debug, Default)]
 pub struct InstanceTable {
-    instances: BTreeMap<Key, InstanceState>,
-    by_task: BTreeMap<TaskId, Key>,
+    instances: SortedMap<Key, InstanceState>,
+    by_task: SortedMap<TaskId, Key>,
     /// The instances without a task, ordered by when their last task ended.
-    ended: BTreeMap<u64, Key>,
+    ended: SortedMap<u64, Key>,
     ends: u64,
 }
 

@@ -4,10 +4,11 @@
 //! takes whole slots, and its remainder goes into the fullest slot that fits it. So fractions pack, and a
 //! fraction never spans two devices.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use async_channel::{Receiver, Sender};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Resources, ResourcesError};
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +81,7 @@ struct Wakeup(Sender<()>, Receiver<()>);
 
 #[derive(Debug, Default)]
 struct State {
-    pools: BTreeMap<String, Pool>,
+    pools: SortedMap<String, Pool>,
     /// The needs of a refused task, which batch items must leave free.
     held: Resources,
     items: usize,
@@ -190,7 +191,7 @@ impl Ledger {
                 (1..=128).contains(&id.len()) && id.chars().all(|c| c.is_ascii_graphic() && c != ',')
             };
             if ids.len() > DEVICES_MAX
-                || ids.iter().filter(is_valid).collect::<BTreeSet<_>>().len() < ids.len()
+                || ids.iter().filter(is_valid).collect::<SortedSet<_>>().len() < ids.len()
             {
                 return Err(ResourcesError::Devices(name));
             }
@@ -259,7 +260,7 @@ impl Ledger {
         let (FORMAT, stored) = postcard::from_bytes::<(u8, Vec<EncodedShare<'_>>)>(encoded).ok()? else {
             return None;
         };
-        let (mut state, mut shares) = (self.state(), BTreeMap::<String, Shares>::new());
+        let (mut state, mut shares) = (self.state(), SortedMap::<String, Shares>::new());
         for (name, device, amount) in stored {
             let Some(pool) = state.pools.get_mut(name) else { continue };
             let slot = pool.devices.iter().position(|id| Some(id.as_str()) == device);

@@ -2,7 +2,6 @@
 //! messages.
 
 use std::any::Any;
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -16,6 +15,7 @@ use async_channel::{Receiver, Sender, TrySendError};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, lazy, poll_fn, ready};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn, Work};
 use serde::Serialize;
 
@@ -66,7 +66,7 @@ fn check_name(name: &'static str, taken: bool) -> Result<(), RegisterError> {
 /// The handlers of the job classes that a worker runs.
 #[derive(Clone, Default)]
 pub struct JobHandlers {
-    classes: BTreeMap<&'static str, Arc<dyn AnyJob>>,
+    classes: SortedMap<&'static str, Arc<dyn AnyJob>>,
     pub(crate) artifacts: Option<Arc<dyn ArtifactSource>>,
 }
 
@@ -123,7 +123,7 @@ impl JobHandlers {
 /// The event handlers of a control node, by job class.
 #[derive(Clone, Default)]
 pub struct EventHandlers {
-    classes: BTreeMap<&'static str, Arc<dyn AnyEvents>>,
+    classes: SortedMap<&'static str, Arc<dyn AnyEvents>>,
 }
 
 impl EventHandlers {

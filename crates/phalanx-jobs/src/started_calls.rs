@@ -4,9 +4,10 @@
 //! outcome, or *unknown* if the outcome was evicted. Each caller's IDs increase, so the table keeps only the
 //! highest evicted sequence number per caller, called the floor. A call at or below the floor never runs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId};
 
 use crate::call_map::CallMap;
@@ -77,7 +78,7 @@ pub struct BegunTable {
     calls: CallMap<State>,
     /// Each caller's generations, in the order of their first calls. A node that has lost its disk may return with
     /// a lower one.
-    callers: BTreeMap<NodeId, Vec<Caller>>,
+    callers: SortedMap<NodeId, Vec<Caller>>,
     ended: VecDeque<EndedCall>,
     ended_bytes: usize,
     running: usize,
@@ -218,11 +219,12 @@ impl BegunTable {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use bytes::Bytes;
     use phalanx_base::Boot;
     use proptest::prelude::*;
-    use std::collections::BTreeSet;
 
     fn id(caller: &str, generation: u64, sequence: u64) -> CallId {
         let node = NodeId::new(caller).unwrap();

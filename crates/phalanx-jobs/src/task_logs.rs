@@ -3,7 +3,9 @@
 //! Unlike events, log lines are not handled or acknowledged, are sent only on request, and are dropped
 //! silently, oldest first. This keeps them cheap, and their total memory is bounded.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+
+use phalanx_base::sorted::SortedMap;
 
 use crate::outcome::truncate_to;
 use crate::wire::TaskId;
@@ -50,7 +52,7 @@ impl Tail {
 /// The last log lines of all tasks on a worker, with a bounded total size.
 #[derive(Debug)]
 pub(crate) struct TaskLogs {
-    tails: BTreeMap<TaskId, Tail>,
+    tails: SortedMap<TaskId, Tail>,
     /// The finished tasks that have log lines, in the order in which they ended.
     ended: VecDeque<TaskId>,
     bytes: usize,
@@ -65,7 +67,7 @@ impl Default for TaskLogs {
 
 impl TaskLogs {
     fn new(bytes_max: usize) -> Self {
-        Self { tails: BTreeMap::new(), ended: VecDeque::new(), bytes: 0, bytes_max }
+        Self { tails: SortedMap::new(), ended: VecDeque::new(), bytes: 0, bytes_max }
     }
 
     /// Appends the lines of `text` to a task's log. The task must not have ended.

@@ -4,7 +4,6 @@
 //! The wrapper filters stale suspicion timers, bounds the timers and the member table, adds the wire version
 //! to packets, and scales the suspicion timeout by the node's local health.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,6 +11,7 @@ use foca::{
     AccumulatingRuntime, BroadcastHandler, Codec as _, Foca, Header, Identity as _, Incarnation, Invalidates,
     Message, OwnedNotification, PostcardCodec, Runtime as _, State, TimerToken,
 };
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Boot, Generation, NodeId};
 
 use crate::config::Config;
@@ -57,7 +57,7 @@ pub(crate) struct Detector {
     health: LocalHealth,
     /// The members that this node suspects because they missed one of its probes, each with the incarnation
     /// that is suspected. An entry stays until the suspicion is resolved.
-    own_suspicions: BTreeMap<NodeId, (Identity, Incarnation)>,
+    own_suspicions: SortedMap<NodeId, (Identity, Incarnation)>,
     prober: Prober,
     /// The members that this node itself has declared down since the last `take_declared_down`, each at most
     /// once.
@@ -79,7 +79,7 @@ impl Detector {
             tuned_for: (1, 1),
             last_packet: None,
             health: LocalHealth::default(),
-            own_suspicions: BTreeMap::new(),
+            own_suspicions: SortedMap::new(),
             prober: Prober::new(!seed),
             declared_down: Vec::new(),
             rejoin_cause: None,
@@ -291,7 +291,7 @@ impl Detector {
         if self.foca.iter_membership_state().len() + named.len() <= MEMBERS_MAX {
             return Ok(());
         }
-        named.sort_unstable();
+        named.shared_sort();
         named.dedup();
         loop {
             let known =

@@ -7,6 +7,7 @@
 use std::hash::Hasher as _;
 
 use foca::State;
+use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
@@ -35,7 +36,7 @@ impl Digest {
     ) -> Self {
         let members = members.map(|member| (member.id(), member.state() == State::Down));
         let mut members: Vec<(&Identity, bool)> = members.chain([(own, false)]).collect();
-        members.sort_unstable_by_key(|(identity, _)| identity.node());
+        members.shared_sort_by_key(|(identity, _)| identity.node());
         let mut bytes = Vec::new();
         for (identity, down) in members {
             bytes.extend(identity.node().as_str().bytes());
@@ -46,7 +47,7 @@ impl Digest {
             bytes.push(u8::from(down));
         }
         let mut records: Vec<&Record> = records.collect();
-        records.sort_unstable_by_key(|record| record.node());
+        records.shared_sort_by_key(|record| record.node());
         let records: Vec<u8> = records.into_iter().flat_map(Record::encode).collect();
         Self { members: hash(&bytes), roster: hash(&records) }
     }

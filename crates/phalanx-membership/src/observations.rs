@@ -4,10 +4,10 @@
 //! foca does not notify of all changes (for example, not of suspicions), so its member table is compared with
 //! a copy after each input. The copy is refreshed only when something has changed.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use foca::State;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Boot, NodeId};
 
 use crate::detector::Detector;
@@ -35,7 +35,7 @@ const KEEP_AFTER_RESET: Duration = Duration::from_secs(60);
 #[derive(Debug, Default)]
 pub(crate) struct Observations {
     /// Every member in the detector's table, except the local one.
-    seen: BTreeMap<NodeId, Observation>,
+    seen: SortedMap<NodeId, Observation>,
     /// A copy of the failure detector's member table, as of the last time that it was checked for changes.
     /// Most inputs leave the table unchanged, and comparing it with this copy detects that cheaply.
     table: Vec<Member>,
@@ -45,7 +45,7 @@ pub(crate) struct Observations {
     stale: bool,
     /// For each roster node that counts towards majorities but is not alive, the time at which it went
     /// missing.
-    missing_since: BTreeMap<NodeId, Instant>,
+    missing_since: SortedMap<NodeId, Instant>,
 }
 
 impl Observations {
@@ -94,7 +94,7 @@ impl Observations {
             .filter_map(|member| self.difference(member, roster))
             .collect();
         // The table's order is random, so sort to make the order of events deterministic.
-        changed.sort_unstable_by(|a, b| a.boot.cmp(&b.boot));
+        changed.shared_sort_by(|a, b| a.boot.cmp(&b.boot));
         let mut differs = !changed.is_empty();
         for view in changed {
             let before = self.seen.remove(&view.boot.node).map(|seen| seen.view);
@@ -163,8 +163,8 @@ impl Observations {
     }
 
     /// Returns all members in the detector or the roster, except the local node.
-    pub(crate) fn members(&self, roster: &Roster) -> BTreeMap<NodeId, MemberView> {
-        let mut members: BTreeMap<NodeId, MemberView> = roster
+    pub(crate) fn members(&self, roster: &Roster) -> SortedMap<NodeId, MemberView> {
+        let mut members: SortedMap<NodeId, MemberView> = roster
             .others()
             .filter(|record| !self.seen.contains_key(record.node()) && !record.standing.is_tombstone())
             .map(|record| (record.node().clone(), unseen(record)))

@@ -3,9 +3,9 @@
 //! foca announces to a peer only once, and the node stays alone if that packet is lost. The announcement is
 //! therefore repeated until the peer replies with a feed.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Address, Boot, NodeId};
 
 use crate::config::Config;
@@ -51,7 +51,7 @@ struct Peer {
 /// The peers that this node has a link to.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    linked: BTreeMap<NodeId, Peer>,
+    linked: SortedMap<NodeId, Peer>,
 }
 
 impl Peers {

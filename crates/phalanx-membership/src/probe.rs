@@ -9,6 +9,7 @@
 
 use foca::{Header, Incarnation, Message, ProbeNumber, State};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 
 use crate::identity::Identity;
 use crate::random::Random;
@@ -61,7 +62,7 @@ impl Prober {
         members: impl Iterator<Item = &'a Member>,
     ) -> Option<(Identity, ProbeNumber)> {
         let mut active: Vec<&Member> = members.filter(|member| member.state() != State::Down).collect();
-        active.sort_unstable_by_key(|member| member.id().node());
+        active.shared_sort_by_key(|member| member.id().node());
         let neighbour = if self.neighbour_is_next { neighbour(own, &active) } else { None };
         self.neighbour_is_next = !self.neighbour_is_next;
         let member = neighbour.or_else(|| self.next_of_round(&active))?;
@@ -141,9 +142,10 @@ fn neighbour<'a>(own: &NodeId, active: &[&'a Member]) -> Option<&'a Member> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
     use phalanx_base::{Boot, Generation};
-    use std::collections::BTreeSet;
 
     fn identity(name: &str) -> Identity {
         let node = NodeId::new(name).unwrap();

@@ -4,11 +4,11 @@
 //! they would pile up for days: each flapping member leaves one that fires after 72 hours. Each timer
 //! therefore has a slot, and replaces the one that it makes obsolete.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use foca::{Identity as _, TimerToken};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use crate::identity::Identity;
 
@@ -44,7 +44,7 @@ impl Slot {
 /// The pending timers: at most five, plus two for each member.
 #[derive(Debug, Default)]
 pub(crate) struct Timers {
-    set: BTreeMap<Slot, (Instant, Timer)>,
+    set: SortedMap<Slot, (Instant, Timer)>,
 }
 
 impl Timers {

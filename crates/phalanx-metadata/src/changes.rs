@@ -1,6 +1,6 @@
 //! The bounded set of changed keys that the reader has yet to poll.
 
-use std::collections::BTreeSet;
+use phalanx_base::sorted::SortedSet;
 
 use crate::Key;
 
@@ -21,7 +21,7 @@ pub enum MetadataEvent {
 
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    keys: BTreeSet<Key>,
+    keys: SortedSet<Key>,
     everything: bool,
 }
 

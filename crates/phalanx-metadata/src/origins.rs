@@ -3,9 +3,10 @@
 //! Claims about an origin in a message are never trusted. Only the roster and the authenticated links
 //! determine which nodes and generations exist. Otherwise, one false generation could make a log expire.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId};
 
 /// The maximum number of control nodes that are tracked, which exceeds any supported cluster size. Further
@@ -47,7 +48,7 @@ pub(crate) enum Retention {
 #[derive(Debug)]
 pub(crate) struct Origins {
     own: Boot,
-    members: BTreeMap<NodeId, Member>,
+    members: SortedMap<NodeId, Member>,
     live: BTreeSet<NodeId>,
     /// Whether the caller has supplied a roster yet.
     has_roster: bool,
@@ -56,13 +57,13 @@ pub(crate) struct Origins {
 impl Origins {
     pub(crate) fn new(now: Instant, own: Boot) -> Self {
         let member = Member { generation: own.generation, since: now, removed_at: None };
-        let members = BTreeMap::from([(own.node.clone(), member)]);
+        let members = SortedMap::from([(own.node.clone(), member)]);
         Self { live: BTreeSet::from([own.node.clone()]), own, members, has_roster: false }
     }
 
     pub(crate) fn set_roster(&mut self, now: Instant, known: &[Boot], live: &[NodeId]) {
         self.has_roster = true;
-        let known: BTreeMap<&NodeId, Generation> =
+        let known: SortedMap<&NodeId, Generation> =
             known.iter().map(|boot| (&boot.node, boot.generation)).take(NODES_MAX - 1).collect();
         for (node, member) in &mut self.members {
             if *node != self.own.node && !known.contains_key(node) {

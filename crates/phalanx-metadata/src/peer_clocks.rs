@@ -9,10 +9,10 @@
 //! them, even while that clock's node is unreachable. Otherwise, a write on the fast node would beat later writes
 //! on the other side of a partition. Nodes report their time without this adjustment, so it cannot accumulate.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 /// Two clocks count as agreeing if they differ by at most this many milliseconds. This is the margin between
 /// how far ahead a node may timestamp its writes (`WRITE_AHEAD_MS_MAX`) and how far ahead a timestamp must be
@@ -66,13 +66,13 @@ struct Estimate {
 #[derive(Debug)]
 pub(crate) struct PeerClocks {
     begin: Instant,
-    readings: BTreeMap<NodeId, Reading>,
-    estimates: BTreeMap<NodeId, Estimate>,
+    readings: SortedMap<NodeId, Reading>,
+    estimates: SortedMap<NodeId, Estimate>,
 }
 
 impl PeerClocks {
     pub(crate) fn new(begin: Instant) -> Self {
-        Self { begin, readings: BTreeMap::new(), estimates: BTreeMap::new() }
+        Self { begin, readings: SortedMap::new(), estimates: SortedMap::new() }
     }
 
     /// Returns the time that a clock showed when this node started, given that it shows `unix_ms` at `now`.
@@ -134,7 +134,7 @@ impl PeerClocks {
 
     pub(crate) fn status(&self, now: Instant, unix_ms: u64) -> ClockStatus {
         let mut ahead: Vec<i64> = self.ahead(now, unix_ms).chain([0]).collect();
-        ahead.sort_unstable();
+        ahead.shared_sort();
         let (lower, upper) = (ahead[(ahead.len() - 1) / 2], ahead[ahead.len() / 2]);
         match ahead.len() {
             1 => ClockStatus::Unknown,

@@ -3,10 +3,10 @@
 //! No encoded messages are queued, only flags for what must be sent. A message is built from the current
 //! state when it is polled, so a slow peer costs no memory and gets the newest data once it reads.
 
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId};
 
 use crate::wire::{Digest, LOGS_MAX};
@@ -43,13 +43,13 @@ pub(crate) struct Peer {
 
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     served: Option<NodeId>,
     pull: Option<(NodeId, Instant)>,
-    declined: BTreeMap<Boot, Instant>,
+    declined: SortedMap<Boot, Instant>,
     /// The logs that this node has rejected and has not accepted since. The value is `true` if the reason was
     /// a timestamp in the future.
-    refused: BTreeMap<Boot, bool>,
+    refused: SortedMap<Boot, bool>,
 }
 
 impl Peers {
@@ -186,7 +186,7 @@ impl Peers {
 
     /// Returns the logs that this node has rejected. The value for a log is `true` if it was rejected for a
     /// timestamp in the future.
-    pub(crate) fn refused(&self) -> &BTreeMap<Boot, bool> {
+    pub(crate) fn refused(&self) -> &SortedMap<Boot, bool> {
         &self.refused
     }
 

@@ -5,10 +5,10 @@
 //! as stale if it is older than the tombstone retention and a peer has been up continuously since it was
 //! taken. Otherwise, every record that no log has is rewritten with its original timestamp.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +54,7 @@ pub enum RestoreError {
 /// A decoded snapshot: its records, and the time range in which the node had seen every tombstone.
 #[derive(Debug)]
 pub(crate) struct Snapshot {
-    pub(crate) records: BTreeMap<Key, Record>,
+    pub(crate) records: SortedMap<Key, Record>,
     pub(crate) coverage: Coverage,
 }
 
@@ -110,7 +110,7 @@ pub(crate) struct Recovery {
     snapshot_coverage: Option<Coverage>,
     /// For each peer, the time range in which it has seen every tombstone, as reported during the `Listening`
     /// phase.
-    peer: BTreeMap<NodeId, Coverage>,
+    peer: SortedMap<NodeId, Coverage>,
 }
 
 impl Recovery {
@@ -121,7 +121,7 @@ impl Recovery {
             fresh_until: now + 2 * LISTEN,
             phase: Phase::Listening(now + LISTEN),
             snapshot_coverage: None,
-            peer: BTreeMap::new(),
+            peer: SortedMap::new(),
         }
     }
 

@@ -7,9 +7,10 @@
 //! any later record in a log wins over them.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, planted};
 
 use crate::changes::Changes;
@@ -53,9 +54,9 @@ struct Merged {
 pub(crate) struct Replica {
     own: Boot,
     config: MetadataConfig,
-    logs: BTreeMap<Boot, Log>,
+    logs: SortedMap<Boot, Log>,
     merged: BTreeMap<Key, Merged>,
-    restored: BTreeMap<Key, Record>,
+    restored: SortedMap<Key, Record>,
     /// The number of records restored from a snapshot that are newer than any record for the same key in the
     /// logs.
     unconfirmed: usize,
@@ -65,13 +66,13 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn new(own: Boot, config: MetadataConfig) -> Self {
-        let logs = BTreeMap::from([(own.clone(), Log::default())]);
+        let logs = SortedMap::from([(own.clone(), Log::default())]);
         Self {
             own,
             config,
             logs,
             merged: BTreeMap::new(),
-            restored: BTreeMap::new(),
+            restored: SortedMap::new(),
             unconfirmed: 0,
             bytes: 0,
             changes: Changes::default(),
@@ -86,7 +87,7 @@ impl Replica {
         &self.config
     }
 
-    pub(crate) fn logs(&self) -> &BTreeMap<Boot, Log> {
+    pub(crate) fn logs(&self) -> &SortedMap<Boot, Log> {
         &self.logs
     }
 
@@ -180,15 +181,15 @@ impl Replica {
 
     /// Replaces the restored records, which are the records that this node loaded from its snapshot after a
     /// restart.
-    pub(crate) fn set_restored(&mut self, records: BTreeMap<Key, Record>) {
+    pub(crate) fn set_restored(&mut self, records: SortedMap<Key, Record>) {
         let own = self.own.clone();
         let former = std::mem::replace(&mut self.restored, records);
-        let keys: BTreeSet<Key> = former.into_keys().chain(self.restored.keys().cloned()).collect();
+        let keys: SortedSet<Key> = former.into_keys().chain(self.restored.keys().cloned()).collect();
         keys.iter().for_each(|key| self.merge(&own, key));
     }
 
     /// Returns the restored records.
-    pub(crate) fn restored(&self) -> &BTreeMap<Key, Record> {
+    pub(crate) fn restored(&self) -> &SortedMap<Key, Record> {
         &self.restored
     }
 

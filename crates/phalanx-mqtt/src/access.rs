@@ -1,7 +1,6 @@
 //! Access control for topics. Anything that no rule allows is denied.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{Filter, TopicError, TopicName};
 
 use crate::WorkerClient;
@@ -154,18 +153,18 @@ impl Rule {
 /// `workers/%c/#`.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Rules {
-    by_subject: BTreeMap<Who, Vec<Rule>>,
-    revoked: BTreeSet<Who>,
+    by_subject: SortedMap<Who, Vec<Rule>>,
+    revoked: SortedSet<Who>,
 }
 
 impl Rules {
     /// Creates a rule set from `rules`.
     pub fn new(rules: impl IntoIterator<Item = Rule>) -> Self {
-        let mut sorted = BTreeMap::<_, Vec<_>>::new();
+        let mut sorted = SortedMap::<_, Vec<_>>::new();
         for rule in rules {
             sorted.entry(rule.who.clone()).or_default().push(rule);
         }
-        Self { by_subject: sorted, revoked: BTreeSet::new() }
+        Self { by_subject: sorted, revoked: SortedSet::new() }
     }
 
     /// Sets the [clients](Who::Client) and [users](Who::User) that may not connect and have no permissions.

@@ -156,29 +156,33 @@ impl Service {
     }
 
     /// Answers a request that has a single reply.
-    pub(crate) async fn reply_v2(&self, request: RequestV2) -> Result<ReplyV2, ApiError> {
-        Ok(match request {
-            RequestV2::Notices => ReplyV2::Notices(self.notices().await?),
-            RequestV2::Events(query) => {
-                ReplyV2::Events(self.read("events").await?.node.event_page(query).await)
-            }
-            RequestV2::Missing { worker, after } if self.control().is_ok() => {
-                let mut rest = self.missing().await?;
-                rest.retain(|it| {
-                    worker.iter().all(|only| *only == it.node) && Some(&it.node) > after.as_ref()
-                });
-                let Page { items: workers, more } = next_page(&mut rest.into_iter().peekable());
-                ReplyV2::Missing { workers, more }
-            }
-            RequestV2::Topics(request) => ReplyV2::Topics(self.request_topics(request).await?),
-            RequestV2::Mqtt(request) => ReplyV2::Mqtt(self.request_mqtt(request).await?),
-            RequestV2::Passports(request) => ReplyV2::Passports(self.request_certificates(request).await?),
-            RequestV2::Audit(query) => ReplyV2::Audit(self.audit_page(query).await?),
-            RequestV2::Tokens(request) => {
-                let (text, token) = self.request_token(request).await?;
-                ReplyV2::Tokens(TokenReply::Created { text, token })
-            }
-            _ => return Err(ApiError::new(Code::Unsupported, "this node does not support the request")),
+    pub(crate) fn reply_v2(&self, request: RequestV2) -> BoxFuture<'_, Result<ReplyV2, ApiError>> {
+        Box::pin(async move {
+            Ok(match request {
+                RequestV2::Notices => ReplyV2::Notices(self.notices().await?),
+                RequestV2::Events(query) => {
+                    ReplyV2::Events(self.read("events").await?.node.event_page(query).await)
+                }
+                RequestV2::Missing { worker, after } if self.control().is_ok() => {
+                    let mut rest = self.missing().await?;
+                    rest.retain(|it| {
+                        worker.iter().all(|only| *only == it.node) && Some(&it.node) > after.as_ref()
+                    });
+                    let Page { items: workers, more } = next_page(&mut rest.into_iter().peekable());
+                    ReplyV2::Missing { workers, more }
+                }
+                RequestV2::Topics(request) => ReplyV2::Topics(self.request_topics(request).await?),
+                RequestV2::Mqtt(request) => ReplyV2::Mqtt(self.request_mqtt(request).await?),
+                RequestV2::Passports(request) => {
+                    ReplyV2::Passports(self.request_certificates(request).await?)
+                }
+                RequestV2::Audit(query) => ReplyV2::Audit(self.audit_page(query).await?),
+                RequestV2::Tokens(request) => {
+                    let (text, token) = self.request_token(request).await?;
+                    ReplyV2::Tokens(TokenReply::Created { text, token })
+                }
+                _ => return Err(ApiError::new(Code::Unsupported, "this node does not support the request")),
+            })
         })
     }
 

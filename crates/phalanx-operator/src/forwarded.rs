@@ -42,5 +42,5 @@ async fn handle(service: Service, mut request: OperatorQuestion) {
 async fn reply(service: &Service, message: &[u8]) -> Result<ReplyV2, ApiError> {
     let request = RequestV2::decode(message).ok().filter(|it| forwarding_requirement(it).is_some());
     let text = format!("{} does not support this request", service.node.boot());
-    Box::pin(service.reply_v2(request.ok_or_else(|| ApiError::new(Code::Unsupported, text))?)).await
+    service.reply_v2(request.ok_or_else(|| ApiError::new(Code::Unsupported, text))?).await
 }

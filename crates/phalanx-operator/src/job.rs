@@ -1,6 +1,7 @@
 //! The protocol types for job lists and job details.
 
 use phalanx::{Attempt, InstanceName, InstanceRecord, InstanceState, Job, JobName, JobSpec, JobState};
+use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::PAGE_BYTES_MAX;
@@ -68,7 +69,7 @@ fn with_unplaced(job: &mut Job) {
     let unplaced: Vec<_> =
         (0..wanted).map(InstanceName::Index).filter(|name| !is_recorded(name)).map(pending).collect();
     job.instances.extend(unplaced);
-    job.instances.sort_by(|a, b| a.instance.cmp(&b.instance));
+    job.instances.shared_sort_by(|a, b| a.instance.cmp(&b.instance));
 }
 
 impl From<&Job> for JobLine {

@@ -39,12 +39,11 @@
 //! notices that its owner is dead. A control node makes one call per renewal to each of its workers that runs
 //! such tasks, and catches up at most once per second. Without such tasks, it sends nothing.
 
-use std::collections::BTreeMap;
-
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::internal::WorkerTime;
 use phalanx_jobs::{CallOptions, ControlService, OperationError, WorkerHandle};
 use phalanx_node::internal::{ControlContext, Records};
@@ -64,9 +63,9 @@ pub fn start(cx: &mut ControlContext) {
     let renewer = Renewer {
         records: cx.control.records.clone(),
         service: cx.control.service.clone(),
-        jobs: BTreeMap::new(),
-        attempts: BTreeMap::new(),
-        workers: BTreeMap::new(),
+        jobs: SortedMap::new(),
+        attempts: SortedMap::new(),
+        workers: SortedMap::new(),
         calls: FuturesUnordered::new(),
     };
     cx.spawn(renewer.run());
@@ -120,10 +119,10 @@ struct Renewer {
     service: ControlService,
     /// For each job, whether its tasks may have leases. Tasks keep their leases when `stop-after` is removed
     /// from their job, until the rolling update replaces them.
-    jobs: BTreeMap<String, bool>,
+    jobs: SortedMap<String, bool>,
     /// The live attempts of those jobs, by worker.
-    attempts: BTreeMap<NodeId, Vec<Tag>>,
-    workers: BTreeMap<NodeId, Schedule>,
+    attempts: SortedMap<NodeId, Vec<Tag>>,
+    workers: SortedMap<NodeId, Schedule>,
     calls: FuturesUnordered<BoxFuture<'static, Renewal>>,
 }
 

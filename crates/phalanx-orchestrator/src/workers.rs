@@ -1,8 +1,9 @@
 //! The job supervisor's view of the workers: which are connected, which are lost, and whether the losses
 //! amount to a mass failure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, NodeStatus};
 use phalanx_jobs::{
     LOST_PROXY_KEPT, LossCounts, MASS_KNOWN_MIN, MASS_WINDOW, MassFailure, NodeSummary, Nodes,
@@ -36,12 +37,12 @@ struct TrackedWorker {
 /// The state of the cluster's workers as of the last update.
 #[derive(Debug, Default)]
 pub struct Workers {
-    connected: BTreeMap<NodeId, TrackedWorker>,
+    connected: SortedMap<NodeId, TrackedWorker>,
     /// The workers in `connected` that no reachable control node hosts. An unreachable one might.
     unconfirmed: BTreeSet<NodeId>,
     /// When each recently lost worker disappeared, unless it was stopping. A worker is removed from this map after
     /// a while, but the supervisor still treats it as lost.
-    missing: BTreeMap<NodeId, Instant>,
+    missing: SortedMap<NodeId, Instant>,
     mass: MassFailure,
 }
 

@@ -4,10 +4,10 @@
 //! or messages. The result depends only on the active control nodes with their weights and zones, not on
 //! generations, addresses or the order in which nodes joined.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Owner, Partition, RosterEntry, RosterVersion, RosterView};
 
 use crate::hash::partition;
@@ -150,7 +150,7 @@ impl Default for Placement {
 
 impl fmt::Debug for Placement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let shares: BTreeMap<_, _> = self.0.nodes.iter().zip(&self.0.shares).collect();
+        let shares: SortedMap<_, _> = self.0.nodes.iter().zip(&self.0.shares).collect();
         f.debug_struct("Placement").field("version", &self.0.version).field("shares", &shares).finish()
     }
 }

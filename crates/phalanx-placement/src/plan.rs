@@ -1,7 +1,6 @@
 //! The ownership changes between two placements.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{Move, NodeId, Partition};
 
 use crate::Placement;
@@ -19,7 +18,7 @@ impl Plan {
     /// Computes the moves that lead from one placement to another.
     #[must_use]
     pub fn between(before: &Placement, after: &Placement) -> Self {
-        let (old, new): (BTreeSet<&NodeId>, BTreeSet<&NodeId>) =
+        let (old, new): (SortedSet<&NodeId>, SortedSet<&NodeId>) =
             (before.owner_nodes().iter().collect(), after.owner_nodes().iter().collect());
         let mut plan = Self::default();
         for partition in (0..=u16::MAX).map(Partition) {

@@ -1,6 +1,6 @@
 //! Zone rules for standby control nodes, which stay outside the owner's failure zone where possible.
 
-use std::collections::BTreeMap;
+use phalanx_base::sorted::SortedMap;
 
 /// The failure zone of each node, as a number. A node without a zone forms a zone of its own.
 pub(crate) struct Zones {
@@ -25,7 +25,7 @@ impl Zones {
     /// Assigns a number to each zone, given the zone name of each node. An empty name means that the node has
     /// no zone.
     pub(crate) fn new<'a>(names: impl Iterator<Item = &'a str>) -> Self {
-        let mut numbers = BTreeMap::new();
+        let mut numbers = SortedMap::new();
         let mut zones = Self { zone: Vec::new(), sizes: Vec::new() };
         for name in names {
             let fresh = zones.sizes.len();

@@ -4,9 +4,9 @@
 //! counts its own starts and ends until reports reflect them, and learns the limit from a refused start. All
 //! jobs share the estimate.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_placement::Class;
 
 /// How long the estimated task count includes a task start or end that the worker's reports do not show yet.
@@ -33,7 +33,7 @@ pub(crate) struct Capacity {
     window_start: Option<Instant>,
     /// The worker's task limit for each job class, as learned when the worker refused to start a task of that
     /// class.
-    full: BTreeMap<Class, Limit>,
+    full: SortedMap<Class, Limit>,
 }
 
 /// A worker's task limit for one job class, learned from a refused start.

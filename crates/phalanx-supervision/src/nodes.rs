@@ -1,8 +1,9 @@
 //! The supervisor's table of workers, and the schedule for listing their tasks.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, NodeStatus};
 use phalanx_placement::Class;
 
@@ -58,7 +59,7 @@ pub(crate) enum Change {
 
 #[derive(Debug, Default)]
 pub(crate) struct Nodes {
-    table: BTreeMap<NodeId, Node>,
+    table: SortedMap<NodeId, Node>,
     /// The workers whose tasks need to be listed.
     to_list: BTreeSet<NodeId>,
     /// The workers that run tasks, but whose tasks this supervisor has not listed yet. The supervisor delays

@@ -5,9 +5,9 @@
 //! worker that was least loaded, which is desirable only with `Ranking::Pack`.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::fmt;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, NodeStatus};
 use phalanx_placement::{
     Choice, Class, NeverPlaceable, Preferences, Purpose, Ranked, Ranking, Requirements, WorkerView, choose,
@@ -35,7 +35,7 @@ pub(crate) struct PlacementRules {
 }
 
 /// The number of a job's instances on each worker.
-pub(crate) type InstanceCounts = BTreeMap<NodeId, u32>;
+pub(crate) type InstanceCounts = SortedMap<NodeId, u32>;
 
 /// The reason why an instance cannot be placed now.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 //!
 //! Only a worker knows what is free, so a supervisor finds capacity by trying one start at a time.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 /// The interval between trial starts on one worker. A worker holds resources for twice as long.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
@@ -17,7 +17,7 @@ pub(crate) fn backoff(refusals: u32) -> Duration {
 
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
-    retry_at: BTreeMap<NodeId, Instant>,
+    retry_at: SortedMap<NodeId, Instant>,
     /// A worker that keeps batch items from taking what the job needs. It is retried before any other, because
     /// its hold would expire during a round over many workers.
     holder: Option<NodeId>,
@@ -67,7 +67,7 @@ impl Refusals {
     /// Returns the workers that may be tried again, starting with the one that has waited longest.
     pub(crate) fn due(&self, now: Instant) -> impl Iterator<Item = &NodeId> {
         let mut due: Vec<_> = self.retry_at.iter().filter(|(_, at)| **at <= now).collect();
-        due.sort_by_key(|(_, at)| **at);
+        due.shared_sort_by_key(|(_, at)| **at);
         due.into_iter().map(|(node, _)| node)
     }
 

@@ -1,8 +1,9 @@
 //! The supervisor core: records inputs, and reconciles the jobs that they affect.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Generation, NodeId, NodeStatus, Resources};
 
 use crate::action::Action;
@@ -125,9 +126,9 @@ pub struct Supervisor {
     now: Instant,
     may_replace: bool,
     nodes: Nodes,
-    jobs: BTreeMap<JobName, Job>,
+    jobs: SortedMap<JobName, Job>,
     /// The jobs that need a reconciliation pass.
-    dirty: BTreeSet<JobName>,
+    dirty: SortedSet<JobName>,
     /// The time at which the next batch of changes to workers is processed. `is_eligibility_changed` is set
     /// if the batch has a change to something other than a worker's load.
     nodes_at: Option<Instant>,
@@ -137,7 +138,7 @@ pub struct Supervisor {
     last_revision: u64,
     actions: VecDeque<Action>,
     /// The job records that the driver has yet to store.
-    job_records: BTreeMap<JobName, JobRecord>,
+    job_records: SortedMap<JobName, JobRecord>,
     health_queries: HealthQueries,
     events: Events,
 }
@@ -152,13 +153,13 @@ impl Supervisor {
             now,
             may_replace: false,
             nodes: Nodes::default(),
-            jobs: BTreeMap::new(),
-            dirty: BTreeSet::new(),
+            jobs: SortedMap::new(),
+            dirty: SortedSet::new(),
             nodes_at: None,
             is_eligibility_changed: false,
             last_revision: 0,
             actions: VecDeque::new(),
-            job_records: BTreeMap::new(),
+            job_records: SortedMap::new(),
             health_queries: HealthQueries::default(),
             events: Events::default(),
         }

@@ -1,8 +1,10 @@
 //! Tracks which of this node's routes each peer has received. A peer is sent either the changes since its
 //! last update or a full snapshot.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
+
+use phalanx_base::sorted::SortedMap;
 
 use crate::fingerprint::Fingerprint;
 use crate::subscriptions::{Changes, Subscriptions};
@@ -47,7 +49,7 @@ impl RouteLog {
     /// added and removed again is omitted. Returns `None` if the log no longer goes back that far.
     fn since(&self, known: u64) -> Option<(Changes, u64)> {
         let from = usize::try_from(known.checked_sub(self.dropped)?).ok()?;
-        let mut last = BTreeMap::new();
+        let mut last = SortedMap::new();
         let changes = self.changes.iter().skip(from).take(ROUTES_MAX);
         let mut until = known;
         for (route, is_added) in changes {

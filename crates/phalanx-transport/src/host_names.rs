@@ -1,11 +1,11 @@
 //! The host names under which peers were configured. Proxies and firewalls in restrictive networks inspect
 //! these names.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_base::DnsName;
+use phalanx_base::sorted::SortedMap;
 
 /// The maximum number of names stored, which is several times the number of peers that a node dials. When the
 /// table is full, the lowest address is evicted.
@@ -15,7 +15,7 @@ const NAMES_MAX: usize = 4096;
 /// WebSocket, it sends the peer's name in the TLS handshake (SNI), in the `Host` header and to the proxy.
 /// Clones share the same table.
 #[derive(Debug, Clone, Default)]
-pub struct HostNames(Arc<Mutex<BTreeMap<IpAddr, DnsName>>>);
+pub struct HostNames(Arc<Mutex<SortedMap<IpAddr, DnsName>>>);
 
 impl HostNames {
     /// Records that `name` resolved to `ip`, replacing any earlier name for that address.

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Entropy, Spawn, Work};
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use rustls::CipherSuite;
@@ -54,7 +55,9 @@ impl TlsProvider {
     #[must_use]
     pub fn ring() -> Self {
         let mut provider = rustls::crypto::ring::default_provider();
-        provider.cipher_suites.sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+        provider
+            .cipher_suites
+            .shared_sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
         Self(Arc::new(provider))
     }
 

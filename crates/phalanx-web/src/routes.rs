@@ -170,7 +170,7 @@ async fn run(
     let cx = cx.with_body(body);
     match route.handler {
         Handler::Operation(entry) => {
-            let (result, notices) = with_notices(cx, |cx| (entry.invoke)(cx, parameters)).await;
+            let (result, notices) = with_notices(cx, |cx| entry.invoke(cx, parameters)).await;
             let mut response = match result {
                 Ok(body) => page_response(&query, &body, notices.page),
                 // That something does not exist can be stale too.

@@ -4,11 +4,11 @@
 //! Verifications have no rate limit, which would let invalid tokens lock out valid ones. Each takes tens of
 //! microseconds, and the lock confines them to one core.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use axum::http::request::Parts;
 use phalanx::{Certificates, OperatorToken};
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::Visitor;
 
 use crate::auth::bearer;
@@ -25,13 +25,13 @@ pub(crate) struct Tokens {
 
 struct State {
     /// The verified tokens, keyed by hash so that no secret is kept in memory.
-    verified: BTreeMap<[u8; blake3::OUT_LEN], OperatorToken>,
+    verified: SortedMap<[u8; blake3::OUT_LEN], OperatorToken>,
     have_secrets_changed: Box<dyn FnMut() -> bool + Send>,
 }
 
 impl Tokens {
     pub(crate) fn new(certificates: Certificates) -> Self {
-        let state = State { verified: BTreeMap::new(), have_secrets_changed: certificates.watch_secrets() };
+        let state = State { verified: SortedMap::new(), have_secrets_changed: certificates.watch_secrets() };
         Self { certificates, state: Mutex::new(state) }
     }
 

@@ -3,7 +3,7 @@
 //! Both are in the cluster state. Only the worker's host applies them, one change at a time, so that the
 //! worker ends up with the later of two writes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Labels, NodeId, NodeStatus};
 use phalanx_consensus::internal::StateFault;
 use phalanx_jobs::{ControlService, Nodes, WorkerChange};
@@ -197,11 +198,11 @@ struct LabelReconciler {
     /// The workers whose labels must be checked against those that an operator has assigned. The value is the
     /// worker's current labels, or `None` if the check is due to a changed assignment. Contains only workers
     /// that have assigned labels or a drain, or have just connected.
-    waiting: BTreeMap<NodeId, Option<Labels>>,
+    waiting: SortedMap<NodeId, Option<Labels>>,
     /// The workers that could not be labelled, with the time of the next retry.
-    refused: BTreeMap<NodeId, Instant>,
+    refused: SortedMap<NodeId, Instant>,
     /// The workers whose labels are being applied. The value is `true` if the attempt is a retry.
-    in_flight: BTreeMap<NodeId, bool>,
+    in_flight: SortedMap<NodeId, bool>,
     work: FuturesUnordered<BoxFuture<'static, (NodeId, ApplyOutcome)>>,
 }
 
@@ -223,9 +224,9 @@ impl LabelReconciler {
             service,
             written: Arc::default(),
             drained: Arc::default(),
-            waiting: BTreeMap::new(),
-            refused: BTreeMap::new(),
-            in_flight: BTreeMap::new(),
+            waiting: SortedMap::new(),
+            refused: SortedMap::new(),
+            in_flight: SortedMap::new(),
             work: FuturesUnordered::new(),
         }
     }

@@ -1,8 +1,8 @@
 //! Selects a worker for a task or a key, based on a current list of the cluster's workers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Generation, Labels, NodeId, Resources};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallError, JobClass, NodeSummary, Nodes, Reason, TaskHandle, Tasks, WorkerHandle};
@@ -73,7 +73,7 @@ impl Workforce {
 
     /// Counts each worker's tasks of `class`, for spread preferences.
     pub(crate) fn count(&mut self, tasks: &Tasks, class: &ClassId) {
-        let mut counts: BTreeMap<&NodeId, u32> = BTreeMap::new();
+        let mut counts: SortedMap<&NodeId, u32> = SortedMap::new();
         for (node, _) in tasks.tasks.iter().filter(|(_, task)| task.class == *class) {
             *counts.entry(node).or_default() += 1;
         }
@@ -127,7 +127,7 @@ impl Workforce {
         let preferences = Preferences::default();
         let is_eligible =
             |view: &WorkerView<'_>| choose(requirements, &preferences, [*view], self.seed).is_ok();
-        let eligible: BTreeSet<&NodeId> = self.views().filter(is_eligible).map(|view| view.node).collect();
+        let eligible: SortedSet<&NodeId> = self.views().filter(is_eligible).map(|view| view.node).collect();
         let others = self.views().filter(|view| !eligible.contains(view.node));
         let why = choose(requirements, &preferences, others, self.seed).err();
         (eligible.into_iter().cloned().collect(), why.filter(|why| why.workers() > 0))

@@ -175,7 +175,7 @@ async fn as_another_user_programs_get_configured_ids() {
     // The other user must be able to enter the working directory.
     std::os::unix::fs::chown(directory.path().join("nobody/root"), Some(65_534), Some(65_534)).unwrap();
     make_world_readable(directory.path());
-    let (fixture, means) = check_process_limit("user-w", directory.path(), nobody).await;
+    let (fixture, means) = Box::pin(check_process_limit("user-w", directory.path(), nobody)).await;
     assert_eq!(means, Means::Rlimit);
     let program = fixture.shell("user-w", "id -u; id -g; id -G").await;
     assert_eq!(finished(&program).await.unwrap().last_lines, ["65534", "65534", "65534 54322"]);
@@ -192,7 +192,7 @@ async fn in_control_groups_process_limit_is_enforced_and_cleaned_up() {
     let directory = tempfile::tempdir().unwrap();
     let group = format!("phalanx-scenario-{}", std::process::id());
     let grouped = policy(&directory.path().join("grouped")).cgroup(&group);
-    let (fixture, means) = check_process_limit("group-w", directory.path(), grouped).await;
+    let (fixture, means) = Box::pin(check_process_limit("group-w", directory.path(), grouped)).await;
     assert_eq!(means, Means::Cgroup);
     fixture.cluster.shutdown().await;
     for hierarchy in ["/sys/fs/cgroup/pids", "/sys/fs/cgroup"] {

@@ -1,8 +1,8 @@
 //! Deletes the artifacts that no job has referred to for an hour. Every control node does this, by its monotonic clock.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_node::internal::{Records, Write};
 use tokio::time::{Instant, sleep};
 
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(600);
 
 /// The revision of each unused artifact, and when it was first found to be unused.
 #[derive(Default)]
-struct Unused(BTreeMap<String, (u64, Instant)>);
+struct Unused(SortedMap<String, (u64, Instant)>);
 
 impl Unused {
     /// Records the artifacts that are unused now, and returns those that are due.
@@ -46,7 +46,7 @@ pub(super) async fn run(records: Records, jobs: JobTables) {
         }
         // The revisions are read first, because a job that refers to an artifact later changes its revision.
         let stored = records.list(TABLE).into_iter().map(|(name, record)| (name, record.revision));
-        let used: BTreeSet<_> = jobs.references(&records).values().flatten().map(record_name).collect();
+        let used: SortedSet<_> = jobs.references(&records).values().flatten().map(record_name).collect();
         let candidates = stored.filter(|(name, _)| !used.contains(name)).collect();
         for (name, revision) in unused.update(Instant::now(), candidates) {
             let write = Write::new().if_revision(TABLE, &name, Some(revision)).delete(TABLE, &name);

@@ -4,12 +4,13 @@
 //! chunks: at once when one of those instances changes, and then with a backoff. A worker gets only the artifacts of
 //! the jobs that it runs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, FutureExt, abortable};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 use phalanx_jobs::{ControlService, WorkerChange};
 use phalanx_node::internal::{Records, until};
@@ -30,20 +31,20 @@ const INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Clone, Default, PartialEq, Eq)]
 struct Grant {
     /// The ID of each artifact's chunks by its key in the courier, or `None` if it has no record.
-    artifacts: BTreeMap<BatchId, Option<BatchId>>,
+    artifacts: SortedMap<BatchId, Option<BatchId>>,
     /// The revisions of the worker's instances, so that a new attempt changes the grant.
     revisions: BTreeSet<u64>,
 }
 
-fn grants(records: &Records, jobs: &JobTables) -> BTreeMap<NodeId, Grant> {
-    let mut grants = BTreeMap::<NodeId, Grant>::new();
+fn grants(records: &Records, jobs: &JobTables) -> SortedMap<NodeId, Grant> {
+    let mut grants = SortedMap::<NodeId, Grant>::new();
     for (job, hashes) in jobs.references(records) {
         let storage = |hash| Some(StoredArtifact::decode(&records.get(TABLE, &record_name(hash))?.value)?.id);
-        let artifacts: BTreeMap<_, _> =
+        let artifacts: SortedMap<_, _> =
             hashes.iter().map(|hash| (courier_key(hash), storage(hash))).collect();
         for (worker, revision) in (jobs.placements)(records, &job) {
             let grant = grants.entry(worker).or_default();
-            grant.artifacts.extend(&artifacts);
+            grant.artifacts.extend(artifacts.clone());
             grant.revisions.insert(revision);
         }
     }
@@ -59,7 +60,7 @@ pub(super) async fn run(records: Records, jobs: JobTables, service: ControlServi
         }
     }
     let (mut workers, mut relays) = (service.subscribe(), FuturesUnordered::new());
-    let mut served = BTreeMap::<NodeId, (Grant, AbortHandle)>::new();
+    let mut served = SortedMap::<NodeId, (Grant, AbortHandle)>::new();
     let (mut is_outdated, mut earliest) = (true, Instant::now());
     loop {
         tokio::select! {
@@ -67,7 +68,7 @@ pub(super) async fn run(records: Records, jobs: JobTables, service: ControlServi
             () = until(is_outdated.then_some(earliest)) => {
                 changes.mark_unchanged();
                 let (started, grants) = (Instant::now(), grants(&records, &jobs));
-                for (_, (_, relay)) in served.extract_if(.., |worker, it| grants.get(worker) != Some(&it.0)) {
+                for (_, (_, relay)) in served.extract_if(|worker, it| grants.get(worker) != Some(&it.0)) {
                     relay.abort();
                 }
                 for (worker, grant) in grants {
@@ -102,9 +103,9 @@ async fn serve(
     service: &ControlService,
     files: &Files,
     worker: NodeId,
-    artifacts: BTreeMap<BatchId, Option<BatchId>>,
+    artifacts: SortedMap<BatchId, Option<BatchId>>,
 ) {
-    let (mut backoff, mut active, mut relays) = (BACKOFF[0], BTreeSet::new(), FuturesUnordered::new());
+    let (mut backoff, mut active, mut relays) = (BACKOFF[0], SortedSet::new(), FuturesUnordered::new());
     loop {
         let timer = sleep(backoff);
         let poll = async {

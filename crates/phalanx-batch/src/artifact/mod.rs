@@ -10,9 +10,9 @@
 mod collector;
 mod delivery;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, NodeId};
 use phalanx_jobs::items::artifact::Artifact;
 use phalanx_jobs::items::{BatchId, ChunkHash};
@@ -41,8 +41,8 @@ pub struct JobTables {
 
 impl JobTables {
     /// Returns the artifacts of all versions of each job that has any.
-    fn references(&self, records: &Records) -> BTreeMap<String, Vec<ChunkHash>> {
-        let mut references = BTreeMap::<String, Vec<ChunkHash>>::new();
+    fn references(&self, records: &Records) -> SortedMap<String, Vec<ChunkHash>> {
+        let mut references = SortedMap::<String, Vec<ChunkHash>>::new();
         for (name, record) in self.specs.iter().flat_map(|table| records.list(*table)) {
             for artifact in Artifact::find_all(&record.value) {
                 let job = name.split(' ').next().unwrap_or_default();

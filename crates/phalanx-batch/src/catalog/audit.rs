@@ -1,8 +1,8 @@
 //! Checks that the chunks to which a batch or pipeline refers exist, in parts that fit the time of a request.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, Content};
 use tokio::time::{Instant, timeout};
 
@@ -93,7 +93,7 @@ impl Catalog {
     }
 
     async fn audit_parts(&self, group: &Group, mut cursor: AuditCursor) -> Result<Audit, BatchError> {
-        let (started, mut chunks) = (Instant::now(), BTreeSet::new());
+        let (started, mut chunks) = (Instant::now(), SortedSet::new());
         while started.elapsed() < REQUEST_MAX.0
             && chunks.len() < REQUEST_MAX.1
             && let Some((id, stored)) = group.members.get(cursor.member)

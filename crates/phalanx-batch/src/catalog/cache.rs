@@ -2,9 +2,9 @@
 //!
 //! The task reads only the batches whose keys have changed, and never their items or results.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_consensus::StateError;
 use phalanx_consensus::internal::{CONFLICTS, Consensus, KeyChanges, View};
 use phalanx_jobs::items::BatchId;
@@ -21,15 +21,15 @@ const WAITERS_MAX: usize = 1_024;
 type Waiter = oneshot::Sender<Result<(), StateError>>;
 
 /// Batches by ID. `None` stands for one that does not exist, and an error for one that cannot be decoded.
-type Loaded = BTreeMap<BatchId, Option<Result<Stored, BatchError>>>;
+type Loaded = SortedMap<BatchId, Option<Result<Stored, BatchError>>>;
 
 /// The batches in the local replica.
 #[derive(Default)]
 pub(super) struct Contents {
-    pub(super) batches: BTreeMap<BatchId, Arc<Stored>>,
-    pub(super) unreadable: BTreeMap<BatchId, BatchError>,
+    pub(super) batches: SortedMap<BatchId, Arc<Stored>>,
+    pub(super) unreadable: SortedMap<BatchId, BatchError>,
     /// The steps, each after its pipeline's ID and its position.
-    pub(super) steps: BTreeSet<(BatchId, usize, BatchId)>,
+    pub(super) steps: SortedSet<(BatchId, usize, BatchId)>,
     /// The space that the batches take in the cluster state.
     pub(super) bytes: u64,
     /// Whether a batch that is missing here has been removed, or was created after the node last caught up.
@@ -38,7 +38,7 @@ pub(super) struct Contents {
 
 pub(super) struct Cache {
     pub(super) contents: watch::Receiver<Contents>,
-    pub(super) entries: watch::Receiver<BTreeMap<BatchId, Entry>>,
+    pub(super) entries: watch::Receiver<SortedMap<BatchId, Entry>>,
     waiters: mpsc::Sender<Waiter>,
 }
 
@@ -74,7 +74,7 @@ struct Follower {
     state: Consensus,
     changes: KeyChanges,
     contents: watch::Sender<Contents>,
-    entries: watch::Sender<BTreeMap<BatchId, Entry>>,
+    entries: watch::Sender<SortedMap<BatchId, Entry>>,
     /// Whether any batch may have changed.
     needs_all: bool,
     has_caught_up: bool,
@@ -103,7 +103,7 @@ impl Follower {
 
     async fn update(&mut self) -> Result<(), StateError> {
         // The value is whether the root has changed.
-        let mut changed = BTreeMap::<BatchId, bool>::new();
+        let mut changed = SortedMap::<BatchId, bool>::new();
         self.needs_all |= !self.changes.drain(|key| {
             let conflict = key.strip_prefix(CONFLICTS).and_then(|key| key.split_once('/'));
             if let Some((id, is_root)) = batch_of(conflict.map_or(key, |(_, key)| key)) {
@@ -190,7 +190,7 @@ fn load(
     wanted: Vec<(BatchId, Option<Arc<Stored>>)>,
     needs_all: bool,
 ) -> Result<Loaded, StateError> {
-    let (mut wanted, mut start) = (BTreeMap::from_iter(wanted), String::new());
+    let (mut wanted, mut start) = (SortedMap::from_iter(wanted), String::new());
     while needs_all && let Some(found) = view.seek(BATCHES, &start)? {
         wanted.extend(batch_of(&found.key).map(|(id, _)| (id, None)));
         // The keys of a batch continue its root with a zero byte, so this skips them.

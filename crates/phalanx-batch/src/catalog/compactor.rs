@@ -3,10 +3,11 @@
 //! Every write is conditional, so two nodes at once only repeat each other's work. Nothing runs while a control node of
 //! 0.1.13 may be in the cluster, because it cannot read an archive.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{Owned, until};
 use tokio::time::{Instant, sleep};
@@ -42,7 +43,7 @@ impl Group {
 impl Catalog {
     pub(crate) async fn compact(self, mut owned: Owned<String>) {
         let (mut entries, mut scan_at) = (self.entries(), Some(Instant::now()));
-        let (mut tasks, mut active) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut tasks, mut active) = (FuturesUnordered::new(), SortedSet::new());
         loop {
             let has_batches = !entries.borrow().is_empty();
             tokio::select! {
@@ -105,7 +106,7 @@ impl Catalog {
 #[derive(Default)]
 pub(super) struct Compactor {
     /// The clock of each archive, and when this node first saw that value.
-    clocks: BTreeMap<BatchId, (u64, Instant)>,
+    clocks: SortedMap<BatchId, (u64, Instant)>,
     /// The same for the last change of a finished batch.
     finished: Option<(u64, Instant)>,
     sweeper: Sweeper,

@@ -4,11 +4,12 @@
 //! with the cursor into the upstream results. So every result yields its items exactly once, even if two nodes feed the
 //! same step, or a replica is stale.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{
     BatchId, ChunkHash, Content, ContentWriter, Feed, FileList, Item, ItemLayout, NamedFile,
@@ -45,7 +46,7 @@ enum Advance {
 
 impl Entry {
     /// Returns whether [`Catalog::feed`] has something to do for this batch.
-    pub(crate) fn needs_feed(&self, entries: &BTreeMap<BatchId, Self>) -> bool {
+    pub(crate) fn needs_feed(&self, entries: &SortedMap<BatchId, Self>) -> bool {
         self.advance(&|id| entries.get(&id).map(|entry| (entry.state(), entry.progress.pages))).is_some()
     }
 
@@ -82,7 +83,7 @@ impl Catalog {
         let names =
             stored.root.spec.step.iter().flat_map(|step| step.upstream().map(|name| step.id_of(name)));
         // The decision and its conditions must come from the same versions.
-        let upstream: BTreeMap<_, _> = names.filter_map(|id| Some((id, self.get(id).ok()?))).collect();
+        let upstream: SortedMap<_, _> = names.filter_map(|id| Some((id, self.get(id).ok()?))).collect();
         let look = |id| upstream.get(&id).map(|it| (it.entry.state(), it.entry.progress.pages));
         let Some(advance) = stored.entry.advance(&look) else { return Ok(()) };
         let write = |settings| self.write_settings(Transaction::new(), id, &stored, settings);
@@ -168,14 +169,14 @@ impl Catalog {
     /// Returns the `after` steps, each before those on which it depends, even indirectly.
     fn latest_first<'a>(&self, step: &'a Step) -> Result<Vec<&'a String>, BatchError> {
         let mut names: Vec<_> = step.after.iter().collect();
-        let mut level: BTreeSet<_> = step.after.iter().cloned().collect();
+        let mut level: SortedSet<_> = step.after.iter().cloned().collect();
         for _ in 0..step.count {
             for name in std::mem::take(&mut level) {
                 level.extend(
                     self.get(step.id_of(&name))?.root.spec.step.iter().flat_map(Step::upstream).cloned(),
                 );
             }
-            names.sort_by_key(|name| level.contains(*name));
+            names.shared_sort_by_key(|name| level.contains(*name));
         }
         Ok(names)
     }

@@ -1,8 +1,8 @@
 //! The unit that is named, listed, changed and deleted: a batch, or all steps of a pipeline.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 
 use super::{Catalog, Entry, Stored};
@@ -77,7 +77,7 @@ impl Group {
 
     /// Keeps only the batch `id` and the steps that depend on it, directly or not.
     pub(super) fn keep_downstream(&mut self, id: BatchId) {
-        let mut kept = BTreeSet::from([id]);
+        let mut kept = SortedSet::from([id]);
         for (member, stored) in self.members.iter().cycle().take(self.members.len().pow(2)) {
             let step = stored.root.spec.step.as_ref();
             if step.is_some_and(|step| step.upstream().any(|name| kept.contains(&step.id_of(name)))) {
@@ -111,16 +111,18 @@ impl Catalog {
     }
 
     pub(super) fn all_groups(&self, select: impl Fn(&Entry) -> bool) -> Vec<Group> {
-        let mut groups = BTreeMap::<BatchId, Vec<_>>::new();
+        let mut groups = SortedMap::<BatchId, Vec<_>>::new();
         for (id, stored) in self.0.cache.contents.borrow().batches.iter().filter(|it| select(&it.1.entry)) {
             groups.entry(stored.root.spec.group_id(*id)).or_default().push((*id, stored.clone()));
         }
         let mut groups: Vec<_> = groups.into_iter().map(|(id, members)| Group { id, members }).collect();
         for group in &mut groups {
-            group.members.sort_by_key(|(_, stored)| stored.root.spec.step.as_ref().map(|step| step.position));
+            group
+                .members
+                .shared_sort_by_key(|(_, stored)| stored.root.spec.step.as_ref().map(|step| step.position));
         }
         let created = |group: &Group| group.first().header.created_ms;
-        groups.sort_by(|a, b| a.name().cmp(b.name()).then(created(b).cmp(&created(a))));
+        groups.shared_sort_by(|a, b| a.name().cmp(b.name()).then(created(b).cmp(&created(a))));
         groups
     }
 }

@@ -4,9 +4,9 @@
 //! found the settings unchanged, and a removal is conditional on their revision. No clock is read, so an outage, a
 //! suspended machine or a wrong time never shortens a lease.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
 
@@ -16,7 +16,7 @@ use crate::error::BatchError;
 const TICK: Duration = Duration::from_secs(1);
 
 /// For each batch with a lease, the revision of its settings and the time for which it has not changed.
-pub(super) type Silences = BTreeMap<BatchId, (u64, Duration)>;
+pub(super) type Silences = SortedMap<BatchId, (u64, Duration)>;
 
 /// Returns a batch's lease. A schedule's template and runs have no client.
 fn lease(entry: &Entry) -> Option<Duration> {

@@ -4,8 +4,9 @@
 //! own, so items are lost if the conflict has such a key that the batch lacks. The exception is a key from before the
 //! fork that has expired since. The merge gives the keys from before the fork a lower revision than the conflict's root.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_consensus::internal::{CONFLICTS, Consensus, View};
 use phalanx_consensus::{StateEntry, StateError, Transaction};
 use phalanx_jobs::items::BatchId;
@@ -59,8 +60,8 @@ impl ItemLoss {
 }
 
 /// Returns the keys of a batch's additions that its conflicts have. Without one, its items would count as lost.
-pub(super) fn disputed_additions(view: &View, id: BatchId) -> Result<BTreeSet<String>, StateError> {
-    let (mut keys, mut start) = (BTreeSet::new(), String::new());
+pub(super) fn disputed_additions(view: &View, id: BatchId) -> Result<SortedSet<String>, StateError> {
+    let (mut keys, mut start) = (SortedSet::new(), String::new());
     while let Some(conflict) = view.seek(CONFLICTS, &start)? {
         start = format!("{}\x01", conflict.key);
         if conflict.key[CONFLICTS.len()..].split_once('/').is_some_and(|(_, key)| key == root_key(id)) {

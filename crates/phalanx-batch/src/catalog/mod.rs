@@ -32,11 +32,11 @@ mod templates;
 mod tests;
 mod tree_store;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
@@ -262,7 +262,7 @@ impl Catalog {
     }
 
     /// Returns a watch on all batches in this node's replica, which may be stale.
-    pub(crate) fn entries(&self) -> watch::Receiver<BTreeMap<BatchId, Entry>> {
+    pub(crate) fn entries(&self) -> watch::Receiver<SortedMap<BatchId, Entry>> {
         self.0.cache.entries.clone()
     }
 
@@ -319,7 +319,7 @@ impl Catalog {
         let selected = contents.batches.iter().filter(|(_, it)| !it.entry.is_template() && select(&it.entry));
         let mut selected: Vec<_> = selected.map(|(id, stored)| (*id, stored.clone())).collect();
         drop(contents);
-        selected.sort_by(|(_, a), (_, b)| {
+        selected.shared_sort_by(|(_, a), (_, b)| {
             a.root.spec.name.cmp(&b.root.spec.name).then(b.root.created_ms.cmp(&a.root.created_ms))
         });
         selected

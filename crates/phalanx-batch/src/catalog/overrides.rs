@@ -1,9 +1,8 @@
 //! Stores the changes to a batch's spec in its settings, because its root never changes.
 
-use std::collections::BTreeMap;
-
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{FieldError, Fields};
+use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
 use serde::{Deserialize, Serialize};
@@ -30,7 +29,7 @@ impl Extension for Overrides {
 }
 
 /// The batches that an amendment changes, each with the new fields of its settings.
-pub(super) type Amended = BTreeMap<BatchId, Fields<Settings>>;
+pub(super) type Amended = SortedMap<BatchId, Fields<Settings>>;
 
 /// Returns the spec with the changes that the settings have.
 pub(super) fn current_spec(submitted: &Spec, fields: &Fields<Settings>) -> Result<Spec, FieldError> {

@@ -1,9 +1,10 @@
 //! The parts of a quota that follow from the catalog: the number of a user's batches, and the size of their files.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::Transaction;
 
 use super::Catalog;
@@ -56,8 +57,8 @@ impl Catalog {
     pub(crate) async fn storage(
         &self,
         select: impl Fn(&str) -> bool,
-    ) -> (BTreeMap<String, u64>, BTreeSet<NodeId>) {
-        let (mut holders, mut sums) = (BTreeMap::new(), BTreeMap::<String, [u64; 2]>::new());
+    ) -> (SortedMap<String, u64>, BTreeSet<NodeId>) {
+        let (mut holders, mut sums) = (SortedMap::new(), SortedMap::<String, [u64; 2]>::new());
         for group in self.all_groups(|entry| select(&entry.header.owner)) {
             let owner = group.first().header.owner.clone();
             let inline: u64 = group.members.iter().map(|(_, stored)| stored.bytes()).sum();

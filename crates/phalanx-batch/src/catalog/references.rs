@@ -1,10 +1,10 @@
 //! Lists the chunks to which a batch refers. A [sweep](super::sweep) deletes any others, so every field that can hold
 //! a [`Content`] must be visited here.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures_util::TryStreamExt;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, ItemEnd, TreeEntry, read_tree};
 
 use super::archive::Series;
@@ -20,7 +20,7 @@ pub(super) struct References<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) id: BatchId,
     pub(super) stored: &'a Stored,
-    pub(super) chunks: &'a mut BTreeSet<ChunkHash>,
+    pub(super) chunks: &'a mut SortedSet<ChunkHash>,
 }
 
 impl<'a> References<'a> {

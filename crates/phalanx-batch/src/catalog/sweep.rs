@@ -9,12 +9,13 @@
 //!
 //! Nothing is stored about a sweep. The chunks that an interrupted one leaves behind count as orphans.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::time::Instant;
@@ -75,11 +76,11 @@ impl Stored {
 #[derive(Default)]
 pub(super) struct Sweeper {
     /// The chunks that have lost a reference, until they turn out to have another, or no node lists them.
-    garbage: BTreeSet<ChunkHash>,
+    garbage: SortedSet<ChunkHash>,
     /// The temporary steps whose files are in the garbage.
     steps: BTreeSet<BatchId>,
     /// When each of the other unreferenced chunks was first seen.
-    orphans: BTreeMap<ChunkHash, Instant>,
+    orphans: SortedMap<ChunkHash, Instant>,
     watch: Option<Watch>,
 }
 
@@ -170,7 +171,7 @@ impl Sweeper {
         now: Instant,
     ) -> Result<(), BatchError> {
         catalog.catch_up().await?;
-        let (group, files, mut live) = (catalog.group(holder)?, &catalog.0.files, BTreeSet::new());
+        let (group, files, mut live) = (catalog.group(holder)?, &catalog.0.files, SortedSet::new());
         // A backup that starts after this check has no reference that `group` has dropped.
         if group.lacks_steps() || catalog.is_disputed() || files.is_held(holder).await {
             return Ok(());
@@ -178,7 +179,7 @@ impl Sweeper {
         for (id, stored) in &group.members {
             References { catalog, id: *id, stored, chunks: &mut live }.add_live(&group).await?;
         }
-        let (mut garbage, mut orphans) = (BTreeSet::new(), BTreeMap::new());
+        let (mut garbage, mut orphans) = (SortedSet::new(), SortedMap::new());
         for node in &watch.nodes {
             let is_due = |hash: &ChunkHash| {
                 if live.contains(hash) {
@@ -208,7 +209,7 @@ impl Catalog {
         stored: &Stored,
         items: &Items,
     ) -> Result<(), BatchError> {
-        let (group, mut chunks) = (self.group(stored.root.spec.group_id(id))?, BTreeSet::new());
+        let (group, mut chunks) = (self.group(stored.root.spec.group_id(id))?, SortedSet::new());
         let has_sweeps =
             group.members.iter().any(|(id, it)| it.archive.expired.pages > 0 || group.is_released(*id));
         if !has_sweeps || !stored.accepts_sent_files() {

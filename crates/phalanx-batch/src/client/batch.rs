@@ -6,6 +6,7 @@ use std::marker::PhantomData;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
@@ -198,7 +199,7 @@ impl<C: JobClass> Batch<C> {
     where
         C::Error: Debug,
     {
-        let (mut stream, mut results) = (self.results(), BTreeMap::new());
+        let (mut stream, mut results) = (self.results(), SortedMap::new());
         while let Some(result) = stream.next().await {
             let (index, result) = result?;
             results.insert(index, result);

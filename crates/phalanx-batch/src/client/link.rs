@@ -1,10 +1,11 @@
 //! Skips the chunks that the cluster already has from another batch, or from an interrupted upload.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use tokio::sync::oneshot;
 
@@ -65,7 +66,7 @@ impl Linker {
             let hashes = group.iter().map(|(hash, _)| *hash).collect();
             match self.batches.backend.call(Request::Link(self.id, hashes)).await {
                 Ok(Response::Hashes(missing)) => {
-                    let missing = BTreeSet::from_iter(missing);
+                    let missing = SortedSet::from_iter(missing);
                     group.into_iter().for_each(|(hash, put)| _ = put.send(!missing.contains(&hash)));
                 }
                 Err(error) if error.kind() == BatchErrorKind::Unavailable => {}

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{NodeId, fields};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{StateError, Transaction};
@@ -220,7 +221,7 @@ impl Accountant {
         let (stored, silent) = self.catalog.storage(|_: &str| true).await;
         let limited =
             Quota::list(&self.monitor.records).into_keys().filter(|user| user != Quota::DEFAULT_USER);
-        let names: BTreeSet<_> =
+        let names: SortedSet<_> =
             charges.keys().chain(reserved.keys()).chain(stored.keys()).cloned().chain(limited).collect();
         let unfinished = self.catalog.groups(|entry| !entry.state().is_finished());
         let describe = |user: String| {

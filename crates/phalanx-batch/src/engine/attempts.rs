@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::AbortHandle;
 use phalanx_base::Generation;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{BatchId, ItemEnd, LiveOutput, Probe, StopSignal};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -47,13 +48,13 @@ impl Attempt {
 pub(super) struct Attempts {
     generation: Generation,
     meter: Meter,
-    pub(super) running: BTreeMap<u64, Attempt>,
-    pub(super) stopped: BTreeMap<u64, (Attempt, Duration, Salvage)>,
+    pub(super) running: SortedMap<u64, Attempt>,
+    pub(super) stopped: SortedMap<u64, (Attempt, Duration, Salvage)>,
 }
 
 impl Attempts {
     pub(super) fn new(generation: Generation) -> Self {
-        Self { generation, meter: Meter::default(), running: BTreeMap::new(), stopped: BTreeMap::new() }
+        Self { generation, meter: Meter::default(), running: SortedMap::new(), stopped: SortedMap::new() }
     }
 
     pub(super) fn abort(&self, run: u64) {

@@ -2,13 +2,13 @@
 //!
 //! A cancelled batch has no scheduler, so the control node that hosts a worker does this when its sweeper asks.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::ControlService;
 use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure};
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) async fn run(self, mut workers: mpsc::Receiver<NodeId>) {
-        let (mut busy, mut work) = (BTreeSet::new(), FuturesUnordered::new());
+        let (mut busy, mut work) = (SortedSet::new(), FuturesUnordered::new());
         loop {
             tokio::select! {
                 biased;
@@ -55,7 +55,7 @@ impl Collector {
             let reply = call::<Vec<Stopped>>(&self.service, worker.clone(), request, EXCHANGE_TIMEOUT).await;
             let Some(mut stopped) = reply.filter(|stopped| !stopped.is_empty()) else { return };
             stopped.retain(|it| it.is_transferring || it.end.is_some());
-            let mut transfers = BTreeMap::new();
+            let mut transfers = SortedMap::new();
             for attempt in stopped {
                 let (batch, run) = (attempt.batch, attempt.run);
                 match self.accept(&worker, attempt).await {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{NodeId, fields};
 use phalanx_jobs::items::BatchId;
 use phalanx_membership::Liveness;
@@ -27,7 +28,7 @@ impl Schedulers {
         let reply = self.ask(id, Call::Placement(indexes), ACTIVITY_TIMEOUT).await?;
         let Placement { workers, is_known } = fields::decode(&reply).ok()?;
         let mut items = join_all(workers.into_iter().map(|it| self.items_on(id, it))).await.concat();
-        items.sort_by_key(|item| (item.index, item.is_unreachable));
+        items.shared_sort_by_key(|item| (item.index, item.is_unreachable));
         items.dedup_by_key(|item| item.index);
         let next = items.get(PAGE_ITEMS).map(|item| item.index);
         items.truncate(PAGE_ITEMS);

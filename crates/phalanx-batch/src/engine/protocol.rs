@@ -12,6 +12,7 @@ use bytes::Bytes;
 use phalanx_base::extensions::Extension;
 pub(super) use phalanx_base::fields::encoded_len as size;
 use phalanx_base::fields::{Extensible, Fields};
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Generation, NodeId, fields};
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{
@@ -305,7 +306,7 @@ impl Cached {
 
     pub(super) fn new(files: impl Iterator<Item = ChunkHash>) -> Self {
         let mut keys: Vec<_> = files.take(Self::KEYS_MAX).map(|hash| Self::key(&hash)).collect();
-        keys.sort_unstable();
+        keys.shared_sort();
         Self(keys)
     }
 

@@ -1,6 +1,5 @@
 //! The I/O loop of a worker's runner: it receives calls, and runs attempts through the classes' launchers.
 
-use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture, MaybeDone, maybe_done};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
@@ -61,7 +61,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         jobs: cx.jobs.clone(),
         spawn: cx.spawn.clone(),
         ledger: cx.ledger.clone(),
-        cached: BTreeMap::new(),
+        cached: SortedMap::new(),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {
@@ -73,7 +73,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         attempts: Attempts::new(cx.boot.generation),
         stopping: Vec::new(),
         leaving: Vec::new(),
-        reported: BTreeMap::new(),
+        reported: SortedMap::new(),
         warned_at: None,
         ended_at: None,
     };
@@ -162,7 +162,7 @@ struct Launchers {
     jobs: JobHandlers,
     spawn: Arc<dyn Spawn>,
     ledger: Ledger,
-    cached: BTreeMap<ClassId, Arc<dyn Launcher>>,
+    cached: SortedMap<ClassId, Arc<dyn Launcher>>,
 }
 
 impl Launchers {
@@ -200,7 +200,7 @@ struct Driver {
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
     /// The cached files that were last reported for each step, and the epoch of that report.
-    reported: BTreeMap<BatchId, (u64, Cached)>,
+    reported: SortedMap<BatchId, (u64, Cached)>,
     warned_at: Option<Instant>,
     ended_at: Option<Instant>,
 }

@@ -3,7 +3,7 @@
 //! A node never releases a claim. It schedules a batch until the batch ends or another node claims it, so a
 //! change of the ring leaves no gap.
 
-use std::collections::{BTreeMap, BTreeSet, btree_map};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{self, SortedMap};
 use phalanx_jobs::ControlService;
 use phalanx_jobs::internal::WorkerFeed;
 use phalanx_jobs::items::BatchId;
@@ -98,11 +99,11 @@ pub(super) struct Driver {
     ownership: watch::Receiver<Ownership>,
     view: watch::Receiver<Arc<ClusterView>>,
     /// The batches that this node has claimed or is claiming. Dropping a sender cancels the batch's work.
-    scopes: BTreeMap<BatchId, watch::Sender<()>>,
+    scopes: SortedMap<BatchId, watch::Sender<()>>,
     /// When this node may claim again the batches that others took from it.
-    reclaim_at: BTreeMap<BatchId, Instant>,
+    reclaim_at: SortedMap<BatchId, Instant>,
     /// The running transfers of chunks, each with whether the worker has asked again since it began.
-    transfers: BTreeMap<(BatchId, NodeId), bool>,
+    transfers: SortedMap<(BatchId, NodeId), bool>,
     /// The steps of pipelines that are being advanced.
     feeding: BTreeSet<BatchId>,
     /// The batches whose last commit the storage has refused.
@@ -137,9 +138,9 @@ impl Driver {
             owned: cx.owned(|name: &String| hashed_key(name)),
             ownership: cx.control.ownership.clone(),
             view: cx.control.membership.view(),
-            scopes: BTreeMap::new(),
-            reclaim_at: BTreeMap::new(),
-            transfers: BTreeMap::new(),
+            scopes: SortedMap::new(),
+            reclaim_at: SortedMap::new(),
+            transfers: SortedMap::new(),
             feeding: BTreeSet::new(),
             refused: BTreeSet::new(),
             cancellations: Vec::new(),
@@ -238,7 +239,7 @@ impl Driver {
     }
 
     /// Claims, updates and drops batches according to the catalog and the ring.
-    fn reconcile(&mut self, entries: &BTreeMap<BatchId, Entry>) {
+    fn reconcile(&mut self, entries: &SortedMap<BatchId, Entry>) {
         let now = Instant::now();
         self.reclaim_at.retain(|_, at| *at > now);
         for id in self.scopes.keys().filter(|id| !entries.contains_key(id)).copied().collect::<Vec<_>>() {
@@ -267,7 +268,7 @@ impl Driver {
             }
             if !is_open || !self.is_responsible(self.ring_key(entry)) {
                 self.scopes.remove(&id);
-            } else if let btree_map::Entry::Vacant(scope) = self.scopes.entry(id) {
+            } else if let sorted::Entry::Vacant(scope) = self.scopes.entry(id) {
                 scope.insert(watch::Sender::new(()));
                 if let Some((_, refresh_at)) = &mut self.workers {
                     *refresh_at = now;
@@ -284,8 +285,8 @@ impl Driver {
         if quota.cores.or(quota.gpus).is_some() { &header.owner } else { &header.spec.name }
     }
 
-    fn update_allowances(&mut self, entries: &BTreeMap<BatchId, Entry>) {
-        let mut allowances = BTreeMap::new();
+    fn update_allowances(&mut self, entries: &SortedMap<BatchId, Entry>) {
+        let mut allowances = SortedMap::new();
         for (id, entry) in entries.iter().filter(|(_, entry)| entry.is_scheduled()) {
             let owner = entry.header.owner.as_str();
             if let Some(allowance) = allowances.entry(owner).or_insert_with(|| self.monitor.allowance(owner))

@@ -1,9 +1,10 @@
 //! The workers that a provisioner can start. Admission counts on them, and a batch's status explains the wait for them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Resources};
 use tokio::sync::{Notify, watch};
 
@@ -79,7 +80,7 @@ pub struct Supply {
     workers: watch::Sender<Option<FutureWorkers>>,
     wanted: Arc<Notify>,
     /// Why each waiting batch was stalled while it had workers, by its name and revision.
-    obstacles: watch::Sender<BTreeMap<(String, u32), String>>,
+    obstacles: watch::Sender<SortedMap<(String, u32), String>>,
 }
 
 impl Supply {

@@ -5,11 +5,12 @@
 //! does not depend on the batch's scheduler, or on the worker being reachable when the batch ends. A node
 //! that has never had a batch asks only the workers that report tasks, which may be items of a lost state.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use phalanx_jobs::{ControlService, WorkerChange};
 use phalanx_node::internal::until;
@@ -33,9 +34,9 @@ const SECOND_SWEEP: Duration = Duration::from_secs(7);
 const CONCURRENCY: usize = 64;
 
 /// The round in which each batch has finished, if it has, and its cancellations.
-type Endings = BTreeMap<BatchId, (Option<u32>, Option<(u32, u64)>)>;
+type Endings = SortedMap<BatchId, (Option<u32>, Option<(u32, u64)>)>;
 
-fn endings(entries: &BTreeMap<BatchId, Entry>) -> Endings {
+fn endings(entries: &SortedMap<BatchId, Entry>) -> Endings {
     entries
         .iter()
         .map(|(id, entry)| {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use futures_util::future::FutureExt;
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::time::timeout;
 
@@ -88,7 +89,7 @@ impl Files {
         &self,
         holder: BatchId,
         data_set: Option<&str>,
-        hashes: BTreeSet<ChunkHash>,
+        hashes: SortedSet<ChunkHash>,
     ) -> Result<(), BatchError> {
         let check = |page: Vec<ChunkHash>| async move {
             if let Some(set) = data_set {
@@ -145,7 +146,7 @@ impl Replicas {
             let count = workers.iter().filter(|node| nodes.contains(*node)).count();
             count >= workers.len().clamp(1, 2) || self.is_quorum(&members, |node| nodes.contains(node))
         };
-        let (request, mut hashes) = (Request::List(holder, after), BTreeSet::new());
+        let (request, mut hashes) = (Request::List(holder, after), SortedSet::new());
         let mut calls: FuturesUnordered<_> =
             alive(&members).iter().chain(&workers).map(|node| self.call(node, &request)).collect();
         loop {

@@ -2,11 +2,11 @@
 //!
 //! Entries are not repaired, because a lost one is only a miss.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, ItemEnd};
 
 use super::Files;
@@ -38,7 +38,7 @@ impl Files {
 
     /// Returns the size of the cache of one user, or of each.
     pub(crate) async fn cache_usage(&self, owner: Option<&str>) -> Vec<CacheUsage> {
-        let mut users = BTreeMap::<String, CacheUsage>::new();
+        let mut users = SortedMap::<String, CacheUsage>::new();
         for holder in self.cache_holders.list(owner) {
             let (files, mut most) = (self.describe(holder.id, Vec::new()).await, 0);
             let usage = users.entry(holder.owner.clone()).or_default();
@@ -100,7 +100,7 @@ impl Files {
         for end in ends {
             lists.push(chunks_of(end, &*store).await);
         }
-        let (mut seen, mut missing) = (BTreeSet::new(), BTreeSet::new());
+        let (mut seen, mut missing) = (SortedSet::new(), SortedSet::new());
         let chunks: Vec<_> =
             lists.iter().flatten().flatten().copied().filter(|it| seen.insert(it.1)).collect();
         for group in groups(chunks, LINK_BYTES, |(len, _)| *len) {

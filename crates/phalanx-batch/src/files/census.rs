@@ -1,10 +1,11 @@
 //! The operations that ask every node about some chunks: linking them, and counting their copies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::time::{Instant, timeout_at};
 
@@ -30,7 +31,7 @@ const MEASURED_MAX: usize = 128;
 const SEEN_MAX: usize = 1 << 16;
 
 /// The chunks that each responding node lacks.
-struct Lacking(BTreeMap<NodeId, BTreeSet<ChunkHash>>);
+struct Lacking(SortedMap<NodeId, SortedSet<ChunkHash>>);
 
 impl Lacking {
     fn has(&self, node: &NodeId, hash: &ChunkHash) -> bool {
@@ -51,7 +52,7 @@ impl Replicas {
     ) -> Vec<(NodeId, Reply)> {
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| self.call(node, request)).collect();
         let (mut replies, mut deadline) = (Vec::new(), Instant::now() + limit);
-        let mut pending = BTreeSet::from_iter(nodes.iter().cloned());
+        let mut pending = SortedSet::from_iter(nodes.iter().cloned());
         while let Ok(Some((node, reply))) = timeout_at(deadline, calls.next()).await {
             pending.remove(&node);
             replies.extend(reply.ok().map(|reply| (node, reply)));
@@ -72,7 +73,7 @@ impl Replicas {
 
     async fn lacking(&self, nodes: &[NodeId], request: &Request, limit: Duration) -> Lacking {
         let missing = |(node, reply)| match reply {
-            Reply::Missing(hashes) => Some((node, BTreeSet::from_iter(hashes))),
+            Reply::Missing(hashes) => Some((node, SortedSet::from_iter(hashes))),
             _ => None,
         };
         Lacking(self.gather(nodes, request, limit).await.into_iter().filter_map(missing).collect())

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, InputRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::{NodeContext, builtin_class};
@@ -253,7 +254,7 @@ impl Courier {
         let mut queue = self.queue();
         let (held, mut waiting): (Vec<_>, Vec<_>) =
             queue.pending.range_mut(keys(batch)).partition(|((_, id), _)| served.contains(id));
-        waiting.sort_by_key(|(_, pending)| pending.tries);
+        waiting.shared_sort_by_key(|(_, pending)| pending.tries);
         let chosen = waiting.into_iter().take(WINDOW.saturating_sub(held.len()));
         let requests = chosen.map(|((_, id), pending)| {
             pending.tries = pending.tries.saturating_add(1);
@@ -273,7 +274,7 @@ impl Courier {
         let (mut queue, mut offers, mut bytes) = (self.queue(), Vec::new(), 0);
         let mut waiting: Vec<_> =
             queue.pending.range_mut(keys(batch)).filter(|(key, _)| !is_served(key.1)).collect();
-        waiting.sort_by_key(|(_, pending)| pending.tries);
+        waiting.shared_sort_by_key(|(_, pending)| pending.tries);
         if *is_full {
             let mut may_probe = served.is_empty();
             waiting.retain_mut(|(_, pending)| {

@@ -3,13 +3,14 @@
 //! The live control node with the first name polls their inventories. Two directors at once only repeat each other's
 //! work. Writers may bypass the control nodes, so a holder is checked whenever its inventory has changed.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use futures_util::stream::{self, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::internal::{Records, Write};
 use tokio::sync::watch;
@@ -113,7 +114,7 @@ impl Director {
             return self.advance(worker, None).await;
         }
         let known = inventory.holders.iter().filter_map(|(id, it)| Some((*id, it.clone()?.0)));
-        let records: BTreeMap<_, _> = known.collect();
+        let records: SortedMap<_, _> = known.collect();
         let steps = confirmed_plan(&self.replicas, cx, &records, |id| records.contains_key(id)).await?;
         let removed = doomed(&steps);
         if !removed.is_empty() {
@@ -138,15 +139,15 @@ impl Director {
     }
 
     async fn repair(&self, cx: &dyn Context) {
-        let (mut surveys, mut tracked) = (self.survey.subscribe(), BTreeMap::new());
-        let mut unreachable = BTreeMap::<NodeId, Instant>::new();
+        let (mut surveys, mut tracked) = (self.survey.subscribe(), SortedMap::new());
+        let mut unreachable = SortedMap::<NodeId, Instant>::new();
         while surveys.changed().await.is_ok() {
             let survey = surveys.borrow_and_update().clone();
             let down = survey.iter().filter(|(_, it)| it.is_none()).map(|(worker, _)| &worker.node);
             let since = |node| unreachable.get(node).copied().unwrap_or_else(Instant::now);
             unreachable = down.map(|node| (node.clone(), since(node))).collect();
             let may_return = unreachable.values().any(|since| since.elapsed() < REPAIR_DELAY);
-            let (existing, mut holders) = (cx.batches(), BTreeSet::new());
+            let (existing, mut holders) = (cx.batches(), SortedSet::new());
             for (worker, inventory) in reachable(&survey) {
                 let is_due = |id: &BatchId| {
                     worker.stage == Stage::Retiring || (!may_return && existing.contains_key(id))
@@ -199,7 +200,7 @@ impl Director {
     async fn repair_holder(&self, holder: BatchId, survey: &Survey) -> Outcome {
         let (mut after, mut outcome) = (None, Outcome::Complete);
         loop {
-            let (mut copies, mut end) = (BTreeMap::<ChunkHash, Vec<NodeId>>::new(), None::<ChunkHash>);
+            let (mut copies, mut end) = (SortedMap::<ChunkHash, Vec<NodeId>>::new(), None::<ChunkHash>);
             let mut calls = Vec::new();
             for (worker, inventory) in reachable(survey) {
                 // An unreadable holder counts as empty, except that it keeps its worker from retiring.
@@ -227,7 +228,7 @@ impl Director {
     }
 
     /// Drops the copies that would replace those of a retiring worker, unless their nodes have just verified them.
-    async fn verify(&self, holder: BatchId, copies: &mut BTreeMap<ChunkHash, Vec<NodeId>>, survey: &Survey) {
+    async fn verify(&self, holder: BatchId, copies: &mut SortedMap<ChunkHash, Vec<NodeId>>, survey: &Survey) {
         let workers: Vec<_> = survey.iter().map(|(worker, _)| worker.clone()).collect();
         let retiring = in_stage(&workers, Stage::Retiring);
         for node in in_stage(&workers, Stage::Active) {
@@ -245,7 +246,7 @@ impl Director {
     }
 
     /// Adds the copies that nodes can make from their other holders, so that shared chunks stay shared.
-    async fn link(&self, holder: BatchId, copies: &mut BTreeMap<ChunkHash, Vec<NodeId>>, survey: &Survey) {
+    async fn link(&self, holder: BatchId, copies: &mut SortedMap<ChunkHash, Vec<NodeId>>, survey: &Survey) {
         let workers = Vec::from_iter(reachable(survey).into_iter().map(|(worker, _)| worker.clone()));
         let (active, holder) = (in_stage(&workers, Stage::Active), (holder, group(survey, holder)));
         // The control nodes also verify the copies that they have already.
@@ -255,7 +256,7 @@ impl Director {
                 !nodes.contains(&node) && nodes.iter().filter(|it| active.contains(it)).count() < wanted
             };
             let due = Vec::from_iter(copies.iter().filter(|(_, nodes)| is_due(nodes)).map(|(hash, _)| *hash));
-            let missing = BTreeSet::from_iter(self.replicas.link_on(&node, holder, &due).await);
+            let missing = SortedSet::from_iter(self.replicas.link_on(&node, holder, &due).await);
             for hash in due.into_iter().filter(|hash| !missing.contains(hash)) {
                 copies.entry(hash).or_default().push(node.clone());
             }

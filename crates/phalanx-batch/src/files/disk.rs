@@ -3,7 +3,6 @@
 //! A damaged database stays in place until its batch is removed. Its intact chunks are copied to a *replacement* in
 //! another directory, which is used from then on.
 
-use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -12,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
+use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
@@ -78,16 +78,16 @@ pub(super) struct Disk {
     packs: Arc<ServiceFiles>,
     replacements: ServiceFiles,
     /// The existing databases, each with its record once it has been read. `None` until they have been listed.
-    batches: Option<BTreeMap<BatchId, Option<Record>>>,
+    batches: Option<SortedMap<BatchId, Option<Record>>>,
     /// The open databases, least recently used first.
     open: VecDeque<(BatchId, Holder)>,
     /// The usage of the holders that have not changed since it was read.
-    usages: BTreeMap<BatchId, Usage>,
+    usages: SortedMap<BatchId, Usage>,
     /// The sizes in which this node has left each holder's database and pack.
-    pub(super) sizes: BTreeMap<BatchId, [u64; 2]>,
+    pub(super) sizes: SortedMap<BatchId, [u64; 2]>,
     /// The holders that were used since the last [`confirm`](Self::confirm).
     used: BTreeSet<BatchId>,
-    scrubs: BTreeMap<BatchId, Scrub>,
+    scrubs: SortedMap<BatchId, Scrub>,
     /// The limit of a storage worker.
     bytes_max: Option<u64>,
     /// The size of the last commit that was refused, since space was last freed.
@@ -95,7 +95,7 @@ pub(super) struct Disk {
     shares: Shares,
     may_upgrade: MayUpgrade,
     pub(super) links: Links,
-    pub(super) watches: BTreeMap<BatchId, Watch>,
+    pub(super) watches: SortedMap<BatchId, Watch>,
     pub(super) signals: Signals,
     last_error: String,
 }
@@ -163,15 +163,15 @@ impl Disk {
             store,
             batches: None,
             open: VecDeque::new(),
-            usages: BTreeMap::new(),
-            sizes: BTreeMap::new(),
+            usages: SortedMap::new(),
+            sizes: SortedMap::new(),
             used: BTreeSet::new(),
-            scrubs: BTreeMap::new(),
+            scrubs: SortedMap::new(),
             bytes_max,
             refused_bytes: 0,
             may_upgrade,
             links: Links::default(),
-            watches: BTreeMap::new(),
+            watches: SortedMap::new(),
             signals,
             last_error: String::new(),
         }
@@ -181,7 +181,7 @@ impl Disk {
         (self.may_upgrade)()
     }
 
-    pub(super) fn batches(&mut self) -> Result<&mut BTreeMap<BatchId, Option<Record>>, String> {
+    pub(super) fn batches(&mut self) -> Result<&mut SortedMap<BatchId, Option<Record>>, String> {
         if self.batches.is_none() {
             let list =
                 |files: &ServiceFiles| files.list().map_err(|it| format!("cannot list the chunks: {it}"));
@@ -412,7 +412,7 @@ impl Disk {
         if bytes == 0 || free >= AMPLE_BYTES || self.store.is_scratch() {
             return Ok(());
         }
-        let holders = self.batches.iter().flat_map(BTreeMap::keys);
+        let holders = self.batches.iter().flat_map(SortedMap::keys);
         if free >= holders.map(|id| self.shares.size(*id)).sum::<u64>() / 3 {
             return Ok(());
         }
@@ -474,9 +474,9 @@ impl Disk {
         &mut self,
         batch: BatchId,
         hashes: &[ChunkHash],
-    ) -> Result<BTreeSet<ChunkHash>, String> {
+    ) -> Result<SortedSet<ChunkHash>, String> {
         self.watches.entry(batch).and_modify(|watch| watch.written.extend(hashes));
-        let mut found = BTreeSet::from_iter(hashes.iter().copied());
+        let mut found = SortedSet::from_iter(hashes.iter().copied());
         for hash in self.missing(batch, hashes.to_vec())? {
             found.remove(&hash);
         }
@@ -503,7 +503,7 @@ impl Disk {
         if is_damaged && self.restore_links()? {
             return self.locate(batch, hash);
         }
-        for batch in BTreeSet::from([batch, target]) {
+        for batch in SortedSet::from([batch, target]) {
             if self.unless_ruined(batch, |it| it.discard(&hash))? {
                 tracing::error!(%batch, "a chunk is corrupt; repair needs another node's copy. Check this disk");
                 self.usages.remove(&batch);
@@ -588,7 +588,7 @@ impl Disk {
 
     /// Runs the operations, with one commit for all puts of a batch.
     fn execute(&mut self, operations: Vec<Operation>) {
-        let mut puts = BTreeMap::<BatchId, Vec<Put>>::new();
+        let mut puts = SortedMap::<BatchId, Vec<Put>>::new();
         for operation in operations {
             match operation {
                 Operation::Put(batch, put) => puts.entry(batch).or_default().push(put),

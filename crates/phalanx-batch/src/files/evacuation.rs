@@ -3,10 +3,10 @@
 //! The node that serves the removal lists, verifies and relays the chunks, so the other nodes may run version 0.1.14.
 //! The leaving node keeps accepting puts meanwhile. That is safe, because a put also needs one of the remaining nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -41,7 +41,7 @@ pub(crate) struct Evacuation<'a> {
     leaving: &'a NodeId,
     progress: &'a watch::Sender<CopyProgress>,
     /// The targets that have not responded. Later steps skip them for as long as the other targets suffice.
-    unresponsive: BTreeMap<NodeId, Failure>,
+    unresponsive: SortedMap<NodeId, Failure>,
     /// The number of chunks in the next step.
     step_chunks: usize,
 }
@@ -68,7 +68,7 @@ impl<'a> Evacuation<'a> {
         leaving: &'a NodeId,
         progress: &'a watch::Sender<CopyProgress>,
     ) -> Self {
-        Self { replicas, leaving, progress, unresponsive: BTreeMap::new(), step_chunks: 1 }
+        Self { replicas, leaving, progress, unresponsive: SortedMap::new(), step_chunks: 1 }
     }
 
     /// Copies every chunk of `sources` to its three remaining replicas. Fails if a chunk ends up with fewer copies than
@@ -188,7 +188,7 @@ impl<'a> Evacuation<'a> {
         let missing = match self.replicas.call(target, &request).await {
             (_, Ok(Reply::Missing(missing))) => missing,
             (_, Ok(Reply::Hashes(intact))) => {
-                let intact = BTreeSet::from_iter(intact);
+                let intact = SortedSet::from_iter(intact);
                 hashes.iter().copied().filter(|hash| !intact.contains(hash)).collect()
             }
             (node, Ok(_)) => return Err((node, Failure::invalid_reply())),

@@ -1,6 +1,6 @@
 //! The scheduler's end of the courier for workers from 0.1.14: groups small chunks, and splits large ones to suit the link.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::{FutureExt, select};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{CHUNK_BYTES, ContentError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -93,7 +94,7 @@ impl Session<'_> {
     async fn run(&self) -> bool {
         let ((outbox, mut ready), mut parcels) = (mpsc::channel(OFFERS_MAX), VecDeque::<Parcel<'_>>::new());
         // The size of the chunk that came with each request.
-        let mut served = BTreeMap::<u64, usize>::new();
+        let mut served = SortedMap::<u64, usize>::new();
         let (mut transfers, mut calls, mut polls) =
             (FuturesUnordered::new(), FuturesUnordered::new(), FuturesUnordered::new());
         let (mut due, mut was_idle) = (Instant::now(), true);
@@ -144,7 +145,7 @@ impl Session<'_> {
         }
     }
 
-    fn poll(&self, served: &BTreeMap<u64, usize>) -> Poll {
+    fn poll(&self, served: &SortedMap<u64, usize>) -> Poll {
         let mut ranges = Vec::<Range<u64>>::new();
         for id in served.keys() {
             let start = ranges.pop_if(|last| last.end == *id).map_or(*id, |last| last.start);
@@ -254,6 +255,7 @@ impl Session<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::sync::{Arc, Mutex};
 
     use futures_util::future::{join_all, ready};

@@ -4,11 +4,11 @@
 //! its first [link](super::links). The pack is synced before the commit that refers to it.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::internal::ServiceFiles;
 use redb::{
@@ -240,7 +240,7 @@ impl Holder {
         Ok(())
     }
 
-    pub(super) fn extents(&self) -> Result<BTreeMap<Extent, ChunkHash>, Error> {
+    pub(super) fn extents(&self) -> Result<SortedMap<Extent, ChunkHash>, Error> {
         self.view(PACKED, |it| {
             it.iter()?.map(|row| Ok(row.map(|it| (it.1.value(), *it.0.value()))?)).collect()
         })

@@ -5,9 +5,10 @@
 //!
 //! Holds are claims: snapshots lack them, and a restore ends them in the step that adds the restored holders.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::internal::Obstacle;
 use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{RecordError, RecordTable, Records, Write};
@@ -67,7 +68,7 @@ fn ending(name: &str, hold: Option<Hold>, entries: &Entries) -> Write {
 
 /// Deletes the holds that are no longer renewed. An outage restarts their leases.
 pub(super) async fn expire(records: Records, entries: Entries) {
-    let (mut changes, mut ages) = (records.changes(), BTreeMap::new());
+    let (mut changes, mut ages) = (records.changes(), SortedMap::new());
     loop {
         // Without holds there is no timer.
         while records.list(TABLE).is_empty() {

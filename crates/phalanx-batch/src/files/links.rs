@@ -4,9 +4,10 @@
 //! written. Before a target is deleted, each linked chunk moves to one of the holders that link to it, and the others
 //! link to that one. So there are no reference counts and no chains of links.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::disk::Disk;
@@ -22,13 +23,13 @@ const PAGE_HASHES: usize = 1 << 14;
 const LOADS_MAX: usize = 128;
 
 /// The holders that may link to each chunk of a target. The key begins with the chunk's end in the pack.
-type Moves = BTreeMap<(u64, ChunkHash), Vec<BatchId>>;
+type Moves = SortedMap<(u64, ChunkHash), Vec<BatchId>>;
 
 /// The state in memory, all of which can be rebuilt.
 #[derive(Default)]
 pub(super) struct Links {
     /// The prefixes of each source's hashes, so that a search opens only the holders that are likely to match.
-    pub(super) filters: BTreeMap<BatchId, BTreeSet<u32>>,
+    pub(super) filters: SortedMap<BatchId, SortedSet<u32>>,
     /// The remaining work of the current removal.
     removal: Option<(BatchId, Moves)>,
     /// The damaged holders whose links and backlinks have been restored.
@@ -92,7 +93,7 @@ impl Disk {
     fn load_filter(&mut self, source: BatchId) -> Result<bool, String> {
         let exists = self.batches()?.contains_key(&source);
         if exists && !self.links.filters.contains_key(&source) {
-            let (mut filter, mut page) = (BTreeSet::new(), self.list(source, None, PAGE_HASHES)?);
+            let (mut filter, mut page) = (SortedSet::new(), self.list(source, None, PAGE_HASHES)?);
             while let Some(&last) = page.last() {
                 filter.extend(page.iter().map(prefix));
                 page = self.list(source, Some(last), PAGE_HASHES)?;
@@ -103,7 +104,7 @@ impl Disk {
     }
 
     fn write_links(&mut self, holder: BatchId, initial: &Record, mut links: Vec<Link>) -> Result<(), String> {
-        links.sort_by_key(|link| link.other);
+        links.shared_sort_by_key(|link| link.other);
         for links in links.chunk_by(|a, b| a.other == b.other) {
             let backlinks: Vec<_> = links.iter().map(|link| Link { other: holder, ..*link }).collect();
             self.links.changed(links[0].other, []);
@@ -134,7 +135,7 @@ impl Disk {
                 let hashes: Vec<_> = links.iter().map(|link| link.hash).collect();
                 self.changed(holder, &hashes);
                 self.unless_ruined(holder, |it| {
-                    let missing = BTreeSet::from_iter(it.missing(&hashes)?);
+                    let missing = SortedSet::from_iter(it.missing(&hashes)?);
                     it.add_backlinks(&backlinks)?;
                     it.add_links(&Vec::from_iter(
                         links.iter().copied().filter(|it| missing.contains(&it.hash)),
@@ -197,8 +198,8 @@ impl Disk {
         target: BatchId,
         chunks: &[(ChunkHash, Bytes, Vec<BatchId>)],
     ) -> Result<(), String> {
-        let mut moved = BTreeMap::<ChunkHash, BatchId>::new();
-        for &holder in chunks.iter().flat_map(|it| &it.2).collect::<BTreeSet<_>>() {
+        let mut moved = SortedMap::<ChunkHash, BatchId>::new();
+        for &holder in chunks.iter().flat_map(|it| &it.2).collect::<SortedSet<_>>() {
             let (mut own, mut links) = (Vec::new(), Vec::new());
             for (hash, chunk, _) in chunks {
                 if self.unless_ruined(holder, |it| it.target(hash))? != Some(target) {

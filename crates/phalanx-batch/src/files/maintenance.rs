@@ -1,12 +1,13 @@
 //! The background tasks that repair replicas, and delete the chunks of removed batches. They have no timer while
 //! they have no work.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{Stream, StreamExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -35,7 +36,7 @@ pub(super) const CREATION_GRACE_MS: u64 = 120_000;
 /// The rest of the node, as maintenance sees it.
 pub(super) trait Context: Send + Sync {
     /// Returns the holders of every kind in this node's replica, each with its data set.
-    fn batches(&self) -> BTreeMap<BatchId, Option<String>>;
+    fn batches(&self) -> SortedMap<BatchId, Option<String>>;
     /// Returns whether [`batches`](Self::batches) now reflects everything that was committed before this call.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
     /// Returns those of `holders` that no running backup or restore needs.
@@ -169,7 +170,7 @@ pub(super) async fn collect(
 pub(super) async fn collect_once(replicas: &Replicas, cx: &dyn Context) -> bool {
     let disk = &replicas.local.disk;
     let Ok(local) = disk.run(|disk| disk.batches().cloned()).await else { return false };
-    let (mut records, mut unreadable) = (BTreeMap::new(), BTreeSet::new());
+    let (mut records, mut unreadable) = (SortedMap::new(), SortedSet::new());
     for (batch, cached) in local {
         let record =
             if cached.is_some() { Ok(cached) } else { disk.run(move |disk| disk.record(batch)).await };
@@ -199,7 +200,7 @@ pub(super) async fn collect_once(replicas: &Replicas, cx: &dyn Context) -> bool 
 pub(super) async fn confirmed_plan(
     replicas: &Replicas,
     cx: &dyn Context,
-    records: &BTreeMap<BatchId, Record>,
+    records: &SortedMap<BatchId, Record>,
     selected: impl Fn(&BatchId) -> bool,
 ) -> Option<Vec<(BatchId, Step)>> {
     let group = replicas.network.group();
@@ -234,8 +235,8 @@ pub(super) enum Step {
 
 /// Returns what to do with each batch if `existing` is the current state of the Raft group `group`.
 fn plan(
-    records: &BTreeMap<BatchId, Record>,
-    existing: &BTreeMap<BatchId, Option<String>>,
+    records: &SortedMap<BatchId, Record>,
+    existing: &SortedMap<BatchId, Option<String>>,
     group: Option<u64>,
     now_ms: u64,
 ) -> Vec<(BatchId, Step)> {

@@ -64,13 +64,14 @@ mod transfer;
 mod workers;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready, select};
 use futures_util::stream::{self, StreamExt};
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{NodeId, RosterState, Spawn};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
@@ -170,7 +171,7 @@ pub(crate) struct Files {
     summary: watch::Sender<Summary>,
     measuring: Arc<Semaphore>,
     /// The unreachable chunk that each batch's items have last requested, and when.
-    awaited: watch::Sender<BTreeMap<BatchId, (ChunkHash, Instant)>>,
+    awaited: watch::Sender<SortedMap<BatchId, (ChunkHash, Instant)>>,
     warned: watch::Sender<Option<Instant>>,
 }
 
@@ -575,20 +576,20 @@ fn call<C: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>>(
 
 /// Returns the holders of the newest `selected` batches whose chunks can be linked.
 pub(crate) fn link_sources(
-    entries: &BTreeMap<BatchId, Entry>,
+    entries: &SortedMap<BatchId, Entry>,
     selected: impl Fn(&Entry) -> bool,
 ) -> Vec<BatchId> {
-    let (mut sources, mut seen) = (Vec::new(), BTreeSet::new());
+    let (mut sources, mut seen) = (Vec::new(), SortedSet::new());
     for (id, Entry { header, .. }) in entries.iter().filter(|(_, entry)| selected(entry)) {
         if header.spec.data_set.is_none() && header.spec.has_synced_chunks() {
             sources.push((Reverse(header.created_ms), header.spec.group_id(*id)));
         }
     }
-    sources.sort_unstable();
+    sources.shared_sort();
     sources.into_iter().map(|it| it.1).filter(|id| seen.insert(*id)).take(SOURCES_MAX).collect()
 }
 
-fn siblings(entries: &BTreeMap<BatchId, Entry>, holder: BatchId) -> Vec<BatchId> {
+fn siblings(entries: &SortedMap<BatchId, Entry>, holder: BatchId) -> Vec<BatchId> {
     let own = entries.iter().find(|(id, entry)| entry.header.spec.group_id(**id) == holder);
     link_sources(entries, |entry| own.is_some_and(|(_, own)| own.header.owner == entry.header.owner))
 }
@@ -680,7 +681,7 @@ struct NodeState {
 }
 
 impl maintenance::Context for NodeState {
-    fn batches(&self) -> BTreeMap<BatchId, Option<String>> {
+    fn batches(&self) -> SortedMap<BatchId, Option<String>> {
         let entries = self.catalog.entries();
         let owner = |(id, entry): (&BatchId, &Entry)| {
             (entry.header.spec.group_id(*id), entry.header.spec.data_set.clone())

@@ -1,6 +1,7 @@
 //! The list of storage workers in the cluster state, and the choice among them.
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::ChunkHash;
 use phalanx_node::internal::{RecordTable, Records};
 
@@ -52,6 +53,6 @@ pub(super) fn writable(workers: &[Listed]) -> Vec<NodeId> {
 /// Returns storage workers in the order in which they are chosen for a chunk.
 pub(super) fn rank(hash: &ChunkHash, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut nodes = nodes.to_vec();
-    nodes.sort_by_cached_key(|node| *blake3::keyed_hash(hash, node.as_str().as_bytes()).as_bytes());
+    nodes.shared_sort_by_cached_key(|node| *blake3::keyed_hash(hash, node.as_str().as_bytes()).as_bytes());
     nodes
 }

@@ -3,8 +3,7 @@
 //! A node deletes only under a *watch*, and spares the chunks that were written since the watch began. A restart ends
 //! the watch. The pack is compacted in place, by moving its last chunks into the gaps, so that needs no free space.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::disk::{Disk, DiskHandle, Failure};
@@ -18,7 +17,7 @@ const STEP_BYTES: usize = if cfg!(test) { 100_000 } else { 8 << 20 };
 #[derive(Default)]
 pub(super) struct Watch {
     token: u64,
-    pub(super) written: BTreeSet<ChunkHash>,
+    pub(super) written: SortedSet<ChunkHash>,
     /// The remaining moves of a compaction, from the last to the first.
     moves: Vec<Move>,
 }
@@ -119,8 +118,8 @@ impl Disk {
 }
 
 /// Moves the last chunks into the smallest gaps that fit them, until one fits none.
-fn plan(extents: &BTreeMap<Extent, ChunkHash>) -> Vec<Move> {
-    let (mut gaps, mut end, mut moves) = (BTreeSet::new(), 0, Vec::new());
+fn plan(extents: &SortedMap<Extent, ChunkHash>) -> Vec<Move> {
+    let (mut gaps, mut end, mut moves) = (SortedSet::new(), 0, Vec::new());
     for (offset, len) in extents.keys() {
         gaps.extend(
             offset.checked_sub(end + HEADER_BYTES as u64).filter(|size| *size > 0).map(|size| (size, end)),

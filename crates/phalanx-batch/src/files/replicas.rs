@@ -1,12 +1,13 @@
 //! The replication of chunks by a control node: quorum writes, reads, and repair between control nodes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::{Semaphore, watch};
@@ -52,17 +53,17 @@ pub(super) struct Replicas {
     /// The nodes that have reported that they keep chunks in memory.
     volatile: watch::Sender<BTreeSet<NodeId>>,
     /// When the disks first and last refused a put of each batch's items, since they last accepted one, and why.
-    refused: watch::Sender<BTreeMap<BatchId, (Instant, Instant, String)>>,
+    refused: watch::Sender<SortedMap<BatchId, (Instant, Instant, String)>>,
     stragglers: Arc<Semaphore>,
     /// Changes when a put finds little or no space.
     pub(super) shortages: watch::Sender<()>,
     /// When each node last made a query wait until its deadline.
-    pub(super) late: watch::Sender<BTreeMap<NodeId, Instant>>,
+    pub(super) late: watch::Sender<SortedMap<NodeId, Instant>>,
     pub(super) siblings: OnceLock<Siblings>,
     /// The holders that this node has seen in the cluster state, in a newer and an older generation.
     pub(super) seen: watch::Sender<[BTreeSet<BatchId>; 2]>,
     /// The lanes to each node, by whether they carry gets.
-    lanes: Mutex<BTreeMap<(NodeId, bool), Lane>>,
+    lanes: Mutex<SortedMap<(NodeId, bool), Lane>>,
 }
 
 /// The nodes at which one operation has failed.
@@ -153,7 +154,7 @@ impl Replicas {
     /// Returns the control nodes in the order in which they are chosen to store a batch's chunks.
     pub(super) fn ranked(&self, batch: BatchId) -> Vec<Member> {
         let (mut members, volatile) = (self.network.members(), self.volatile.borrow());
-        members.sort_by_cached_key(|Member { node, is_leaving, .. }| {
+        members.shared_sort_by_cached_key(|Member { node, is_leaving, .. }| {
             let score = blake3::hash(&[&batch.0.to_le_bytes(), node.as_str().as_bytes()].concat());
             (volatile.contains(node), *is_leaving, *score.as_bytes())
         });
@@ -346,7 +347,7 @@ impl Replicas {
             (rank(&hash, &in_stage(&workers, Stage::Active)), Failures::of_dead(&members));
         let unlikely = nodes.split_off(REPLICAS.min(nodes.len()));
         nodes.extend([alive(&members), in_stage(&workers, Stage::Retiring), unlikely].concat());
-        nodes.sort_by_key(|node| *node != self.me);
+        nodes.shared_sort_by_key(|node| *node != self.me);
         if let Some(chunk) = self.read(nodes, batch, hash, &mut failures).await {
             return Ok(chunk);
         }

@@ -1,10 +1,10 @@
 //! Looks up and saves the results of one batch.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_base::fields;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{Item, ItemEnd};
 use serde::{Deserialize, Serialize};
 
@@ -74,7 +74,7 @@ impl ResultCache {
         found.truncate(unread.unwrap_or(usize::MAX));
 
         let mut hits: Vec<_> = entries.into_iter().filter_map(|(key, entry)| Some((key, entry?))).collect();
-        let approvals: BTreeSet<_> = hits.iter().filter_map(|(_, (entry, _))| entry.approval).collect();
+        let approvals: SortedSet<_> = hits.iter().filter_map(|(_, (entry, _))| entry.approval).collect();
         let (approvals, is_strict) = (self.read(Vec::from_iter(approvals)).await, spec.has::<Strict>());
         hits.retain(|(_, (entry, _))| {
             entry.approval.is_none_or(|key| matches!(approvals.get(&key), Some(Some(_))))
@@ -84,7 +84,7 @@ impl ResultCache {
         let mut restored = self.store.restore(&self.scope, ends).await.into_iter();
         hits.retain(|_| restored.next() == Some(true));
 
-        let (mut ends, mut renewals) = (BTreeMap::new(), Vec::new());
+        let (mut ends, mut renewals) = (SortedMap::new(), Vec::new());
         for (key, (CacheEntry { end, .. }, needs_renewal)) in hits {
             renewals.extend(needs_renewal.then(|| (key, CacheEntry { end: end.clone(), approval: None })));
             ends.insert(key, end);
@@ -95,8 +95,8 @@ impl ResultCache {
     }
 
     /// Returns the entries of the first `keys`, each with whether it needs a renewal.
-    async fn read(&self, mut keys: Vec<ResultKey>) -> BTreeMap<ResultKey, Option<(CacheEntry, bool)>> {
-        let (mut entries, mut bytes) = (BTreeMap::new(), 0);
+    async fn read(&self, mut keys: Vec<ResultKey>) -> SortedMap<ResultKey, Option<(CacheEntry, bool)>> {
+        let (mut entries, mut bytes) = (SortedMap::new(), 0);
         while !keys.is_empty() && bytes < LOOKUP_BYTES {
             let mut stored = self.store.read(&self.scope, keys.clone()).await;
             if !(1..=keys.len()).contains(&stored.len()) {

@@ -10,6 +10,7 @@ use blake3::Hasher;
 use bytes::{Buf, BytesMut};
 use futures_util::TryStreamExt;
 use phalanx_base::extensions::Extension;
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Resources, fields};
 use phalanx_jobs::items::{
     ChunkHash, ChunkStore, Command, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
@@ -172,7 +173,7 @@ impl FileSet {
     }
 
     fn finish(mut self) -> [u8; 32] {
-        self.0.sort_unstable();
+        self.0.shared_sort();
         Hasher::new().update(self.0.as_flattened()).finalize().into()
     }
 }

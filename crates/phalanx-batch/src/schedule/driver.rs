@@ -3,11 +3,12 @@
 //! It has one timer, and none without schedules. The timer is set to the next tick, and to a review once a minute,
 //! which notices a changed clock, a revoked owner, and a finished run that was retried or removed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::Spawn;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_consensus::StateError;
 use phalanx_consensus::internal::KeyChanges;
 use phalanx_node::internal::{Authority, until};
@@ -40,11 +41,11 @@ struct Driver {
     /// Whether any schedule may have changed.
     needs_all: bool,
     /// The schedules that the next scan reviews.
-    changed: BTreeSet<String>,
+    changed: SortedSet<String>,
     /// The schedules that wait for a step.
     wanted: VecDeque<String>,
     /// The time before which a schedule takes no step, or `None` while one waits or is in flight.
-    held: BTreeMap<String, Option<Instant>>,
+    held: SortedMap<String, Option<Instant>>,
     /// The last reading of both clocks.
     clock: (Instant, u64),
     /// Whether there were schedules at that time.
@@ -61,9 +62,9 @@ pub(super) async fn run(service: ScheduleService, changes: KeyChanges, spawn: Ar
         service: service.clone(),
         changes,
         needs_all: true,
-        changed: BTreeSet::new(),
+        changed: SortedSet::new(),
         wanted: VecDeque::new(),
-        held: BTreeMap::new(),
+        held: SortedMap::new(),
         was_used: false,
         settled_at: start,
         review_at: start,
@@ -123,7 +124,7 @@ async fn step(service: &ScheduleService, name: &str, (read_at, ms): (Instant, u6
 impl Driver {
     /// Reads the schedules that have changed.
     async fn load(&mut self) -> Result<(), StateError> {
-        let mut keys = BTreeSet::new();
+        let mut keys = SortedSet::new();
         self.needs_all |=
             !self.changes.drain(|key| keys.extend(key.starts_with(PREFIX).then(|| key.to_owned())));
         let (state, mut entries) = (&self.service.0.state, Vec::new());
@@ -182,7 +183,7 @@ impl Driver {
             self.review_at = now + REVIEW;
         }
         self.held.retain(|_, until| until.is_none_or(|until| until > now));
-        let mut postponed = BTreeSet::new();
+        let mut postponed = SortedSet::new();
         let (mut next, may_act) = (i64::MAX, service.0.owned.authority() == Authority::Serving);
         for (name, schedule) in loaded.iter().filter(|_| may_act) {
             let Ok(Loaded { record, timetable: Ok(timetable), deadline }) = schedule else { continue };

@@ -1,9 +1,9 @@
 //! The metrics of schedules. They come from the stored records, so they move with a schedule to its next node.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
 
 use super::{Loaded, ScheduleService};
@@ -29,7 +29,7 @@ impl Service for ScheduleService {
     fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
         let states = [ScheduleState::Active, ScheduleState::Paused, ScheduleState::Revoked];
         let (mut counts, now) =
-            (BTreeMap::from(states.map(|state| (state.as_str(), 0))), seconds(self.now_ms()));
+            (SortedMap::from(states.map(|state| (state.as_str(), 0))), seconds(self.now_ms()));
         for (name, loaded) in self.0.loaded.borrow().iter().filter(|(name, _)| self.0.owned.is_assigned(name))
         {
             let Ok(Loaded { record, timetable, .. }) = loaded else {

@@ -13,9 +13,10 @@ mod status;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, planted};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{StateEntry, Transaction};
@@ -45,7 +46,7 @@ struct Inner {
     entropy: Arc<dyn Entropy>,
     owned: Owned<String>,
     /// The driver's copy of all schedules in the local replica, by name.
-    loaded: watch::Sender<BTreeMap<String, Result<Loaded, BatchError>>>,
+    loaded: watch::Sender<SortedMap<String, Result<Loaded, BatchError>>>,
 }
 
 struct Loaded {

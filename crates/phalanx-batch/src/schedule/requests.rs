@@ -1,8 +1,7 @@
 //! Authorizes and serves the requests about schedules. A change that loses a race fails as `Unavailable`, and the
 //! client repeats it.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use phalanx_consensus::{StateEntry, Transaction};
 use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
@@ -158,7 +157,7 @@ impl ScheduleService {
     ) -> Result<ScheduleStatus, BatchError> {
         let (timetable, catalog) = (schedule.check()?, &self.0.catalog);
         let (entry, now) = (self.read(&schedule.name).await?, seconds(self.now_ms()));
-        let mut classes = BTreeSet::new();
+        let mut classes = SortedSet::new();
         for spec in catalog.group(template)?.specs() {
             classes.insert(spec.class.name.to_string());
             classes.extend(spec.secrets.iter().map(phalanx_jobs::internal::SecretRef::permission));

@@ -1,8 +1,7 @@
 //! The metrics of batches. Each batch is reported by the control node that owns its name, so it counts once.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
 
 use super::BatchService;
@@ -54,7 +53,7 @@ impl Service for BatchService {
         let (used, capacity) = self.0.parts.catalog.state_usage();
         families.count(STATE_BYTES, &[], used);
         families.count(STATE_CAPACITY, &[], capacity);
-        let mut items = BTreeMap::<[&str; 2], u64>::new();
+        let mut items = SortedMap::<[&str; 2], u64>::new();
         for (number, entry) in entries().filter(|entry| !entry.state().is_finished()).enumerate() {
             let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };
             *items.entry([name, "succeeded"]).or_default() += entry.progress.totals.succeeded;

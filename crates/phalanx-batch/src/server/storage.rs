@@ -1,8 +1,8 @@
 //! Serves the requests about stored files and storage workers.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content};
 use tokio::time::timeout;
 
@@ -126,7 +126,7 @@ impl Session {
         if spec.data_set.is_some() {
             return Ok(StoredFiles::default());
         }
-        let mut sample = BTreeSet::new();
+        let mut sample = SortedSet::new();
         let read = async {
             for (id, stored) in &group.members {
                 self.sample(*id, &stored.entry, &mut sample).await?;
@@ -144,10 +144,10 @@ impl Session {
         &self,
         id: BatchId,
         entry: &Entry,
-        sample: &mut BTreeSet<ChunkHash>,
+        sample: &mut SortedSet<ChunkHash>,
     ) -> Result<(), BatchError> {
         let spread = |first: u64, end: u64| {
-            BTreeSet::from_iter(
+            SortedSet::from_iter(
                 (first < end).then(|| [first, first.midpoint(end), end - 1]).into_iter().flatten(),
             )
         };

@@ -1,11 +1,11 @@
 //! Stored accounts of MQTT users, and the verification of their passwords.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{RecordObserver, RecordTable};
 use tokio::sync::{Semaphore, oneshot, watch};
 
@@ -89,7 +89,7 @@ pub(super) fn record_name(user: &str) -> String {
 /// This node's copy of the accounts.
 pub(crate) struct Accounts {
     /// The accounts by record name. An entry is dropped when its record changes, which closes its channel.
-    entries: Mutex<BTreeMap<String, watch::Sender<Arc<Entry>>>>,
+    entries: Mutex<SortedMap<String, watch::Sender<Arc<Entry>>>>,
     hashers: Arc<Semaphore>,
     /// The random key of the digests in [`Entry::verified`].
     key: OnceLock<[u8; blake3::KEY_LEN]>,

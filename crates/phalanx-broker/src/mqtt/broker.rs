@@ -1,12 +1,12 @@
 //! The service's MQTT broker: drives the clients' core, and writes its output to their sockets.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId};
 use phalanx_mqtt::{
     ClientInfo, ClientQuestion, ClientSettings, Clients, ClientsStatus, Connect, ConnectionId, Contested,
@@ -102,22 +102,22 @@ pub(crate) struct Broker {
     clients: Clients,
     writers: Writers,
     /// The connections whose clients are waiting for their sessions.
-    waiting: BTreeMap<ConnectionId, oneshot::Sender<()>>,
+    waiting: SortedMap<ConnectionId, oneshot::Sender<()>>,
     send_request: SendRequest,
     outgoing: FuturesUnordered<BoxFuture<'static, Completion>>,
     /// The other live control nodes.
     peers: Vec<NodeId>,
     store: Option<SessionStore>,
     /// The requests to apply a revision whose replies wait until this node's retained messages are replicated.
-    applied: BTreeMap<Receipt, Vec<Reply>>,
+    applied: SortedMap<Receipt, Vec<Reply>>,
     /// Whether the log has reported that messages for durable sessions are refused.
     cannot_persist: bool,
     /// The kicked clients whose durable sessions are being deleted, each with its reply channel.
     kicked: Vec<(String, oneshot::Sender<bool>)>,
     /// The reply channels of other control nodes' pending requests.
-    incoming: BTreeMap<u64, oneshot::Sender<Option<Bytes>>>,
+    incoming: SortedMap<u64, oneshot::Sender<Option<Bytes>>>,
     request_count: u64,
-    alive: BTreeMap<ConnectionId, oneshot::Sender<()>>,
+    alive: SortedMap<ConnectionId, oneshot::Sender<()>>,
     stopping: Option<oneshot::Sender<()>>,
 }
 
@@ -133,17 +133,17 @@ impl Broker {
         Self {
             clients,
             writers: Writers::default(),
-            waiting: BTreeMap::new(),
+            waiting: SortedMap::new(),
             send_request,
             outgoing: FuturesUnordered::new(),
             peers: Vec::new(),
             store: None,
-            applied: BTreeMap::new(),
+            applied: SortedMap::new(),
             cannot_persist: false,
             kicked: Vec::new(),
-            incoming: BTreeMap::new(),
+            incoming: SortedMap::new(),
             request_count: 0,
-            alive: BTreeMap::new(),
+            alive: SortedMap::new(),
             stopping: None,
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SharedSort;
 use phalanx_consensus::internal::StateFault;
 use phalanx_mqtt::{Action, Rule, Rules, Who};
 use phalanx_node::internal::{RecordError, RecordObserver, RecordTable, Records, Write};
@@ -101,7 +102,7 @@ impl RuleTable {
     pub(super) fn accounts(&self) -> Vec<MqttAccount> {
         let records = self.0.list(accounts::TABLE);
         let mut all: Vec<_> = records.iter().filter_map(|(_, it)| MqttAccount::decode(&it.value)).collect();
-        all.sort_by(|one, other| one.user().cmp(other.user()));
+        all.shared_sort_by(|one, other| one.user().cmp(other.user()));
         all
     }
 
@@ -125,7 +126,7 @@ impl RuleTable {
             |value: &[u8]| postcard::from_bytes(value).ok().and_then(|(kind, who)| decode_who(kind, who));
         let mut all: Vec<_> =
             self.0.list(REVOCATIONS).iter().filter_map(|(_, it)| decode(&it.value)).collect();
-        all.sort();
+        all.shared_sort();
         all
     }
 
@@ -154,7 +155,7 @@ impl RuleTable {
     pub(crate) fn list(&self) -> Vec<Rule> {
         let records = self.0.list(TABLE);
         let mut rules: Vec<Rule> = records.iter().filter_map(|(_, record)| decode(&record.value)).collect();
-        rules.sort();
+        rules.shared_sort();
         rules.dedup();
         rules
     }

@@ -1,7 +1,6 @@
 //! Connects durable sessions to the cluster state: follows their keys in the local replica, and commits the
 //! broker's transactions.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Spawn};
 use phalanx_consensus::internal::{Consensus, KeyChanges, MQTT, View};
 use phalanx_consensus::{StateError, Transaction};
@@ -70,7 +70,7 @@ impl SessionStore {
     ) -> Self {
         let ((writes, write_inbox), (outbox, updates)) = (mpsc::channel(1), mpsc::channel(1));
         let (requests, request_inbox) = mpsc::channel(REQUESTS_MAX);
-        let (changes, revisions) = (state.key_changes(), BTreeMap::new());
+        let (changes, revisions) = (state.key_changes(), SortedMap::new());
         let replica = Replica {
             state,
             changes,
@@ -214,7 +214,7 @@ struct Replica {
     state: Consensus,
     changes: KeyChanges,
     /// The revision of each key that the broker has been given.
-    revisions: BTreeMap<String, u64>,
+    revisions: SortedMap<String, u64>,
     /// Whether `changes` has every key that differs from `revisions`.
     is_complete: bool,
     has_disk: bool,
@@ -259,7 +259,7 @@ impl Replica {
 
     /// Returns the keys that have changed since the last call, or `None` if the replica cannot be read.
     async fn read(&mut self) -> Option<Vec<StoredEntry>> {
-        let mut keys = BTreeSet::new();
+        let mut keys = SortedSet::new();
         self.is_complete &= self.changes.drain(|key| keys.extend(is_followed(key).then(|| key.to_owned())));
         if self.is_complete && keys.is_empty() {
             return Some(Vec::new());
@@ -291,7 +291,7 @@ fn read_key(view: &View, key: String) -> Result<StoredEntry, StateError> {
 }
 
 /// Returns the keys whose revisions differ from `known`.
-fn read_all(view: &View, mut known: BTreeMap<String, u64>) -> Result<Vec<StoredEntry>, StateError> {
+fn read_all(view: &View, mut known: SortedMap<String, u64>) -> Result<Vec<StoredEntry>, StateError> {
     let (mut entries, mut start) = (Vec::new(), String::new());
     while let Some(entry) = view.seek(MQTT, &start)? {
         start = format!("{}\0", entry.key);

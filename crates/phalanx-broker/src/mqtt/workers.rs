@@ -1,7 +1,6 @@
 //! Serves the MQTT clients of workers. A worker multiplexes them on one stream of its link, and they are
 //! admitted like socket clients.
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, LazyLock};
@@ -9,6 +8,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::wire::{TOPICS_ROOM_BYTES, TopicsPiece, TopicsSays};
 use phalanx_jobs::{CarrierLost, FrameSink, FrameSource, Stream};
@@ -51,7 +51,7 @@ impl Topics {
             worker: worker.clone(),
             address: address.unwrap_or(UNKNOWN_ADDRESS),
             inbox: self.0.clone(),
-            connections: BTreeMap::new(),
+            connections: SortedMap::new(),
             add,
         };
         // When one of these ends, all of the worker's connections end.
@@ -69,7 +69,7 @@ struct WorkerClients {
     worker: NodeId,
     address: SocketAddr,
     inbox: Inbox,
-    connections: BTreeMap<u32, Inbound>,
+    connections: SortedMap<u32, Inbound>,
     /// Hands each new connection to the task that forwards the connection's output to the worker.
     add: mpsc::Sender<Outbound>,
 }

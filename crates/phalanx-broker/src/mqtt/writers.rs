@@ -1,7 +1,6 @@
 //! Writes to MQTT clients from the service's task, so that a write that completes immediately wakes no other
 //! task.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -11,6 +10,7 @@ use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use futures_util::stream::FuturesUnordered;
+use phalanx_base::sorted::SortedMap;
 use phalanx_mqtt::ConnectionId;
 use phalanx_transport::ByteStream;
 use rustc_hash::FxHashMap;
@@ -36,7 +36,7 @@ pub(super) struct Writers {
     /// The handles for aborting writes in progress.
     writing: FxHashMap<ConnectionId, AbortHandle>,
     /// The connections to close after their current write, each with its final packet.
-    closing: BTreeMap<ConnectionId, Bytes>,
+    closing: SortedMap<ConnectionId, Bytes>,
     /// The writes that are waiting for their sockets to accept more data.
     busy: FuturesUnordered<BoxFuture<'static, (ConnectionId, io::Result<Writer>)>>,
 }

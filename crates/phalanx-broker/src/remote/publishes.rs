@@ -1,9 +1,9 @@
 //! The messages whose publishers are waiting for the cluster's confirmation.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_mqtt::{GivenUp, Reason};
 use phalanx_topics::TopicName;
 use tokio::sync::OwnedSemaphorePermit;
@@ -25,7 +25,7 @@ pub(super) struct PendingPublish {
 /// All unconfirmed messages, oldest first.
 #[derive(Default)]
 pub(super) struct Publishes {
-    waiting: BTreeMap<u64, PendingPublish>,
+    waiting: SortedMap<u64, PendingPublish>,
     last: u64,
 }
 

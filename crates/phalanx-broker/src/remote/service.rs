@@ -1,11 +1,12 @@
 //! The task that owns a worker's MQTT clients, and relays applications' requests to the control node that
 //! hosts the worker.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::{TopicsPiece, TopicsSays};
 use phalanx_mqtt::{ClientEvent, GivenUp, WorkerClient};
 use phalanx_node::internal::Alarm;
@@ -33,9 +34,9 @@ pub(super) struct Service {
     context: WorkerContext,
     host: Host,
     input: mpsc::Receiver<Input>,
-    clients: BTreeMap<u32, Client>,
+    clients: SortedMap<u32, Client>,
     /// The client number of each subscriber.
-    numbers: BTreeMap<SubscriberId, u32>,
+    numbers: SortedMap<SubscriberId, u32>,
     /// The clients that may have output.
     ready: VecDeque<u32>,
     publishes: Publishes,
@@ -58,8 +59,8 @@ impl Service {
             host: Host::new(&context),
             context,
             input,
-            clients: BTreeMap::new(),
-            numbers: BTreeMap::new(),
+            clients: SortedMap::new(),
+            numbers: SortedMap::new(),
             ready: VecDeque::new(),
             publishes: Publishes::default(),
             leaving_until: None,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{NodeId, NodeStatus, Usage};
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::api::nodes::{LastSeen, UsageView};
 use phalanx_operator::forms::{self, ResourcesView, TimeSpan};
 use phalanx_operator::{AskError, MissingNode, Node, Nodes};
@@ -114,7 +115,7 @@ fn table(nodes: &Nodes, missing: &[MissingNode], reserved: &Reserved) -> Table {
         row.push(forms::time(missing.since_unix_ms));
         (&missing.node, row)
     });
-    let rows: BTreeMap<&NodeId, Vec<String>> = hosted.chain(missing_rows).collect();
+    let rows: SortedMap<&NodeId, Vec<String>> = hosted.chain(missing_rows).collect();
     for (node, mut row) in rows {
         row.resize(width, String::new());
         row.extend(reserved.get(node).map(ToString::to_string));
@@ -166,7 +167,7 @@ fn to_json(nodes: &Nodes, missing: &[MissingNode], reserved: &Reserved) -> Value
     };
     let hosted = nodes.nodes.iter().map(|listed| (&listed.node, node(listed)));
     let missing = missing.iter().map(|listed| (&listed.node, missing_view(listed)));
-    let rows: BTreeMap<&NodeId, Value> = hosted.chain(missing).collect();
+    let rows: SortedMap<&NodeId, Value> = hosted.chain(missing).collect();
     let unreachable: Vec<&str> = nodes.silent.iter().map(|node| node.as_str()).collect();
     json!({"nodes": rows.into_values().collect::<Vec<_>>(), "silent": unreachable})
 }

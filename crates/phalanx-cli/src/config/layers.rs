@@ -1,10 +1,10 @@
 //! Merges the configuration layers. Flags override environment variables, which override the file.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use phalanx_base::saved_text;
+use phalanx_base::sorted::SortedMap;
 
 use super::ConfigError;
 use super::key::{self, Count, KEYS, Key};
@@ -51,11 +51,11 @@ pub(crate) struct Entry {
 /// The merged configuration: for each key, the values from the last layer that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Layers {
-    given: BTreeMap<&'static str, Entry>,
+    given: SortedMap<&'static str, Entry>,
     /// The configuration file that was read last.
     pub(super) file: Option<PathBuf>,
     /// Warnings about environment variables that override the file, by key.
-    overrides: BTreeMap<&'static str, String>,
+    overrides: SortedMap<&'static str, String>,
 }
 
 /// The keys whose environment variables the CLI's client commands also read. A shell that is set up for those

@@ -19,6 +19,7 @@ use std::sync::{Mutex, Once};
 use std::time::SystemTime;
 
 use phalanx::{Entropy, SystemEntropy};
+use phalanx_base::sorted::SharedSort;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, statvfs, utimensat};
 
 use super::lock;
@@ -178,7 +179,7 @@ impl CacheDirectory {
     fn evict(&self, usage: &File, bytes_max: u64) -> io::Result<u64> {
         let (mut files, oldest_run) = (self.list(ENTRIES)?, self.oldest_run()?);
         files.extend(self.list(FILES)?);
-        files.sort_unstable();
+        files.shared_sort();
         let mut used: u64 = files.iter().map(|(_, bytes, _)| bytes).sum();
         for (time, bytes, path) in files {
             if used >= bytes_max

@@ -1,8 +1,8 @@
 //! Decides how long each output of a local run is kept, and holds items back while too many outputs are unread.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::Spec;
 use phalanx_jobs::items::{BatchId, Command, Feed, ItemEnd};
 use tokio::sync::Notify;
@@ -30,19 +30,19 @@ struct Role {
     writes_files: bool,
     /// Whether a step takes the outputs or their lines as values. The node reads those from its own store.
     needs_chunks: bool,
-    consumers: BTreeSet<(BatchId, Use)>,
+    consumers: SortedSet<(BatchId, Use)>,
     /// The batch's dependencies: the steps that must succeed before its first item starts.
     after: Vec<BatchId>,
 }
 
 #[derive(Default)]
 struct State {
-    roles: BTreeMap<BatchId, Role>,
+    roles: SortedMap<BatchId, Role>,
     /// The key ends with the item's index, or for a later step with the file's number.
-    held: BTreeMap<(BatchId, Use, u64), Vec<Arc<Output>>>,
+    held: SortedMap<(BatchId, Use, u64), Vec<Arc<Output>>>,
     /// For each active reader, the size of the outputs since it last caught up. Outputs that wait for their turn with
     /// `--keep-order` do not count, because they may wait for an item that has yet to start.
-    backlogs: BTreeMap<(BatchId, Use), u64>,
+    backlogs: SortedMap<(BatchId, Use), u64>,
 }
 
 /// The outputs that are still needed.

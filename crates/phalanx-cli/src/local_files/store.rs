@@ -1,6 +1,5 @@
 //! The table of a local run's files, and the handles that name them.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::ops::Range;
@@ -11,6 +10,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use phalanx::{Entropy, SystemEntropy};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
 use phalanx_operator::staging::directory::{LocalOutput, LocalOutputs};
 
@@ -22,7 +22,7 @@ use super::lock;
 /// The start of every handle. The file's number follows it. Finding a chunk with such a hash is infeasible.
 const HANDLE_PREFIX: &[u8; 24] = b"phalanx local file no. \0";
 
-type Table = Arc<Mutex<BTreeMap<u64, Arc<Entry>>>>;
+type Table = Arc<Mutex<SortedMap<u64, Arc<Entry>>>>;
 
 /// The files of one local run.
 #[derive(Default)]
@@ -30,7 +30,7 @@ pub(crate) struct LocalFiles {
     table: Table,
     next_number: AtomicU64,
     /// The files that are named by their content, if the run needs the keys of the result cache.
-    hashed: Option<Mutex<BTreeMap<ChunkHash, Arc<Entry>>>>,
+    hashed: Option<Mutex<SortedMap<ChunkHash, Arc<Entry>>>>,
     pub(super) cache: Option<Arc<CacheDirectory>>,
     /// The directory of the outputs, once the node has started.
     directory: OnceLock<PathBuf>,

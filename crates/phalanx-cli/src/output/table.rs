@@ -1,5 +1,7 @@
 //! Renders tables with aligned columns.
 
+use phalanx_base::sorted::SharedSort;
+
 use super::escape;
 
 /// Maximum width to which a column is padded in an untruncated table. A longer cell shifts only the rest of
@@ -190,7 +192,7 @@ impl Priority {
 /// always shown in full: a narrow terminal wraps it, so that it can still be copied.
 fn fit(columns: &[(Priority, usize)], max_width: usize) -> Vec<usize> {
     let mut order: Vec<usize> = (0..columns.len()).collect();
-    order.sort_by_key(|&at| columns[at].0);
+    order.shared_sort_by_key(|&at| columns[at].0);
     let mut shown = vec![0; columns.len()];
     let mut remaining = max_width + GAP;
     for (rank, &at) in order.iter().enumerate() {

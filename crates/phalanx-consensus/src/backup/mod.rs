@@ -5,11 +5,11 @@
 
 mod format;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::oneshot;
 
 pub use format::{SnapshotDecoder, SnapshotEncoder, SnapshotInfo};
@@ -69,7 +69,7 @@ pub enum SnapshotError {
 
 /// A node's waiting transfers by cursor. Dropping the sender ends the timer of the cursor.
 #[derive(Clone, Default)]
-pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, Waiting>>>);
+pub(crate) struct Transfers(Arc<Mutex<SortedMap<u64, Waiting>>>);
 
 type Waiting = (Transfer, oneshot::Sender<()>);
 
@@ -128,7 +128,7 @@ struct Upload {
 }
 
 impl Transfers {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Waiting>> {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<u64, Waiting>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

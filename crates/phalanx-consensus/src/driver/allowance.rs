@@ -1,5 +1,7 @@
 //! Limits the state and the log to what the nodes' disks can hold.
 
+use phalanx_base::sorted::SharedSort;
+
 use super::Driver;
 
 /// The size of a node's log between two compactions, unless its disk is small or full.
@@ -36,7 +38,7 @@ impl Driver {
             counts && node.is_healthy() && node.group_id() == own.group_id()
         });
         let mut caps = Vec::from_iter(nodes.map(|node| node.extra.cap.unwrap_or(u64::MAX)));
-        caps.sort_unstable();
+        caps.shared_sort();
         caps.into_iter().rev().take(needed).fold(self.shared.allowance().quota, u64::min)
     }
 }

@@ -22,6 +22,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Boot, Entropy, NodeId, Spawn};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -506,7 +507,7 @@ impl Driver {
             .filter(|it| self.own.announcement.raft_id.is_some_and(|id| it.contains(&id)))?;
         let mut times: Vec<_> =
             voters.iter().filter_map(|id| self.peers.round_trip(members.names.get(id)?)).collect();
-        times.sort_unstable();
+        times.shared_sort();
         times.get((voters.len() / 2).checked_sub(1)?).copied()
     }
 

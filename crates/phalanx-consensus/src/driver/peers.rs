@@ -3,9 +3,9 @@
 //! A node sends its announcement whenever that changes, or it lacks the recipient's. The response carries the
 //! recipient's, so a lost message or a restart on either side heals with the next exchange.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId};
 use tokio::time::Instant;
 
@@ -27,7 +27,7 @@ const MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The control nodes that are alive, or were a short time ago.
 pub(super) struct Peers {
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// When a node last came, went or changed its announcement.
     pub(super) changed_at: Instant,
     /// Whether this node has epochs, and so sends nothing to outdated nodes.
@@ -103,7 +103,7 @@ impl Peer {
 
 impl Peers {
     pub(super) fn new(now: Instant) -> Self {
-        Self { peers: BTreeMap::new(), changed_at: now, refuses_outdated: false }
+        Self { peers: SortedMap::new(), changed_at: now, refuses_outdated: false }
     }
 
     pub(super) fn get(&self, node: &str) -> Option<&Peer> {
@@ -171,7 +171,7 @@ impl Peers {
     }
 
     pub(super) fn set_live(&mut self, live: &[Boot], now: Instant) {
-        let live: BTreeMap<&NodeId, Generation> =
+        let live: SortedMap<&NodeId, Generation> =
             live.iter().map(|boot| (&boot.node, boot.generation)).collect();
         for (_, peer) in self.peers.iter_mut().filter(|(name, _)| !live.contains_key(name)) {
             self.changed_at = self.changed_at.max(*peer.absent_since.get_or_insert(now));

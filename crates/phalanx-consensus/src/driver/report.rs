@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 
 use super::shared::{Route, RouteFacts};
 use super::watchdog::HUNG_AFTER;
@@ -18,7 +19,7 @@ impl Driver {
         let (situation, own) = (self.situation(), &self.own.announcement);
         let member = self.replica.member.as_ref().map(|(member, _)| member.clone());
         let (rival_nodes, mut rivals): (Vec<_>, Vec<_>) = situation.rivals().into_iter().unzip();
-        rivals.sort_unstable();
+        rivals.shared_sort();
         rivals.dedup();
         let members =
             situation.nodes.values().filter(|node| node.is_healthy() && node.group_id() == own.group_id());
@@ -117,7 +118,7 @@ impl Driver {
             })
         });
         let mut members: Vec<_> = members.collect();
-        members.sort_by(|a, b| a.node.cmp(&b.node));
+        members.shared_sort_by(|a, b| a.node.cmp(&b.node));
         members
     }
 }

@@ -21,6 +21,7 @@ use openraft::raft::{AppendEntriesRequest, AppendError, TransferLeaderRequest, V
 use openraft::type_config::alias::WatchReceiverOf;
 use openraft::{ChangeMembers, Config, ReadPolicy, SnapshotPolicy};
 use phalanx_base::Entropy;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::Mutex;
 
 use crate::command::{Ballot, Members, Outcome};
@@ -77,7 +78,7 @@ pub(crate) struct Progress {
     pub(crate) members: Members,
     pub(crate) are_members_committed: bool,
     /// On the leader, the last index that each member is known to have.
-    pub(crate) matched: BTreeMap<RaftId, u64>,
+    pub(crate) matched: SortedMap<RaftId, u64>,
 }
 
 /// The reason why the leader did not confirm a proposal.

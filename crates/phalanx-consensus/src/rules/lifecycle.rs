@@ -7,9 +7,9 @@
 //! The uncommitted entries that a detaching node applies must change only objects, never the [`Group`].
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::announcement::{Announcement, Standing, StorageState};
 use super::fork::Fork;
@@ -24,7 +24,7 @@ pub(crate) const QUORUM_NODES: usize = 3;
 pub(crate) struct Situation<'a> {
     pub(crate) me: &'a NodeId,
     /// The announcements of the live control nodes, including this one, except those in `forks`.
-    pub(crate) nodes: BTreeMap<&'a NodeId, &'a Announcement>,
+    pub(crate) nodes: SortedMap<&'a NodeId, &'a Announcement>,
     /// The live nodes whose replicas have forked from this one.
     pub(crate) forks: Vec<(&'a NodeId, &'a Announcement, Fork)>,
     /// The number of control nodes that the cluster is configured to have.
@@ -169,10 +169,10 @@ impl<'a> Situation<'a> {
 
     /// Returns the newest description of each group that a live node announces. A single-voter group counts
     /// only if a healthy node could lead it.
-    fn groups(&self) -> BTreeMap<GroupId, &'a Group> {
+    fn groups(&self) -> SortedMap<GroupId, &'a Group> {
         let newness =
             |group: &Group| (group.is_quorum, group.is_strict, group.absorbed.len() + group.replaced.len());
-        let mut groups: BTreeMap<GroupId, &Group> = BTreeMap::new();
+        let mut groups: SortedMap<GroupId, &Group> = SortedMap::new();
         for node in self.nodes.values() {
             if let Some(group) = node.group.as_ref().filter(|group| group.is_quorum || node.is_healthy()) {
                 let known = groups.entry(group.id).or_insert(group);

@@ -1,6 +1,8 @@
 //! Decides how the leader changes its group's members and voters.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
+
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 use super::group::RaftId;
 use super::lifecycle::QUORUM_NODES;
@@ -132,16 +134,17 @@ impl Roll<'_> {
     /// Sorts members so that every prefix covers as many zones as possible. Within that, current voters come
     /// first, and then the nodes that have been running longest.
     fn spread_over_zones<'a, 'b>(&self, mut members: Vec<&'a Candidate<'b>>) -> Vec<&'a Candidate<'b>> {
-        members
-            .sort_by_key(|member| (!member.is_voter, member.id != self.leader, member.generation, member.id));
-        let mut per_zone = BTreeMap::<&str, usize>::new();
+        members.shared_sort_by_key(|member| {
+            (!member.is_voter, member.id != self.leader, member.generation, member.id)
+        });
+        let mut per_zone = SortedMap::<&str, usize>::new();
         let with_round = members.into_iter().map(|member| {
             let round = per_zone.entry(member.zone).or_default();
             *round += 1;
             (*round, member)
         });
         let mut members: Vec<_> = with_round.collect();
-        members.sort_by_key(|(round, _)| *round);
+        members.shared_sort_by_key(|(round, _)| *round);
         members.into_iter().map(|(_, member)| member).collect()
     }
 }

@@ -1,7 +1,6 @@
 //! Applies log entries to the map. The result depends only on the entries, so all replicas stay equal.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use redb::ReadableTable;
 use serde::{Deserialize, Serialize};
 
@@ -177,7 +176,7 @@ pub(crate) fn refusal(
 /// node may need one in order to delete anything.
 fn exceeds(rows: &impl Rows, header: &Header, transaction: &Transaction, quota: u64) -> Result<bool> {
     // The weights of each touched key before and after the transaction.
-    let mut weights = BTreeMap::<String, (u64, u64)>::new();
+    let mut weights = SortedMap::<String, (u64, u64)>::new();
     for operation in &transaction.operations {
         let (key, after) = match operation {
             Operation::Put(key, value) => (key, weight(key, value) as u64),

@@ -18,6 +18,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SharedSort;
 use redb::{ReadTransaction, ReadableTable, Table};
 use serde::{Deserialize, Serialize};
 
@@ -328,7 +329,7 @@ impl Map<'_> {
             rows.push((decode::<u64>(row)?, key.to_vec()));
             Ok(())
         })?;
-        rows.sort_unstable();
+        rows.shared_sort();
         let (older, newer) = rows.split_at(rows.len() / 2);
         for (_, key) in older {
             self.rows.remove(key.as_slice())?;

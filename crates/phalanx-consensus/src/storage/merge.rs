@@ -8,6 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedSet;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 
 use super::map::{self, CLAIMS, CONFLICTS, KEY, Map, Rows, STAGED, TOMBSTONE, root_of, row_key, scan, text};
@@ -57,7 +58,7 @@ impl Export {
             Handover::Discard => (u64::MAX, false),
             Handover::Import { shared_revision, is_fork } => (shared_revision, is_fork),
         };
-        let mut roots = BTreeSet::new();
+        let mut roots = SortedSet::new();
         for kind in [KEY, TOMBSTONE] {
             scan(&rows, &[kind], |key, row| {
                 if decode::<Version>(row)?.revision > shared_revision {

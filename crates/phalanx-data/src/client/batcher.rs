@@ -1,11 +1,11 @@
 //! Batches writes per replica: writes that arrive while a request is in flight go into the next one.
 //! Thousands of writers thus need only one call in flight per replica.
 
-use std::collections::btree_map::Entry as MapEntry;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{Entry as MapEntry, SortedMap};
 use tokio::sync::oneshot;
 
 use crate::cluster::{Cluster, NoAnswer, ask};
@@ -33,7 +33,7 @@ type WriteQueue = VecDeque<QueuedWrite>;
 /// The queues of pending writes in a data set's client. There is one queue for each replica that has a
 /// request in flight. Clones share the queues.
 #[derive(Clone, Default)]
-pub(super) struct WriteBatcher(Arc<Mutex<BTreeMap<ReplicaId, WriteQueue>>>);
+pub(super) struct WriteBatcher(Arc<Mutex<SortedMap<ReplicaId, WriteQueue>>>);
 
 /// Sends one replica's queued writes until the queue is empty. If it is dropped early, the queued writes
 /// fail, and the next write starts a new sender.
@@ -81,7 +81,7 @@ impl WriteBatcher {
         receiver
     }
 
-    fn queues(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, WriteQueue>> {
+    fn queues(&self) -> MutexGuard<'_, SortedMap<ReplicaId, WriteQueue>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

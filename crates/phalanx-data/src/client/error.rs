@@ -3,6 +3,7 @@
 use std::fmt;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 
 use crate::cluster::NoAnswer;
 use crate::name::{DataNameError, ObjectName, SetName};
@@ -173,7 +174,7 @@ pub enum DataError {
 /// Collects one failure per worker, however many shards the worker affects.
 fn by_worker(shards: &[(Part, Vec<Refusal>)]) -> Vec<Refusal> {
     let mut reasons: Vec<Refusal> = shards.iter().flat_map(|(_, reasons)| reasons.clone()).collect();
-    reasons.sort_by(|one, other| one.worker.cmp(&other.worker));
+    reasons.shared_sort_by(|one, other| one.worker.cmp(&other.worker));
     reasons.dedup_by(|one, other| one.worker == other.worker);
     reasons
 }

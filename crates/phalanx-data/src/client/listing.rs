@@ -1,11 +1,12 @@
 //! The objects of a set in the order of their names, merged from the pages of all shards.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use tokio::time::timeout;
 
 use super::page::{PAGE_NAMES_MAX, Page, PageRequest, sources};
@@ -43,7 +44,7 @@ pub struct Listing {
     surveyor: Surveyor,
     prefix: String,
     /// The shards that have more objects, each with the name after which its next page starts.
-    cursors: BTreeMap<Part, Option<ObjectName>>,
+    cursors: SortedMap<Part, Option<ObjectName>>,
     /// Fetched objects that have not been returned yet, sorted.
     fetched: VecDeque<ObjectInfo>,
     /// The number of objects at the front of `fetched` that can be returned now, because no object that is
@@ -159,7 +160,7 @@ impl Listing {
     /// Returns the shards for which less than one page of objects is buffered. Fetching the next pages of
     /// exactly these shards together saves round trips, and keeps at most two pages per shard in memory.
     fn running_low(&self) -> Vec<Part> {
-        let mut waiting = BTreeMap::<Part, u32>::new();
+        let mut waiting = SortedMap::<Part, u32>::new();
         for object in &self.fetched {
             *waiting.entry(Part::of(&object.name)).or_default() += 1;
         }
@@ -169,7 +170,7 @@ impl Listing {
 
     /// Fetches the next page of each shard, from other replicas where one fails.
     async fn fetch(&mut self, mut shards: Vec<Part>) {
-        let mut failed = BTreeMap::new();
+        let mut failed = SortedMap::new();
         for limit in ATTEMPT_TIMEOUTS {
             if shards.is_empty() {
                 return;
@@ -191,7 +192,7 @@ impl Listing {
         &mut self,
         shards: &[Part],
         limit: Duration,
-        failed: &mut BTreeMap<NodeId, String>,
+        failed: &mut SortedMap<NodeId, String>,
     ) -> Vec<Part> {
         let views = self.surveyor.survey(shards, failed, Duration::ZERO).await;
         let sources: Vec<Vec<Replica>> = views.iter().map(sources).collect();
@@ -236,7 +237,9 @@ impl Listing {
                 _ => again.push(view.shard),
             }
         }
-        self.fetched.make_contiguous().sort_by(|one, other| one.name.as_str().cmp(other.name.as_str()));
+        self.fetched
+            .make_contiguous()
+            .shared_sort_by(|one, other| one.name.as_str().cmp(other.name.as_str()));
         again
     }
 

@@ -2,6 +2,7 @@
 //! input.
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 
 use super::lookup::STRAGGLER_WAIT;
 use super::{DataError, DataSet};
@@ -40,7 +41,7 @@ impl DataSet {
         let located = self.locate(&ObjectName::new(name)?, None, STRAGGLER_WAIT).await?;
         let holders = located.holders.into_iter().filter(|holder| holder.has_entry);
         let mut workers: Vec<NodeId> = holders.map(|holder| holder.worker).collect();
-        workers.sort();
+        workers.shared_sort();
         Ok(Whereabouts { entry: located.entry, workers })
     }
 

@@ -1,11 +1,11 @@
 //! Finds the newest entry of a name by asking a read quorum.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use tokio::time::sleep;
 
 use super::quorum::{Quorum, REDIRECTS_MAX, Replies, gather};
@@ -148,7 +148,7 @@ impl DataSet {
         let mut holders: Vec<Holder> = quorum.holders().into_iter().map(holder).collect();
         let first = self.cluster.lot().checked_rem(holders.len() as u64).unwrap_or_default();
         holders.rotate_left(usize::try_from(first).unwrap_or_default());
-        holders.sort_by_key(|holder| (!holder.has_entry, !holder.verifies));
+        holders.shared_sort_by_key(|holder| (!holder.has_entry, !holder.verifies));
         holders
     }
 
@@ -255,7 +255,7 @@ impl DataSet {
         };
         let is_enough = |replies: &Replies<Vec<Version>>| replies.answers.len() >= enough;
         let replies = gather(holders, request, is_enough, lazy_sleep(STRAGGLER_WAIT)).await;
-        let mut versions = BTreeMap::<Entry, Version>::new();
+        let mut versions = SortedMap::<Entry, Version>::new();
         for version in
             replies.answers.into_values().flatten().filter(|one| one.entry.stamp > shard_config.floor)
         {

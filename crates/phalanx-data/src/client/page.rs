@@ -1,9 +1,8 @@
 //! Fetches one page of a shard's objects from a read quorum.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use futures_util::future::try_join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use super::survey::{Replica, ShardView};
 use super::{DataSet, ObjectInfo, Refusal};
@@ -40,7 +39,7 @@ pub(super) fn sources(view: &ShardView) -> Vec<Replica> {
     }
     let first = usize::from(view.shard.number()).checked_rem(replicas.len()).unwrap_or_default();
     replicas.rotate_left(first);
-    let mut sums = BTreeSet::new();
+    let mut sums = SortedSet::new();
     replicas.retain(|replica| replica.size.entries > 0 && sums.insert(replica.size.sum));
     replicas
 }
@@ -84,7 +83,7 @@ impl DataSet {
         lists: &[Vec<(ObjectName, Entry)>],
         end: Option<&ObjectName>,
     ) -> Result<Vec<(ObjectName, Entry)>, Refusal> {
-        let mut merged = BTreeMap::<ObjectName, Entry>::new();
+        let mut merged = SortedMap::<ObjectName, Entry>::new();
         for (name, entry) in lists.iter().flatten() {
             if end.is_none_or(|end| name <= end) {
                 keep_newest(&mut merged, name, *entry);
@@ -126,7 +125,7 @@ impl DataSet {
     }
 }
 
-fn keep_newest(entries: &mut BTreeMap<ObjectName, Entry>, name: &ObjectName, entry: Entry) {
+fn keep_newest(entries: &mut SortedMap<ObjectName, Entry>, name: &ObjectName, entry: Entry) {
     let known = entries.entry(name.clone()).or_insert(entry);
     *known = entry.max(*known);
 }

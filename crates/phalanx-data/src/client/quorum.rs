@@ -1,12 +1,12 @@
 //! Read quorums: which answers together overlap every acknowledged write.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::pin::pin;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::Refusal;
 use crate::cluster::KnownSet;
@@ -18,8 +18,8 @@ pub(super) const REDIRECTS_MAX: usize = 3;
 
 /// The answers and failures received so far for a request that was sent to several workers.
 pub(super) struct Replies<T> {
-    pub(super) answers: BTreeMap<NodeId, T>,
-    pub(super) failures: BTreeMap<NodeId, String>,
+    pub(super) answers: SortedMap<NodeId, T>,
+    pub(super) failures: SortedMap<NodeId, String>,
 }
 
 /// Sends a request to all workers at once, and returns when all have replied. Once `is_enough` holds, waits
@@ -35,7 +35,7 @@ pub(super) async fn gather<T, E: Display, F: Future<Output = Result<T, E>>>(
         let reply = request(worker.clone());
         pending.push(async move { (worker, reply.await) });
     }
-    let mut replies = Replies { answers: BTreeMap::new(), failures: BTreeMap::new() };
+    let mut replies = Replies { answers: SortedMap::new(), failures: SortedMap::new() };
     let mut linger = pin!(linger);
     loop {
         let may_stop = is_enough(&replies);
@@ -136,7 +136,7 @@ mod tests {
 
     fn replies(states: &[Option<ReplicaState>]) -> Replies<ReplicaState> {
         let answers = states.iter().enumerate().filter_map(|(at, state)| Some((node(at), (*state)?)));
-        Replies { answers: answers.collect(), failures: BTreeMap::new() }
+        Replies { answers: answers.collect(), failures: SortedMap::new() }
     }
 
     proptest! {

@@ -1,6 +1,5 @@
 //! Writes an object from a stream that can be read only once, with bounded memory.
 
-use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
@@ -9,6 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::future::try_join;
 use futures_util::{Stream, StreamExt, stream};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::mpsc;
 
 use super::lookup::{STRAGGLER_WAIT, lazy_sleep};
@@ -103,7 +103,7 @@ impl DataSet {
     async fn relay(&self, name: ObjectName, bytes: u64, input: Input<'_>) -> Result<Kept, DataError> {
         let id = u128::from(self.cluster.lot()) << 64 | u128::from(self.cluster.lot());
         let mut write_op = self.begin_large(name, bytes, id).await?;
-        let (mut senders, mut receivers) = (BTreeMap::new(), BTreeMap::new());
+        let (mut senders, mut receivers) = (SortedMap::new(), SortedMap::new());
         for worker in &write_op.shard_config.places.present {
             let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
             senders.insert(worker.clone(), sender);
@@ -169,7 +169,7 @@ impl DataSet {
 /// Queues each chunk for every replica that keeps up. Returns the hash of the stream, or `None` if fewer than `needed` replicas are left.
 async fn distribute(
     mut input: Input<'_>,
-    mut queues: BTreeMap<NodeId, mpsc::Sender<Bytes>>,
+    mut queues: SortedMap<NodeId, mpsc::Sender<Bytes>>,
     needed: usize,
 ) -> Result<Option<ObjectDigest>, DataError> {
     let mut hasher = blake3::Hasher::new();

@@ -1,10 +1,11 @@
 //! Surveys: fetches the status of all replicas of a set, with one request to each worker. Listings and record
 //! queries use the result to choose replicas.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::lookup::lazy_sleep;
 use super::quorum::{Quorum, REDIRECTS_MAX, Replies, gather};
@@ -51,7 +52,7 @@ pub(crate) struct ShardView {
 /// a shard, it is remembered for the next time.
 pub(crate) struct Surveyor {
     set: DataSet,
-    quorums: BTreeMap<Part, Quorum>,
+    quorums: SortedMap<Part, Quorum>,
 }
 
 impl Surveyor {
@@ -69,7 +70,7 @@ impl Surveyor {
     pub(crate) async fn survey(
         &mut self,
         shards: &[Part],
-        failed: &BTreeMap<NodeId, String>,
+        failed: &SortedMap<NodeId, String>,
         linger: Duration,
     ) -> Vec<ShardView> {
         let mut redirects = 0;
@@ -142,7 +143,7 @@ impl DataSet {
         else {
             return Err(NoAnswer::Unexpected);
         };
-        let sizes: BTreeMap<Part, Size> = sizes.into_iter().collect();
+        let sizes: SortedMap<Part, Size> = sizes.into_iter().collect();
         let status = |shard| ReplicaStatus::assumed(sizes.get(&shard).copied().unwrap_or_default());
         Ok(WorkerStatus(Part::all().map(status).collect()))
     }

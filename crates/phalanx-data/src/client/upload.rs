@@ -1,6 +1,5 @@
 //! Resumable uploads of large objects: each replica continues from the offset at which it was interrupted.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::Stream;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{CallError, TaskError, TaskHandle};
 use tokio::time::Instant;
 
@@ -143,7 +143,7 @@ impl DataSet {
         let (bytes, id) = (source.bytes(), source.id(&name, self.cluster.lot()));
         let mut write_op = self.begin_large(name, bytes, id).await?;
         let mut to: Vec<NodeId> = write_op.shard_config.places.present.iter().cloned().collect();
-        let (mut arrived, mut refused, progress) = (Vec::new(), BTreeMap::new(), Progress::new(self, bytes));
+        let (mut arrived, mut refused, progress) = (Vec::new(), SortedMap::new(), Progress::new(self, bytes));
         for _ in 0..ATTEMPTS_MAX {
             let (source, progress) = (&source, &progress);
             let upload = |worker: NodeId| async move {

@@ -1,6 +1,6 @@
 //! Quorum writes: sends one entry to all replicas of a shard.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::batcher::{WriteBatcher, write_result};
@@ -52,7 +53,7 @@ pub(super) struct PendingWrite {
     pub(super) sent: EntrySent,
     pub(super) needed: usize,
     pub(super) stored: BTreeSet<NodeId>,
-    pub(super) refused: BTreeMap<NodeId, String>,
+    pub(super) refused: SortedMap<NodeId, String>,
 }
 
 /// The outcome of sending a write to all replicas once.
@@ -156,7 +157,7 @@ impl DataSet {
             sent,
             needed,
             stored: BTreeSet::new(),
-            refused: BTreeMap::new(),
+            refused: SortedMap::new(),
         })
     }
 }

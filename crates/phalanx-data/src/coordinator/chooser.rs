@@ -1,7 +1,8 @@
 //! Chooses the worker for a new or moving replica.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, NodeStatus};
 use phalanx_placement::{LabelPath, Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
 
@@ -58,7 +59,7 @@ impl<'k> WorkerChooser<'k> {
         shard_configs: &[Orders],
         random: u64,
     ) -> Self {
-        let mut shares: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        let mut shares: SortedMap<&NodeId, usize> = SortedMap::new();
         for worker in shard_configs.iter().flat_map(|shard_config| &shard_config.places.present) {
             *shares.entry(worker).or_default() += 1;
         }

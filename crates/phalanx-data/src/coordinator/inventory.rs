@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 
 use super::{Inventory, Keeper};
 use crate::cluster::KnownSet;
@@ -105,13 +106,13 @@ impl Keeper {
     pub fn orphans(&self, known: &BTreeSet<SetName>) -> Vec<OrphanedSet> {
         let replicas = self.inventories.values().flat_map(|inventory| &inventory.replicas);
         let held = replicas.filter(|(_, (_, size))| size.objects > 0).map(|(shard_id, _)| &shard_id.set);
-        let sets: BTreeSet<&SetName> = held.filter(|set| !known.contains(set)).collect();
+        let sets: SortedSet<&SetName> = held.filter(|set| !known.contains(set)).collect();
         sets.into_iter().map(|set| self.orphan(set)).collect()
     }
 
     pub(super) fn orphan(&self, set: &SetName) -> OrphanedSet {
         let (mut policy, mut unreachable) = (Policy::new(1), BTreeSet::new());
-        let (mut objects, mut bytes, mut retention) = (0, 0, BTreeSet::new());
+        let (mut objects, mut bytes, mut retention) = (0, 0, SortedSet::new());
         let mut missing_shards = Vec::new();
         for shard in Part::all() {
             let shard_id = PartOf { set: set.clone(), part: shard };

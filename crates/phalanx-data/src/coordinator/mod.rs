@@ -11,9 +11,10 @@ mod inventory;
 mod tally;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Labels, NodeId, NodeStatus};
 
 use self::chooser::WorkerChooser;
@@ -104,7 +105,7 @@ pub enum Step {
 /// A worker's last reported replicas and capacity.
 #[derive(Debug, Clone, Default)]
 struct Inventory {
-    replicas: BTreeMap<PartOf, (Orders, Size)>,
+    replicas: SortedMap<PartOf, (Orders, Size)>,
     bytes: u64,
     bytes_max: u64,
     states: ReplicaStates,
@@ -125,23 +126,23 @@ impl Inventory {
 /// The repair coordinator: plans placement and repair for all sets that one control node is responsible for.
 #[derive(Debug, Default)]
 pub struct Keeper {
-    workers: BTreeMap<NodeId, DataWorker>,
-    inventories: BTreeMap<NodeId, Inventory>,
+    workers: SortedMap<NodeId, DataWorker>,
+    inventories: SortedMap<NodeId, Inventory>,
     /// The time since which each worker with replicas has been unreachable.
-    unreachable_since: BTreeMap<NodeId, Instant>,
+    unreachable_since: SortedMap<NodeId, Instant>,
     /// The replica comparisons that found nothing to copy, keyed by shard, source worker and receiving
     /// worker. Each value holds the replica set's version number and the polling round in which the
     /// comparison ended.
-    empty_syncs: BTreeMap<(PartOf, NodeId, NodeId), (PlacesNumber, u64)>,
+    empty_syncs: SortedMap<(PartOf, NodeId, NodeId), (PlacesNumber, u64)>,
     /// The number of polling rounds so far. Each call of [`handle_workers`](Self::handle_workers) is one
     /// round.
     rounds: u64,
     /// The former replicas that workers have deleted on request, each with the number (version) that the
     /// shard's replica set had at that time.
-    released: BTreeMap<(PartOf, NodeId), PlacesNumber>,
+    released: SortedMap<(PartOf, NodeId), PlacesNumber>,
     /// The replica sets that workers returned in reply to a [`Step::Tell`]. They must be remembered here,
     /// because a worker's regular report omits the replica sets of empty shards.
-    returned_replica_sets: BTreeMap<PartOf, BTreeMap<NodeId, Places>>,
+    returned_replica_sets: SortedMap<PartOf, SortedMap<NodeId, Places>>,
     /// The replicas' entry counts from the previous polling round, which [`tally`](Self::tally) uses.
     previous_counts: tally::PreviousCounts,
     /// The time at which the replica moves started so far would finish if they ran exactly at the rate limit
@@ -152,7 +153,7 @@ pub struct Keeper {
 impl Keeper {
     /// Replaces the list of reachable workers, and starts a new polling round.
     pub fn handle_workers(&mut self, workers: impl IntoIterator<Item = DataWorker>) {
-        let workers: BTreeMap<NodeId, DataWorker> =
+        let workers: SortedMap<NodeId, DataWorker> =
             workers.into_iter().map(|worker| (worker.node.clone(), worker)).collect();
         self.rounds += 1;
         // Forget everything about a missing worker except its membership in replica sets.
@@ -273,7 +274,7 @@ impl Keeper {
         for (_, known, _) in self.replicas(shard_id) {
             newest.learn(known);
         }
-        for replica_set in self.returned_replica_sets.get(shard_id).into_iter().flat_map(BTreeMap::values) {
+        for replica_set in self.returned_replica_sets.get(shard_id).into_iter().flat_map(SortedMap::values) {
             if replica_set.number > newest.places.number {
                 newest.places = replica_set.clone();
             }
@@ -475,7 +476,9 @@ impl Keeper {
             is_lost(worker) || (moves && !is_waiting)
         };
         let mut staying: Vec<&NodeId> = replica_set.present.iter().filter(|worker| !leaves(worker)).collect();
-        staying.sort_by_key(|worker| (!self.is_filled(shard_id, worker), self.damaged(shard_id, worker) > 0));
+        staying.shared_sort_by_key(|worker| {
+            (!self.is_filled(shard_id, worker), self.damaged(shard_id, worker) > 0)
+        });
         let mut members: BTreeSet<NodeId> = staying.into_iter().take(replicas).cloned().collect();
         let bytes = self.fullest(shard_id).disk_bytes();
         while members.len() < replicas {
@@ -485,7 +488,7 @@ impl Keeper {
         // Without a replacement, keep a leaving worker rather than lose a replica, and prefer a reachable
         // one.
         let mut rest: Vec<NodeId> = replica_set.present.difference(&members).cloned().collect();
-        rest.sort_by_key(|worker| !self.is_reachable(worker));
+        rest.shared_sort_by_key(|worker| !self.is_reachable(worker));
         let missing = replicas.saturating_sub(members.len());
         members.extend(rest.into_iter().take(missing));
         members
@@ -512,7 +515,7 @@ impl Keeper {
     fn repair(&self, shard_id: &PartOf, replica_set: &Places, is_removed: bool, steps: &mut Vec<Step>) {
         let mut reachable: Vec<&NodeId> =
             replica_set.readers().filter(|worker| self.is_reachable(worker)).collect();
-        reachable.sort_by_key(|worker| Reverse(self.size(shard_id, worker).map(|size| size.entries)));
+        reachable.shared_sort_by_key(|worker| Reverse(self.size(shard_id, worker).map(|size| size.entries)));
         let has_source = reachable.iter().any(|worker| self.is_filled(shard_id, worker));
         let are_all_reachable = reachable.len() == replica_set.readers().count();
         let mut receivers = Vec::new();
@@ -656,7 +659,7 @@ impl Keeper {
         let (bytes, mut present) = (self.fullest(shard_id).disk_bytes(), replica_set.present.clone());
         // Relieving the busiest worker first avoids a second move to even out the shares.
         let mut holders: Vec<&NodeId> = replica_set.present.iter().collect();
-        holders.sort_by_key(|worker| Reverse(chooser.share(worker)));
+        holders.shared_sort_by_key(|worker| Reverse(chooser.share(worker)));
         for worker in holders {
             present.remove(worker);
             let better = chooser.better(worker, &present, &replica_set.present, bytes);

@@ -1,9 +1,10 @@
 //! Replication statistics of a set, for operators.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::Keeper;
 use super::chooser::WorkerChooser;
@@ -34,7 +35,7 @@ pub struct Tally {
 /// For each shard, the highest entry count that any of its replicas had in the previous polling round. A
 /// replica counts as complete once it has reached this count. Counts from the current round cannot be
 /// compared with each other, because workers are polled one by one while writes continue.
-pub(super) type PreviousCounts = BTreeMap<PartOf, u64>;
+pub(super) type PreviousCounts = SortedMap<PartOf, u64>;
 
 impl Keeper {
     /// Computes the replication statistics of a data set. Call this once after each round of polling the

@@ -1,10 +1,10 @@
 //! Record queries: one replica of each shard answers, and the results are merged.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::{AnyError, CallOptions};
 
 use super::RecordSet;
@@ -47,10 +47,10 @@ impl<E: Engine> RecordSet<E> {
     /// [`Answer::missing`] instead.
     pub async fn query(&self, query: &E::Query) -> Result<Answer<E::Found>, DataError> {
         let shards: Vec<Part> = Part::all().collect();
-        let views = Surveyor::new(&self.set).await?.survey(&shards, &BTreeMap::new(), STRAGGLER_WAIT).await;
-        let (mut replicas, mut behind, mut refused) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let views = Surveyor::new(&self.set).await?.survey(&shards, &SortedMap::new(), STRAGGLER_WAIT).await;
+        let (mut replicas, mut behind, mut refused) = (Vec::new(), Vec::new(), SortedMap::new());
         for view in views {
-            let sums: BTreeSet<u128> = view.replicas.iter().map(|replica| replica.size.sum).collect();
+            let sums: SortedSet<u128> = view.replicas.iter().map(|replica| replica.size.sum).collect();
             if sums.len() > 1 || view.shortfall.is_some() {
                 behind.push(view.shard);
             }
@@ -111,7 +111,7 @@ impl<E: Engine> RecordSet<E> {
 /// Returns the replicas that may answer a query for a shard. Empty replicas are excluded. A replica that is
 /// still being filled from the others qualifies only if a read quorum answered and no other replica has more
 /// entries.
-fn candidates(view: &ShardView) -> BTreeMap<NodeId, Candidate> {
+fn candidates(view: &ShardView) -> SortedMap<NodeId, Candidate> {
     let most = view.replicas.iter().map(|replica| replica.size.entries).max();
     let replicas = view.replicas.iter().filter(|replica: &&Replica| {
         let is_fullest = view.shortfall.is_none() && Some(replica.size.entries) == most;
@@ -139,29 +139,29 @@ pub(super) struct Candidate {
 #[derive(Debug, Default)]
 pub(super) struct QueryPlan {
     /// The untried replicas of each unanswered shard, the preferred one last.
-    unanswered: BTreeMap<Part, Vec<NodeId>>,
-    in_flight: BTreeMap<NodeId, BTreeSet<Part>>,
+    unanswered: SortedMap<Part, Vec<NodeId>>,
+    in_flight: SortedMap<NodeId, SortedSet<Part>>,
 }
 
 impl QueryPlan {
     /// Creates a query plan. For each shard, the replica with the most entries is tried first, because it is
     /// missing the fewest. Ties are rotated by shard number to spread the load.
-    pub(super) fn new(shards: impl IntoIterator<Item = (Part, BTreeMap<NodeId, Candidate>)>) -> Self {
-        let order = |(shard, replicas): (Part, BTreeMap<NodeId, Candidate>)| {
+    pub(super) fn new(shards: impl IntoIterator<Item = (Part, SortedMap<NodeId, Candidate>)>) -> Self {
+        let order = |(shard, replicas): (Part, SortedMap<NodeId, Candidate>)| {
             let rotation = usize::from(shard.number()).checked_rem(replicas.len()).unwrap_or_default();
             let mut replicas: Vec<(NodeId, Candidate)> = replicas.into_iter().collect();
             replicas.rotate_left(rotation);
-            replicas.sort_by_key(|(_, replica)| (replica.size.entries, replica.is_present));
+            replicas.shared_sort_by_key(|(_, replica)| (replica.size.entries, replica.is_present));
             (shard, replicas.into_iter().map(|(worker, _)| worker).collect())
         };
-        Self { unanswered: shards.into_iter().map(order).collect(), in_flight: BTreeMap::new() }
+        Self { unanswered: shards.into_iter().map(order).collect(), in_flight: SortedMap::new() }
     }
 
     /// Returns the workers to query now, each with its shards. The result is empty once every shard is
     /// answered, in flight, or out of replicas.
     pub(super) fn next(&mut self) -> Vec<(NodeId, Vec<Part>)> {
-        let in_flight: BTreeSet<Part> = self.in_flight.values().flatten().copied().collect();
-        let mut next: BTreeMap<NodeId, Vec<Part>> = BTreeMap::new();
+        let in_flight: SortedSet<Part> = self.in_flight.values().flatten().copied().collect();
+        let mut next: SortedMap<NodeId, Vec<Part>> = SortedMap::new();
         for (shard, replicas) in self.unanswered.iter_mut().filter(|(shard, _)| !in_flight.contains(shard)) {
             if let Some(worker) = replicas.pop() {
                 next.entry(worker).or_default().push(*shard);
@@ -174,7 +174,7 @@ impl QueryPlan {
     }
 
     /// Records that a worker has answered for all its assigned shards except those in `missing`.
-    pub(super) fn handle_answer(&mut self, worker: &NodeId, missing: &BTreeSet<Part>) {
+    pub(super) fn handle_answer(&mut self, worker: &NodeId, missing: &SortedSet<Part>) {
         for shard in self.in_flight.remove(worker).unwrap_or_default().difference(missing) {
             self.unanswered.remove(shard);
         }
@@ -188,6 +188,9 @@ impl QueryPlan {
 
 #[cfg(test)]
 mod tests {
+
+    use std::collections::BTreeSet;
+
     use proptest::prelude::*;
 
     use super::*;
@@ -234,7 +237,7 @@ mod tests {
             let replica = |(number, (entries, is_present)): (&u8, &(u64, bool))| {
                 (node(*number), Candidate { size: Size { entries: *entries, ..Size::default() }, is_present: *is_present })
             };
-            let shards: Vec<(Part, BTreeMap<NodeId, Candidate>)> =
+            let shards: Vec<(Part, SortedMap<NodeId, Candidate>)> =
                 replicas.iter().enumerate().map(|(at, replicas)| (shard(at), replicas.iter().map(replica).collect())).collect();
             let mut plan = QueryPlan::new(shards.clone());
             let mut answered = BTreeSet::new();

@@ -1,9 +1,9 @@
 //! The worker side of record queries: one engine per replica, opened on the first query.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{AnyError, JobHandler, RequestContext};
 
 use super::catch_up::{OpenEngine, catch_up};
@@ -13,7 +13,7 @@ use crate::shard::{Part, PartOf};
 use crate::store::ReplicaStore;
 
 /// The query engine of each replica. A query holds the engine's lock until the query finishes.
-type Engines<E> = Mutex<BTreeMap<PartOf, Arc<Mutex<Option<OpenEngine<E>>>>>>;
+type Engines<E> = Mutex<SortedMap<PartOf, Arc<Mutex<Option<OpenEngine<E>>>>>>;
 
 /// Answers queries about the records that a [`DataServer`] stores. Register it as the handler of [`Records`],
 /// in addition to that server. Clones share the engines.

@@ -23,7 +23,6 @@ mod sums;
 mod tables;
 mod write;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,6 +45,7 @@ pub use write::{Write, Written};
 
 use index::Index;
 use objects::Objects;
+use phalanx_base::sorted::SortedMap;
 use pins::Pins;
 
 /// The estimated overhead of an entry in bytes: its name, its row in each table, and unused space between
@@ -84,7 +84,7 @@ pub struct ReplicaStore {
     /// Held while missing chunk hashes are computed.
     hashing: Mutex<()>,
     /// The time at which each very large object was last verified for a task, in milliseconds, by content ID.
-    recently_verified: Mutex<BTreeMap<u128, u64>>,
+    recently_verified: Mutex<SortedMap<u128, u64>>,
     /// The lock file that excludes other processes, even while the index is closed or replaced.
     _lock: Option<fs::File>,
 }

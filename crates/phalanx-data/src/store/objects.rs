@@ -1,6 +1,5 @@
 //! The files of large objects, and the uploads that become such files.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Seek, Write};
 use std::path::{Path, PathBuf};
@@ -9,6 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use blake3::hazmat::ChainingValue;
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 
 use super::chunks::ChunkHasher;
 use super::{ReplicaStore, ReplicaStoreError, io_error, open_private};
@@ -43,7 +43,7 @@ pub(super) struct Objects {
     pub(super) is_enabled: bool,
     objects: PathBuf,
     upload_directory: PathBuf,
-    uploads: Mutex<BTreeMap<u128, UploadState>>,
+    uploads: Mutex<SortedMap<u128, UploadState>>,
 }
 
 /// The state of an upload.
@@ -223,7 +223,7 @@ impl Objects {
         Ok(())
     }
 
-    fn uploads(&self) -> MutexGuard<'_, BTreeMap<u128, UploadState>> {
+    fn uploads(&self) -> MutexGuard<'_, SortedMap<u128, UploadState>> {
         self.uploads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -6,7 +6,6 @@
 //! earlier version has written the index. In those cases redb's full check decides, and the checksums are
 //! recomputed.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Bound;
@@ -14,6 +13,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use phalanx_base::sorted::SortedMap;
 use redb::backends::FileBackend;
 use redb::{BackendError, DatabaseError, StorageBackend};
 
@@ -54,7 +54,7 @@ pub(super) struct Pages {
 struct Checksums {
     file: File,
     mode: Mode,
-    buffered: BTreeMap<u64, u32>,
+    buffered: SortedMap<u64, u32>,
 }
 
 /// Returns the CRC-32 of a page, but never 0, which marks a page without a checksum.
@@ -111,7 +111,7 @@ impl Pages {
     ) -> Result<Arc<Self>, DatabaseError> {
         let index = FileBackend::new(open_private(path)?)?;
         let file = open_private(&checksum_path(path))?;
-        let checksums = Mutex::new(Checksums { file, mode, buffered: BTreeMap::new() });
+        let checksums = Mutex::new(Checksums { file, mode, buffered: SortedMap::new() });
         Ok(Arc::new(Self { index, checksums, suspect }))
     }
 

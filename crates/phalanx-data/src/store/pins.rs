@@ -4,12 +4,14 @@
 //! Each pin is a subdirectory of `beside` with one file. It is named `held-NUMBER` until a task claims it,
 //! and `task-TASK-NUMBER` from then on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
+
+use phalanx_base::sorted::SortedSet;
 
 use super::objects::{Objects, create_private_dir};
 use super::write::content_id;
@@ -252,7 +254,7 @@ impl ReplicaStore {
     /// Deletes all pinned inputs (objects reserved on disk for a task), except those of the given tasks,
     /// which are still running.
     pub fn keep_only<'t>(&self, tasks: impl IntoIterator<Item = &'t str>) {
-        let kept: BTreeSet<String> = tasks.into_iter().map(task_prefix).collect();
+        let kept: SortedSet<String> = tasks.into_iter().map(task_prefix).collect();
         // A directory name is the task's prefix followed by the 32-digit pin ID.
         let is_kept = |directory: &str| {
             let prefix = directory.len().checked_sub(32).and_then(|end| directory.get(..end));
@@ -305,7 +307,7 @@ pub(crate) struct TaskInputs(pub(crate) Arc<ReplicaStore>);
 
 impl phalanx_jobs::Shelf for TaskInputs {
     /// The keys are the names of the exported metrics.
-    fn counts(&self) -> std::collections::BTreeMap<&'static str, u64> {
+    fn counts(&self) -> BTreeMap<&'static str, u64> {
         let health = self.0.health();
         [
             ("phalanx_data_store_unavailable", (!health.is_available).into()),

@@ -2,12 +2,12 @@
 //!
 //! A quarantined object keeps its entry, so lists stay complete. Reads of it fail until a write of the same entry replaces its bytes.
 
-use std::collections::btree_map;
 use std::ops::Bound;
 use std::sync::PoisonError;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
+use phalanx_base::sorted;
 use redb::{ReadTransaction, ReadableTable, ReadableTableMetadata};
 
 use super::read::corrupted;
@@ -198,7 +198,7 @@ impl ReplicaStore {
         let id = content_id(shard_id, name.as_str(), entry.stamp);
         let mut recent = self.recently_verified.lock().unwrap_or_else(PoisonError::into_inner);
         recent.retain(|_, at_ms| now_ms.abs_diff(*at_ms) < REUSED_FOR_MS);
-        if let btree_map::Entry::Vacant(unverified) = recent.entry(id) {
+        if let sorted::Entry::Vacant(unverified) = recent.entry(id) {
             self.verify_object(shard_id, name, entry, 0, u64::MAX)?;
             unverified.insert(now_ms);
         }

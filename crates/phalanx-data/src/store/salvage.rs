@@ -2,7 +2,6 @@
 //!
 //! The damaged file and all object files stay on disk until an operator acknowledges the loss: they may be the last copy.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -10,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use redb::{Database, ReadTransaction, ReadableDatabase, ReadableTable};
 
 use super::chunks::ChunkHasher;
@@ -64,8 +64,8 @@ impl DamagedIndex {
     }
 
     /// Returns each shard with its recorded size, or `None` where the size is unknown.
-    fn shards(&mut self) -> BTreeMap<PartOf, Option<Size>> {
-        let mut shards = BTreeMap::new();
+    fn shards(&mut self) -> SortedMap<PartOf, Option<Size>> {
+        let mut shards = SortedMap::new();
         let all_sizes = self.read(|transaction| {
             for row in transaction.open_table(SIZES)?.iter()? {
                 let (key, size) = row?;
@@ -85,9 +85,9 @@ impl DamagedIndex {
 
     /// Returns the entries of a shard that can still be read from the damaged index. These are the entries
     /// before the first damaged page and those after the last damaged page.
-    fn entries(&mut self, shard_id: &PartOf) -> BTreeMap<ObjectName, Entry> {
+    fn entries(&mut self, shard_id: &PartOf) -> SortedMap<ObjectName, Entry> {
         let (set, shard) = (shard_id.set.as_str(), shard_id.part.number());
-        let mut entries = BTreeMap::new();
+        let mut entries = SortedMap::new();
         for backwards in [false, true] {
             let scanned = self.read(|transaction| {
                 let mut rows =

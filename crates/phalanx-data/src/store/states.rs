@@ -1,11 +1,11 @@
 //! Tracks whether each replica is filled (complete). The *filled* mark is persisted, but the confirmation
 //! that a replica is in sync lasts only until the process ends.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{MutexGuard, PoisonError};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use redb::ReadTransaction;
 
 use super::read::parse_shard;
@@ -25,8 +25,8 @@ const FILLS_MAX: usize = 1_000 * PARTS as usize;
 /// filled from other replicas. It is not persisted.
 #[derive(Default)]
 pub(super) struct States {
-    confirmed: BTreeSet<PartOf>,
-    fills: BTreeMap<PartOf, u64>,
+    confirmed: SortedSet<PartOf>,
+    fills: SortedMap<PartOf, u64>,
 }
 
 impl States {
@@ -115,7 +115,7 @@ impl ReplicaStore {
             Bound::Excluded((shard_id.set.as_str(), shard_id.part.number()))
         });
         self.read(|transaction| {
-            let (range, mut shards) = ((from, Bound::Unbounded), BTreeSet::new());
+            let (range, mut shards) = ((from, Bound::Unbounded), SortedSet::new());
             for row in transaction.open_table(REPLICAS)?.range::<(&str, u8)>(range)?.take(count_max) {
                 shards.insert(parse_shard(row?.0.value())?);
             }

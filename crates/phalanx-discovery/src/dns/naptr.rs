@@ -1,5 +1,6 @@
 //! Selects the NAPTR records for Phalanx and derives the next query from each.
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{DnsName, TransportKind};
 
 use crate::{NaptrRecord, RecordName};
@@ -31,7 +32,7 @@ pub(super) fn rules(records: &[NaptrRecord]) -> Vec<Rule> {
         Some(((record.order, record.preference, transport), rule))
     };
     let mut rules: Vec<_> = records.iter().filter_map(ranked).collect();
-    rules.sort_by_key(|(rank, _)| *rank);
+    rules.shared_sort_by_key(|(rank, _)| *rank);
     let mut found = Vec::new();
     for (_, rule) in rules {
         if !found.contains(&rule) && found.len() < RULES_MAX {

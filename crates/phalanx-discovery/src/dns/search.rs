@@ -1,11 +1,11 @@
 //! Resolves the configured hosts of a DNS strategy into candidates.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::iter;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Address, DnsName, Host, TransportKind};
 use tokio::time::Instant;
 
@@ -183,7 +183,7 @@ impl Search<'_> {
             }
         }
         let answers = self.queries.addresses(&names).await;
-        let ips: BTreeMap<&DnsName, Vec<IpAddr>> = names.iter().zip(answers).collect();
+        let ips: SortedMap<&DnsName, Vec<IpAddr>> = names.iter().zip(answers).collect();
         let mut candidates = Vec::new();
         for target in &targets {
             let address =

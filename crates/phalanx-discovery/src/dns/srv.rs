@@ -1,5 +1,6 @@
 //! Orders SRV records for dialing.
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{DnsName, Entropy};
 
 use super::random::{below, shuffle};
@@ -12,7 +13,7 @@ pub(super) fn ordered(mut records: Vec<SrvRecord>, entropy: &dyn Entropy) -> Vec
     // Shuffle before sorting, so that records of equal rank, such as several of weight 0, are in random
     // order. Keeping the name server's order would always put the load on the same targets.
     shuffle(entropy, &mut records);
-    records.sort_by_key(|record| (record.priority, record.weight != 0));
+    records.shared_sort_by_key(|record| (record.priority, record.weight != 0));
     let mut found = Vec::with_capacity(records.len());
     while let Some(first) = records.first() {
         let priority = first.priority;

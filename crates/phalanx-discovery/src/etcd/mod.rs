@@ -13,13 +13,13 @@ mod publication;
 mod record;
 mod watch;
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, Once, PoisonError};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{Address, Host};
 
 use crate::http::{Outage, TlsFiles, WatchCache};
@@ -103,7 +103,7 @@ pub struct Etcd {
 #[derive(PartialEq, Eq)]
 struct LastSeen {
     cluster: Option<String>,
-    addresses: BTreeSet<Address>,
+    addresses: SortedSet<Address>,
 }
 
 /// The cached result of an etcd range request, and the cluster it was made for.

@@ -1,8 +1,8 @@
 //! Fetches paginated lists from the Kubernetes API, within size limits.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use tokio::time::timeout;
 use tracing::warn;
 
@@ -39,7 +39,7 @@ const LIST_TIME_MAX: Duration = Duration::from_secs(30);
 /// The endpoints of the listed Kubernetes objects, by object name, at one resource version.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
-    items: BTreeMap<String, Vec<Endpoint>>,
+    items: SortedMap<String, Vec<Endpoint>>,
     pub(super) version: String,
     /// The URL and label selector of the request, for the journal.
     pub(super) name: String,
@@ -60,7 +60,7 @@ impl Listing {
     pub(super) fn put(&mut self, name: String, mut endpoints: Vec<Endpoint>) -> bool {
         self.items.remove(&name);
         let kept: usize = self.items.values().map(Vec::len).sum();
-        endpoints.sort_by_key(|endpoint| endpoint.rank);
+        endpoints.shared_sort_by_key(|endpoint| endpoint.rank);
         let fits = self.items.len() < ITEMS_MAX && kept + endpoints.len() <= ENDPOINTS_MAX;
         endpoints.truncate(ENDPOINTS_MAX - kept);
         if self.items.len() < ITEMS_MAX {
@@ -77,7 +77,7 @@ impl Listing {
     /// Returns all distinct endpoints as candidates, sorted by readiness and then by object name.
     pub(super) fn candidates(&self) -> Candidates {
         let mut endpoints: Vec<_> = self.items.values().flatten().collect();
-        endpoints.sort_by_key(|endpoint| endpoint.rank);
+        endpoints.shared_sort_by_key(|endpoint| endpoint.rank);
         endpoints.into_iter().map(|endpoint| endpoint.candidate.clone()).collect()
     }
 

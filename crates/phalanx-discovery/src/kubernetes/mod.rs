@@ -13,7 +13,6 @@ mod objects;
 mod setup;
 mod watch;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
@@ -24,6 +23,7 @@ use crate::{Candidate, Candidates, Discover, DiscoverContext, DiscoverError, Ref
 use endpoint::{EndpointFilter, PortSelector};
 use list::Listing;
 use objects::Resource;
+use phalanx_base::sorted::SortedSet;
 
 pub(crate) use address::from_address;
 pub use endpoint::{IpFamily, NotReady};
@@ -91,7 +91,7 @@ pub struct Kubernetes {
     refresh: Refresh,
     /// The result of the last lookup. It is kept so that a change between that lookup and the start of the
     /// next watch is not missed.
-    last_seen: Mutex<Option<BTreeSet<Candidate>>>,
+    last_seen: Mutex<Option<SortedSet<Candidate>>>,
     cache: WatchCache<Listing>,
     outage: Outage,
     /// Ensures that the warning about too many objects is logged only once.
@@ -215,7 +215,7 @@ impl Kubernetes {
     /// Stores the current candidates and returns whether they differ from the previous set. The first result
     /// and a different order do not count as changes.
     fn has_changed(&self, now: &Candidates) -> bool {
-        let now: BTreeSet<_> = now.iter().cloned().collect();
+        let now: SortedSet<_> = now.iter().cloned().collect();
         let mut last_seen = self.last_seen.lock().unwrap_or_else(PoisonError::into_inner);
         let has_changed = last_seen.as_ref().is_some_and(|last_seen| *last_seen != now);
         if has_changed || last_seen.is_none() {

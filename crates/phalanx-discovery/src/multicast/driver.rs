@@ -1,9 +1,9 @@
 //! The task that owns the multicast sockets and state machines. It runs until the strategy is dropped.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Entropy};
 use tokio::sync::{Notify, watch};
 use tracing::debug;
@@ -37,7 +37,7 @@ pub(super) struct SignedAnnouncement {
 }
 
 /// The active announcements, keyed by their unique revision.
-pub(super) type Announcements = BTreeMap<u64, Arc<SignedAnnouncement>>;
+pub(super) type Announcements = SortedMap<u64, Arc<SignedAnnouncement>>;
 
 /// The driver's view of the discovered nodes, published for lookups.
 #[derive(Debug, Clone, Default)]

@@ -4,8 +4,9 @@
 //! and there is none without a default route. So each interface is selected explicitly and has its own
 //! socket.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 /// The maximum number of interfaces per address family if none is configured. The lowest indexes are used,
 /// which puts the machine's own interfaces before those of its containers.
@@ -56,9 +57,9 @@ pub(super) enum InterfaceError {
 /// The network interfaces that are up and support multicast.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Interfaces {
-    v4: BTreeMap<u32, String>,
-    v6: BTreeMap<u32, String>,
-    v6_addresses: BTreeMap<Ipv6Addr, u32>,
+    v4: SortedMap<u32, String>,
+    v6: SortedMap<u32, String>,
+    v6_addresses: SortedMap<Ipv6Addr, u32>,
 }
 
 impl Interfaces {
@@ -132,7 +133,7 @@ impl Interfaces {
     }
 
     fn matching(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<InterfaceId> {
-        let collect = |list: &BTreeMap<u32, String>, id: fn(u32) -> InterfaceId| {
+        let collect = |list: &SortedMap<u32, String>, id: fn(u32) -> InterfaceId| {
             let wanted = list.iter().filter(|(_, name)| is_wanted(name)).take(INTERFACES_MAX);
             wanted.map(|(index, _)| id(*index)).collect::<Vec<_>>()
         };
@@ -141,7 +142,7 @@ impl Interfaces {
 
     fn names(&self) -> Vec<String> {
         let mut names: Vec<_> = self.v4.values().chain(self.v6.values()).cloned().collect();
-        names.sort();
+        names.shared_sort();
         names.dedup();
         names
     }

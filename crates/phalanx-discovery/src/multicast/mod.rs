@@ -16,13 +16,13 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use phalanx_base::Host;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
@@ -287,7 +287,7 @@ fn attempt(groups: &[SocketAddr], received: &Result<Snapshot, MulticastError>) -
 
 /// Sets the scope ID of a link-local IPv6 candidate to the interface on which its beacon arrived. Without
 /// one, the address is ambiguous.
-fn with_scope(candidate: Candidate, interfaces: &BTreeMap<Ipv6Addr, u32>) -> Candidate {
+fn with_scope(candidate: Candidate, interfaces: &SortedMap<Ipv6Addr, u32>) -> Candidate {
     let mut socket = candidate.socket;
     if let SocketAddr::V6(v6) = &mut socket
         && let Some(interface) = interfaces.get(v6.ip())
@@ -312,7 +312,7 @@ impl Discover for Multicast {
         let received = self.listen(context).await;
         context.tried(|| attempt(&self.options.groups, &received));
         let nodes = received.map_err(DiscoverError::other)?.nodes;
-        let interfaces: BTreeMap<_, _> = nodes.iter().flat_map(link_local).collect();
+        let interfaces: SortedMap<_, _> = nodes.iter().flat_map(link_local).collect();
         let addresses = nodes.into_iter().flat_map(|node| node.addresses).take(StaticPeers::PEERS_MAX);
         let found = StaticPeers::new(addresses).find(context).await?;
         Ok(found.into_iter().map(|candidate| with_scope(candidate, &interfaces)).collect())

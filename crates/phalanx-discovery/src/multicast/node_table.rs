@@ -4,9 +4,10 @@
 //! cluster, and whether the packet repeats a known or rejected one. Only the remaining packets have their
 //! signature verified, at a limited rate.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{AddressList, Boot, NodeId, SEAL_BYTES};
 
 use crate::ClusterScope;
@@ -79,8 +80,8 @@ pub(super) struct NodeTable {
     scope: ClusterScope,
     /// The nodes (name and generation) for which this discovery strategy sends beacons. Those beacons loop
     /// back, and are ignored.
-    own: BTreeSet<Boot>,
-    entries: BTreeMap<NodeId, Entry>,
+    own: SortedSet<Boot>,
+    entries: SortedMap<NodeId, Entry>,
     rejected: VecDeque<Box<[u8]>>,
     /// The start of the current one-second window, and the number of signature checks in it.
     second: Option<(Instant, u32)>,
@@ -92,8 +93,8 @@ impl NodeTable {
     pub(super) fn new(scope: ClusterScope) -> Self {
         Self {
             scope,
-            own: BTreeSet::new(),
-            entries: BTreeMap::new(),
+            own: SortedSet::new(),
+            entries: SortedMap::new(),
             rejected: VecDeque::new(),
             second: None,
             ignored: Ignored::default(),
@@ -103,7 +104,7 @@ impl NodeTable {
 
     /// Sets the nodes (name and generation) for which this discovery strategy sends beacons. The table
     /// excludes these nodes.
-    pub(super) fn set_own(&mut self, own: BTreeSet<Boot>) {
+    pub(super) fn set_own(&mut self, own: SortedSet<Boot>) {
         self.entries.retain(|_, entry| !own.contains(&entry.node.boot));
         self.own = own;
     }

@@ -9,11 +9,11 @@ mod entry;
 mod own_entry;
 mod scan;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Address, Entropy, Generation};
 use tokio::task::spawn_blocking;
 
@@ -173,7 +173,7 @@ fn lines(scan: &Scan, is_ours: impl Fn(&Entry) -> bool) -> Vec<String> {
 /// Returns the addresses of all entries, sorted by node name. If two processes run under the same node name,
 /// only the later generation counts.
 fn addresses(entries: Vec<Entry>) -> Vec<Address> {
-    let mut nodes: BTreeMap<_, (Generation, Vec<Address>)> = BTreeMap::new();
+    let mut nodes: SortedMap<_, (Generation, Vec<Address>)> = SortedMap::new();
     for entry in entries {
         let generation = entry.boot.generation;
         let node = nodes.entry((entry.boot.node, entry.cluster)).or_insert((generation, Vec::new()));

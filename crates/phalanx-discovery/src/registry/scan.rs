@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::{self, Read};
 use std::path::Path;
 
+use phalanx_base::sorted::SharedSort;
 use rustix::fs::{Mode, OFlags};
 
 use super::entry::{Entry, EntryName};
@@ -45,7 +46,7 @@ pub(super) fn scan(directory: &Path) -> io::Result<Scan> {
         }
     }
     // Directory order is arbitrary.
-    scan.live.sort_by(|a, b| (&a.boot, a.process).cmp(&(&b.boot, b.process)));
+    scan.live.shared_sort_by(|a, b| (&a.boot, a.process).cmp(&(&b.boot, b.process)));
     Ok(scan)
 }
 

@@ -151,7 +151,7 @@ impl SystemResolver {
     /// Reads this machine's name servers and search list from the platform's settings.
     #[cfg(not(all(unix, not(any(target_os = "android", target_vendor = "apple")))))]
     fn system_config(&self) -> Result<(ResolverConfig, ResolverOpts), NetError> {
-        hickory_resolver::system_conf::read_system_conf()
+        Ok(hickory_resolver::system_conf::read_system_conf()?)
     }
 
     /// Makes the next lookup read the system's DNS configuration again.

@@ -6,6 +6,7 @@ use bollard::models::{
     ContainerCreateBody, HostConfig, HostConfigLogConfig, Mount as ApiMount, MountTmpfsOptions, MountType,
     PortBinding,
 };
+use phalanx_base::sorted::SortedMap;
 
 use super::policy::Permit;
 use super::run::{Mount, MountSource, Port, Protocol, Run};
@@ -54,7 +55,7 @@ pub(super) fn variables(environment: impl IntoIterator<Item = (String, String)>)
 fn host_config(run: &Run, permit: &Permit, log: HostConfigLogConfig) -> HostConfig {
     let limits = permit.limits;
     let memory_bytes = limits.memory_bytes.map(signed);
-    let mut port_bindings: BTreeMap<String, Option<Vec<PortBinding>>> = BTreeMap::new();
+    let mut port_bindings: SortedMap<String, Option<Vec<PortBinding>>> = SortedMap::new();
     for port in &run.ports {
         let (host_ip, host_port) = (Some(permit.address.to_string()), Some(port.host_port.to_string()));
         let bindings = port_bindings.entry(container_port(port)).or_default();

@@ -7,6 +7,7 @@ use bollard::errors::Error;
 use bollard::models::{CreateImageInfo, ImageSummary};
 use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptions};
 use futures_util::StreamExt;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::TaskContext;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -50,7 +51,7 @@ pub(super) async fn id(api: &Api, image: &Reference) -> Result<Option<String>, D
 pub(super) async fn list(api: &Api, policy: &Policy) -> Result<Vec<ImageInfo>, DockerError> {
     let images = api.list_images(None::<ListImagesOptions>).await.map_err(to_docker_error)?;
     let mut listed: Vec<ImageInfo> = images.iter().flat_map(|image| infos(image, policy)).collect();
-    listed.sort_by(|one, other| one.reference.cmp(&other.reference));
+    listed.shared_sort_by(|one, other| one.reference.cmp(&other.reference));
     listed.truncate(ORPHANS_MAX);
     Ok(listed)
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bollard::Docker as Api;
 use bollard::models::{ContainerSummary, ContainerSummaryStateEnum};
 use bollard::query_parameters::ListContainersOptions;
+use phalanx_base::sorted::SharedSort;
 
 use super::class::{Listed, ORPHANS_MAX, Orphan};
 use super::cleanup::force_remove_options;
@@ -125,7 +126,7 @@ pub(super) async fn list(
     let all = find(api, owner).await?.into_iter();
     let mut orphans: Vec<Orphan> =
         all.filter(|found| !running.contains(&found.name)).map(|found| found.orphan).collect();
-    orphans.sort_by(|one, other| age(one).cmp(&age(other)));
+    orphans.shared_sort_by(|one, other| age(one).cmp(&age(other)));
     orphans.truncate(ORPHANS_MAX);
     Ok(orphans)
 }
@@ -140,7 +141,7 @@ pub(super) async fn list_all(
     let mut listed: Vec<Listed> = all
         .map(|found| Listed { has_task: running.contains(&found.name), container: found.orphan })
         .collect();
-    listed.sort_by(|one, other| age(&one.container).cmp(&age(&other.container)));
+    listed.shared_sort_by(|one, other| age(&one.container).cmp(&age(&other.container)));
     listed.truncate(ORPHANS_MAX);
     Ok(listed)
 }

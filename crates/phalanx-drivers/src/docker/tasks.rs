@@ -1,8 +1,9 @@
 //! Tracks the containers of this worker's running tasks and briefly retains the output of finished ones.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::TaskId;
 
 use super::backlog::Backlog;
@@ -23,7 +24,7 @@ struct Task {
 
 #[derive(Debug, Default)]
 struct State {
-    running: BTreeMap<TaskId, Task>,
+    running: SortedMap<TaskId, Task>,
     /// The container names of running batch items.
     items: BTreeSet<String>,
     /// The backlogs of finished tasks, each with its size in bytes when the task ended.

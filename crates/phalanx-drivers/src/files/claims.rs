@@ -4,10 +4,10 @@
 //! The earlier call is usually a previous attempt whose connection was lost, although the worker has not
 //! noticed that yet.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -20,7 +20,7 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The exclusive claims that running file transfers hold on their copies, keyed by name. Each transfer holds
 /// at most one.
 #[derive(Debug, Default)]
-pub(super) struct Claims(Mutex<BTreeMap<String, watch::Sender<bool>>>);
+pub(super) struct Claims(Mutex<SortedMap<String, watch::Sender<bool>>>);
 
 /// A transfer's exclusive right to perform one file copy. The claim is released once this value and all
 /// futures returned by its `superseded` method have been dropped.

@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
+use phalanx_base::sorted::SharedSort;
 use rustix::fs::{self, AtFlags, FileType, FlockOperation, Mode, OFlags, RawMode, Stat};
 
 use super::error::{At, FilesError};
@@ -182,7 +183,7 @@ impl Dir {
             let is_plain = matches!(text, std::borrow::Cow::Borrowed(name) if is_name(name));
             names.push(Name { text: text.into_owned(), is_plain });
         }
-        names.sort();
+        names.shared_sort();
         Ok(names)
     }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::{join, join_all};
 use futures_util::stream;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::{TaskHandle, TransferError, WorkerHandle};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout_at};
@@ -51,7 +52,7 @@ type WorkerProgressCallback = Arc<dyn Fn(&NodeId, Progress) + Send + Sync>;
 /// start and after the others have finished.
 #[derive(Clone)]
 pub struct FanOut {
-    workers: BTreeMap<NodeId, WorkerHandle>,
+    workers: SortedMap<NodeId, WorkerHandle>,
     retry_timeout: Option<Duration>,
     lag_max: Duration,
     on_progress: Option<WorkerProgressCallback>,
@@ -250,7 +251,7 @@ async fn feed(mut broadcast: Broadcast, outgoing: &Outgoing, mut joining: mpsc::
         waiting.extend(std::iter::from_fn(|| joining.try_recv().ok()));
         // A worker that joins too late, or whose partial copy differs, gets the content separately.
         waiting.retain(|(place, _)| place.offset >= at);
-        waiting.sort_by_key(|(place, _)| std::cmp::Reverse(place.offset));
+        waiting.shared_sort_by_key(|(place, _)| std::cmp::Reverse(place.offset));
         while let Some((place, join)) = waiting.pop_if(|(place, _)| place.offset == at) {
             if outgoing.prefix_digest(at).await.is_ok_and(|ours| ours == place.so_far) {
                 let _ = join.send(broadcast.add());

@@ -1,7 +1,8 @@
 //! The policy that limits callers' access to a worker's files.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+
+use phalanx_base::sorted::SortedMap;
 
 use super::dir::Dir;
 use super::error::FilesError;
@@ -40,14 +41,14 @@ impl Access {
 /// nothing is allowed.
 #[derive(Debug, Clone)]
 pub struct FilesPolicy {
-    roots: BTreeMap<String, (PathBuf, Access)>,
+    roots: SortedMap<String, (PathBuf, Access)>,
     limits: Limits,
     transfers_max: usize,
 }
 
 impl Default for FilesPolicy {
     fn default() -> Self {
-        Self { roots: BTreeMap::new(), limits: Limits::NONE, transfers_max: TRANSFERS_MAX }
+        Self { roots: SortedMap::new(), limits: Limits::NONE, transfers_max: TRANSFERS_MAX }
     }
 }
 
@@ -96,7 +97,7 @@ impl FilesPolicy {
 
     /// Opens each root directory that the policy gives access to.
     pub(super) fn open(&self) -> Result<OpenedPolicy, FilesPolicyError> {
-        let mut roots = BTreeMap::new();
+        let mut roots = SortedMap::new();
         for (name, (path, access)) in &self.roots {
             let opened = Dir::open(path);
             let dir = opened.map_err(|error| FilesPolicyError::new(name, path, &error))?;
@@ -127,7 +128,7 @@ impl FilesPolicyError {
 /// A files policy whose roots have been opened.
 #[derive(Debug)]
 pub(super) struct OpenedPolicy {
-    roots: BTreeMap<String, (Dir, Access)>,
+    roots: SortedMap<String, (Dir, Access)>,
     pub(super) limits: Limits,
     pub(super) transfers_max: usize,
 }

@@ -1,10 +1,10 @@
 //! The worker-side registry and handler for named functions.
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 use phalanx_jobs::{JobHandler, Payload, RequestContext, TaskContext};
 use serde::Serialize;
@@ -51,7 +51,7 @@ struct Registered {
 /// can call every function.
 #[derive(Default)]
 pub struct Functions {
-    functions: BTreeMap<String, Registered>,
+    functions: SortedMap<String, Registered>,
 }
 
 impl Functions {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::artifact::{Artifact, Entry, EntryKind, INDEX_BYTES_MAX, Tree};
 use phalanx_jobs::items::{ChunkHash, ChunkStore, ContentError, ItemFailure};
 use phalanx_jobs::{JobClass, TaskContext};
@@ -35,7 +36,7 @@ type Slot = Arc<OnceCell<(Arc<Spool>, Vec<Entry>)>>;
 
 /// The downloaded artifacts of one driver, each with the number of tasks that have asked for it. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct ArtifactCache(Arc<Mutex<BTreeMap<Key, (Slot, u64)>>>);
+pub(crate) struct ArtifactCache(Arc<Mutex<SortedMap<Key, (Slot, u64)>>>);
 
 /// The artifacts of one task, which stay cached while this value exists.
 pub(crate) struct Shipment {
@@ -44,7 +45,7 @@ pub(crate) struct Shipment {
 }
 
 impl ArtifactCache {
-    fn slots(&self) -> MutexGuard<'_, BTreeMap<Key, (Slot, u64)>> {
+    fn slots(&self) -> MutexGuard<'_, SortedMap<Key, (Slot, u64)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -1,10 +1,9 @@
 //! Reads the list of the files that a step of a pipeline finds below `inputs/`.
 
-use std::collections::BTreeSet;
-
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{ContentError, END_BYTES_MAX, ItemFailure, ItemRun, NamedFile, TreeEntry};
 
 use super::stage::Entries;
@@ -18,7 +17,7 @@ struct Reader<'a> {
     pieces: BoxStream<'a, Result<Bytes, ContentError>>,
     buffer: BytesMut,
     /// The truncated hashes of the paths so far.
-    seen: BTreeSet<[u8; 16]>,
+    seen: SortedSet<[u8; 16]>,
     bytes: u64,
     bytes_max: u64,
 }
@@ -32,7 +31,7 @@ pub(crate) fn read_inputs<'a>(run: &ItemRun, source: &'a Source, bytes_max: u64)
     let reader = Reader {
         pieces: list.stream(source),
         buffer: BytesMut::new(),
-        seen: BTreeSet::new(),
+        seen: SortedSet::new(),
         bytes: 0,
         bytes_max,
     };

@@ -3,11 +3,11 @@
 //! Links are resolved in the listing of `out/`, never by the file system. A link can therefore only give a second name
 //! to a file that is collected anyway, even if the worker may read more than the item.
 
-use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{Cause, ItemFailure, TREE_BYTES_MAX};
 
 use super::directory::as_path;
@@ -67,7 +67,7 @@ impl Cost {
 /// The links below `out/`, and the entries to which they may lead. All paths are relative to `out/`.
 #[derive(Default)]
 pub(crate) struct OutputLinks {
-    entries: BTreeMap<PathBuf, Entry>,
+    entries: SortedMap<PathBuf, Entry>,
     cost: Cost,
 }
 
@@ -113,7 +113,7 @@ impl OutputLinks {
 }
 
 struct Resolver<'a, T> {
-    entries: &'a BTreeMap<PathBuf, Entry>,
+    entries: &'a SortedMap<PathBuf, Entry>,
     cost: Cost,
     outputs: &'a mut Outputs<T>,
     locate: fn(&mut Output<T>) -> T,

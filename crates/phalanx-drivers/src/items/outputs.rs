@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{
     Cause, ChunkStore, Content, ItemFailure, NamedFile, TREE_BYTES_MAX, TREE_ENTRIES_MAX, transfer_files,
 };
@@ -62,7 +63,7 @@ impl<T: Send> Outputs<T> {
         store: &'a dyn ChunkStore,
         save: impl Fn(Output<T>) -> BoxFuture<'a, Result<Content, ItemFailure>> + Send,
     ) -> Result<Collected, ItemFailure> {
-        self.files.sort_unstable_by(|one, other| one.path.cmp(&other.path));
+        self.files.shared_sort_by(|one, other| one.path.cmp(&other.path));
         let spills = self.files.len() > INLINE_FILES_MAX;
         let start = move |file: Output<T>| {
             let (path, Output { mode, len, modified, .. }) = (file.path.clone(), &file);

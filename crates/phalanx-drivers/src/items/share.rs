@@ -2,7 +2,6 @@
 //!
 //! Each slot has its own read-only directories with further hard links. A container mounts the copy itself.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::io;
@@ -13,6 +12,7 @@ use std::thread::JoinHandle;
 use std::time::SystemTime;
 
 use futures_util::{StreamExt, stream};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{Cause, ChunkHash, Content, ItemFailure, TreeEntry};
 
 use super::cache::{Cache, Root};
@@ -29,7 +29,7 @@ const ADVICE: &str = "use --upload instead of --share for files that items write
 
 /// The topmost shared files and directories in an attempt's directory.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SharedPaths(pub(crate) BTreeSet<PathBuf>);
+pub(crate) struct SharedPaths(pub(crate) SortedSet<PathBuf>);
 
 impl SharedPaths {
     pub(crate) fn of(uploads: &[TreeEntry]) -> Self {
@@ -93,7 +93,7 @@ pub(crate) struct Share {
     directory: Arc<Directory>,
     pin: Mutex<Option<Arc<()>>>,
     /// The shared entries, with `None` for a directory.
-    staged: BTreeMap<OsString, Option<SharedFile>>,
+    staged: SortedMap<OsString, Option<SharedFile>>,
     damage: OnceLock<ItemFailure>,
 }
 
@@ -127,7 +127,7 @@ impl Share {
     }
 
     /// Makes the directories read-only, and records the state of all entries, `count` of which are files and links.
-    fn seal(mut self, count: usize, hashes: &BTreeMap<OsString, ChunkHash>) -> io::Result<Self> {
+    fn seal(mut self, count: usize, hashes: &SortedMap<OsString, ChunkHash>) -> io::Result<Self> {
         let mut intact = 0;
         self.directory.walk(&mut |_, path, metadata| {
             let mut file = None;

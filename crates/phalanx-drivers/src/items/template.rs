@@ -1,9 +1,10 @@
 //! Validates a batch's command template, and expands it for an item.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{Command, Item, ItemFailure, ItemRun, NamedFile, Piece, TreeEntry, Word};
 
 use super::uploads::BatchFiles;
@@ -29,7 +30,7 @@ pub(crate) struct Invocation {
     /// The input files, with their ages.
     pub(crate) inputs: Vec<(NamedFile, u32)>,
     /// The directories below `out/` that the placeholders refer to.
-    pub(crate) directories: BTreeSet<Vec<u8>>,
+    pub(crate) directories: SortedSet<Vec<u8>>,
     /// The name of the collected file that holds the standard output.
     pub(crate) stdout_file: Option<Bytes>,
 }
@@ -58,7 +59,7 @@ impl Template {
         &self,
         uploads: impl Iterator<Item = (&'a [u8], u64)>,
     ) -> Result<(), String> {
-        let (mut paths, mut bytes, bytes_max) = (BTreeSet::new(), 0, self.bytes_max);
+        let (mut paths, mut bytes, bytes_max) = (SortedSet::new(), 0, self.bytes_max);
         for (path, size) in uploads {
             let top = valid(path)?.split(|byte| *byte == b'/').next().unwrap_or_default();
             let is_reserved =

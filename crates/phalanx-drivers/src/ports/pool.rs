@@ -1,6 +1,5 @@
 //! The range of ports that a worker allocates, and the tasks that hold them.
 
-use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::ops::RangeInclusive;
@@ -8,6 +7,7 @@ use std::os::unix::net::UnixDatagram;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::internal::{Admission, Extensions, NO_FREE_PORT};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{JobClass, TaskContext};
@@ -31,11 +31,11 @@ struct State {
     range: RangeInclusive<u16>,
     /// The port at which the next search starts.
     next: u16,
-    tasks: BTreeMap<TaskId, Vec<AllocatedPort>>,
+    tasks: SortedMap<TaskId, Vec<AllocatedPort>>,
     /// The allocated ports, each with its [lock].
-    allocated: BTreeMap<u16, Option<UnixDatagram>>,
+    allocated: SortedMap<u16, Option<UnixDatagram>>,
     /// The freed ports, each with the end of its quarantine.
-    freed: BTreeMap<u16, Instant>,
+    freed: SortedMap<u16, Instant>,
 }
 
 impl Default for PortPool {

@@ -1,10 +1,10 @@
 //! A module's in-memory key-value data, shared by all its versions and guests. It is lost when the worker's
 //! process exits.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 
 /// A module's size-limited key-value store.
 #[derive(Debug, Default)]
@@ -12,7 +12,7 @@ pub(super) struct Data(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
-    values: BTreeMap<Vec<u8>, Bytes>,
+    values: SortedMap<Vec<u8>, Bytes>,
     bytes: usize,
 }
 
@@ -67,6 +67,8 @@ impl Data {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use proptest::prelude::*;
 
     use super::*;

@@ -8,6 +8,8 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
+use phalanx_base::sorted::SharedSort;
+
 use super::catalogue::Defaults;
 use super::class::Announced;
 use super::names::SEPARATOR;
@@ -100,7 +102,7 @@ impl Directory {
                 names.push(file.to_owned());
             }
         }
-        names.sort();
+        names.shared_sort();
         Ok(names)
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedSet;
 use tokio::sync::{mpsc, oneshot};
 use wasmtime::{AsContextMut, Caller, Linker, Memory};
 
@@ -39,9 +40,9 @@ type Host<'a> = Caller<'a, Guest>;
 pub(super) fn link(
     linker: &mut Linker<Guest>,
     grants: &BTreeSet<Grant>,
-) -> wasmtime::Result<BTreeSet<&'static str>> {
+) -> wasmtime::Result<SortedSet<&'static str>> {
     linker.func_wrap(MODULE, "fail", fail)?;
-    let mut names = BTreeSet::from(["fail"]);
+    let mut names = SortedSet::from(["fail"]);
     for grant in grants {
         match grant {
             Grant::Log => {

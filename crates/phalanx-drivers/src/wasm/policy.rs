@@ -1,10 +1,11 @@
 //! The policy for WebAssembly modules: trusted signers, resource limits and host functions. Everything is
 //! denied by default.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 
 use super::class::Announced;
@@ -161,7 +162,7 @@ pub struct WasmPolicy {
     pub(super) directory: Option<PathBuf>,
     pub(super) limits: WasmLimits,
     pub(super) grants: BTreeSet<Grant>,
-    signers: BTreeMap<SignerKey, String>,
+    signers: SortedMap<SignerKey, String>,
 }
 
 impl WasmPolicy {
@@ -172,7 +173,7 @@ impl WasmPolicy {
             directory: None,
             limits: WasmLimits::default(),
             grants: BTreeSet::new(),
-            signers: BTreeMap::new(),
+            signers: SortedMap::new(),
         }
     }
 

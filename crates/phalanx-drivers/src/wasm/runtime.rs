@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedSet;
 use wasmtime::{Config, Engine, Linker, Module};
 
 use super::guest::Guest;
@@ -20,7 +21,7 @@ pub(super) struct WasmRuntime {
     pub(super) ticker: Ticker,
     engine: Engine,
     /// The names of the linked host functions.
-    linked: BTreeSet<&'static str>,
+    linked: SortedSet<&'static str>,
 }
 
 impl WasmRuntime {

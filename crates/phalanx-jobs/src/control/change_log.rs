@@ -1,8 +1,7 @@
 //! A bounded log of the workers whose entries in a listing have changed.
 
-use std::collections::BTreeMap;
-
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 /// The maximum number of workers in one shard's log.
 const WORKERS_MAX: usize = 4_096;
@@ -11,8 +10,8 @@ const WORKERS_MAX: usize = 4_096;
 #[derive(Debug, Default)]
 pub(crate) struct ChangeLog {
     version: u64,
-    by_version: BTreeMap<u64, NodeId>,
-    by_worker: BTreeMap<NodeId, u64>,
+    by_version: SortedMap<u64, NodeId>,
+    by_worker: SortedMap<NodeId, u64>,
     /// The version of the latest change that was dropped from the full log.
     evicted: u64,
 }

@@ -10,6 +10,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedSet};
 
 use super::{BlockReason, Proxy};
 
@@ -73,7 +74,7 @@ impl DrainProgress {
             sum.left += shard.left;
             sum.blocked.extend(shard.blocked);
         }
-        sum.blocked.sort();
+        sum.blocked.shared_sort();
         sum.blocked.truncate(BLOCKED_NAMED_MAX);
         sum
     }
@@ -82,7 +83,7 @@ impl DrainProgress {
 /// The workers whose handover is blocked, as one shard of the control node reports them. Only the first
 /// [`BLOCKED_NAMED_MAX`] are included, ordered by reason.
 #[derive(Debug, Default)]
-pub(super) struct BlockedList(BTreeSet<Blocked>);
+pub(super) struct BlockedList(SortedSet<Blocked>);
 
 impl BlockedList {
     pub(super) fn add(&mut self, blocked: Blocked) {

@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Instant;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Generation, NodeId, TraceParent, planted};
 
 use super::limits::{
@@ -32,7 +33,7 @@ const OPEN_END: u64 = u64::MAX;
 pub(crate) struct BootLogs {
     worker: NodeId,
     generation: Generation,
-    tasks: BTreeMap<TaskId, TaskEventLog>,
+    tasks: SortedMap<TaskId, TaskEventLog>,
     waiting: usize,
     waiting_bytes: usize,
     dispatched: DispatchedBatches,
@@ -48,7 +49,7 @@ pub(crate) struct BootLogs {
     has_warned: bool,
     /// The event handler states of tasks that the previous owner sent in its handover offer, because they are
     /// too large for the worker to store.
-    offered: BTreeMap<TaskId, Bytes>,
+    offered: SortedMap<TaskId, Bytes>,
     /// The tasks whose final log entry has been handled, each with that entry's sequence number. They are
     /// remembered because the worker resends a task's log if the final acknowledgement is lost.
     ended: VecDeque<PendingAck>,
@@ -75,7 +76,7 @@ impl BootLogs {
         Self {
             worker,
             generation,
-            tasks: BTreeMap::new(),
+            tasks: SortedMap::new(),
             waiting: 0,
             waiting_bytes: 0,
             dispatched: DispatchedBatches::default(),
@@ -84,7 +85,7 @@ impl BootLogs {
             states_bytes: 0,
             states_bytes_max: STATES_BYTES_MAX,
             has_warned: false,
-            offered: BTreeMap::new(),
+            offered: SortedMap::new(),
             ended: VecDeque::new(),
             expected: 0,
             closed: 0,
@@ -380,7 +381,7 @@ impl BootLogs {
     pub(crate) fn dispatch_all(&mut self, now: Instant, fx: &mut Effects) {
         let mut tasks: Vec<TaskId> = self.tasks.keys().cloned().collect();
         if planted!("unsorted") {
-            tasks.sort_by_cached_key(shuffled);
+            tasks.shared_sort_by_cached_key(shuffled);
         }
         for task in tasks {
             self.dispatch(now, &task, fx);

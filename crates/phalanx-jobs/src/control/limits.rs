@@ -11,7 +11,7 @@
 //! values, so a typically configured worker stays far below it. Exceeding a limit affects only that worker,
 //! which loses a task state or its link.
 
-use std::collections::BTreeMap;
+use phalanx_base::sorted::SortedMap;
 
 use crate::class::JOB_CLASSES_MAX;
 use crate::events::{EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, LOGS_MAX};
@@ -64,7 +64,7 @@ pub(super) enum LimitExceeded {
 #[derive(Debug, Default)]
 pub(super) struct DispatchedBatches {
     /// The entry count and size in bytes of each batch.
-    batches: BTreeMap<TaskId, (usize, usize)>,
+    batches: SortedMap<TaskId, (usize, usize)>,
     entries: usize,
     bytes: usize,
 }

@@ -9,10 +9,10 @@
 //!
 //! Each shard counts its own losses in [`Losses`], and [`MassFailure`] evaluates the sum.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 
 /// The time window within which lost workers count toward the same mass failure.
 pub const MASS_WINDOW: Duration = Duration::from_secs(30);
@@ -72,7 +72,7 @@ impl LossCounts {
 pub(super) struct Losses {
     hosted: usize,
     missing: usize,
-    recent: BTreeSet<(Instant, NodeId)>,
+    recent: SortedSet<(Instant, NodeId)>,
 }
 
 impl Losses {

@@ -40,11 +40,12 @@ pub use missing::{MISSED_TASKS_MAX, MissedTask, MissedWorker};
 pub use proxy::{Proxy, WorkerLink};
 pub use shard::{Forgotten, ShardCore};
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{Fence, Generation, NodeId, NodeStatus, TraceParent};
 
 use self::change_log::ChangeLog;
@@ -182,7 +183,7 @@ pub struct Handle {
 
 /// The classes whose events this node handles. `None` means all classes.
 #[derive(Debug, Clone, Default)]
-struct HandledClasses(Option<Arc<BTreeSet<ClassId>>>);
+struct HandledClasses(Option<Arc<SortedSet<ClassId>>>);
 
 impl HandledClasses {
     fn has(&self, class: &ClassId) -> bool {

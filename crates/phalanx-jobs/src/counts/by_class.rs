@@ -1,6 +1,6 @@
 //! A bounded map from job class names to metric values.
 
-use std::collections::BTreeMap;
+use phalanx_base::sorted::SortedMap;
 
 /// The maximum number of job classes that get their own metric value. All further classes share one value.
 /// The limit exists because each class adds dozens of time series, which a metrics server keeps for weeks.
@@ -12,7 +12,7 @@ const OTHER: &str = "other";
 /// A metric value for each job class, with stable indexes.
 #[derive(Debug)]
 pub(crate) struct ByClass<T> {
-    indexes: BTreeMap<String, usize>,
+    indexes: SortedMap<String, usize>,
     values: Vec<(String, T)>,
     /// The index of the last lookup, cached because consecutive calls usually have the same class.
     last: usize,
@@ -22,7 +22,7 @@ pub(crate) struct ByClass<T> {
 
 impl<T> Default for ByClass<T> {
     fn default() -> Self {
-        Self { indexes: BTreeMap::new(), values: Vec::new(), last: 0, last_static: None }
+        Self { indexes: SortedMap::new(), values: Vec::new(), last: 0, last_static: None }
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeStatus, Usage};
 
 use super::Durations;
@@ -124,7 +125,7 @@ impl TransferCounts {
 
 /// The run times of one class's tasks, by final state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct TaskDurations(BTreeMap<TaskState, Durations>);
+pub(crate) struct TaskDurations(SortedMap<TaskState, Durations>);
 
 impl Default for TaskDurations {
     fn default() -> Self {

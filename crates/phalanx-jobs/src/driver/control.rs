@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Boot, Generation, NodeId, Role, Spawn, TraceParent};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
@@ -227,7 +228,7 @@ impl ControlService {
             .flatten()
             .map(|(worker, status, hosted)| WorkerInfo { worker, status, hosted })
             .collect();
-        workers.sort_by(|a, b| a.worker.cmp(&b.worker));
+        workers.shared_sort_by(|a, b| a.worker.cmp(&b.worker));
         workers
     }
 

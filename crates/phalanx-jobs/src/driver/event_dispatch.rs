@@ -1,11 +1,11 @@
 //! Runs the control node's event handlers and stores their states between batches.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, Abortable};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, Spawn};
 use tokio::sync::mpsc;
 
@@ -37,10 +37,10 @@ pub(super) struct HandledBatch {
 /// The event handler states of a shard's tasks, stored between batches.
 pub(super) struct HandlerStates {
     handlers: EventHandlers,
-    states: BTreeMap<(NodeId, TaskId), StoredState>,
+    states: SortedMap<(NodeId, TaskId), StoredState>,
     latest_batches: LatestBatches,
     /// The running handlers, by the numbers of their batches.
-    running: BTreeMap<u64, (NodeId, Generation, AbortHandle)>,
+    running: SortedMap<u64, (NodeId, Generation, AbortHandle)>,
     durations: ByClass<Durations>,
     tracer: Option<Arc<dyn Tracer>>,
 }
@@ -49,7 +49,7 @@ pub(super) struct HandlerStates {
 /// handler state, that state is stale, because it belongs to a worker proxy that has since been dropped.
 #[derive(Debug, Default)]
 struct LatestBatches {
-    batches: BTreeMap<(NodeId, TaskId), (Generation, u64)>,
+    batches: SortedMap<(NodeId, TaskId), (Generation, u64)>,
     count: u64,
 }
 
@@ -93,9 +93,9 @@ impl HandlerStates {
         }
         Self {
             handlers,
-            states: BTreeMap::new(),
+            states: SortedMap::new(),
             latest_batches: LatestBatches::default(),
-            running: BTreeMap::new(),
+            running: SortedMap::new(),
             durations,
             tracer,
         }
@@ -182,8 +182,7 @@ impl HandlerStates {
 
     /// Drops the futures of the handlers that run for one boot of a worker. Their batches never count as handled.
     pub(super) fn cancel(&mut self, worker: &NodeId, generation: Generation) {
-        let cancelled =
-            self.running.extract_if(.., |_, (node, boot, _)| node == worker && *boot == generation);
+        let cancelled = self.running.extract_if(|_, (node, boot, _)| node == worker && *boot == generation);
         cancelled.for_each(|(_, (.., handler))| handler.abort());
         self.latest_batches.forget(worker, |boot, _| boot != generation);
     }

@@ -1,10 +1,11 @@
 //! A bounded cache of the exit statuses that workers recently reported. It is needed because this node's
 //! events report a task's end without the exit status text.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use crate::exit_status::TaskEnding;
 use crate::wire::TaskId;
@@ -22,7 +23,7 @@ fn cost(status: &TaskEnding) -> usize {
 /// The exit statuses that one worker has reported.
 #[derive(Default)]
 struct WorkerStatuses {
-    statuses: BTreeMap<TaskId, TaskEnding>,
+    statuses: SortedMap<TaskId, TaskEnding>,
     /// The tasks in insertion order, without duplicates.
     order: VecDeque<TaskId>,
     bytes: usize,
@@ -46,9 +47,9 @@ impl WorkerStatuses {
 
 #[derive(Default)]
 struct Table {
-    workers: BTreeMap<NodeId, WorkerStatuses>,
+    workers: SortedMap<NodeId, WorkerStatuses>,
     /// The workers, ordered by the total size of their entries.
-    sizes: BTreeSet<(usize, NodeId)>,
+    sizes: SortedSet<(usize, NodeId)>,
     bytes: usize,
 }
 

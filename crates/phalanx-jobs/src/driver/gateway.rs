@@ -3,13 +3,13 @@
 //! The client gets the same typed worker and task handles as a control node. The server side is in
 //! `gateway_server`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream as ChunkStream;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, Lane, NodeId, Spawn};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
@@ -191,7 +191,7 @@ struct ClientDriver {
     carrier: Arc<dyn Carrier>,
     inbox: mpsc::Receiver<Input>,
     streams: Streams,
-    waiting: BTreeMap<u64, oneshot::Sender<GatewayOutcome>>,
+    waiting: SortedMap<u64, oneshot::Sender<GatewayOutcome>>,
 }
 
 impl ClientDriver {
@@ -201,7 +201,7 @@ impl ClientDriver {
         // Open the stream now: the server times out waiting for its opening frame, and the first call may
         // come much later.
         streams.open(carrier.id(), Lane::Request);
-        Self { carrier, inbox, streams, waiting: BTreeMap::new() }
+        Self { carrier, inbox, streams, waiting: SortedMap::new() }
     }
 
     async fn run(mut self) {

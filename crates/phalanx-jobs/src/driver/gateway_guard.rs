@@ -1,12 +1,12 @@
 //! Authorization of gateway calls. The application supplies a guard that approves each call and is notified
 //! of its result.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::try_join;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::OnceCell;
 
 use super::control::ControlService;
@@ -146,7 +146,7 @@ impl GatewayGuard for AllowAll {
 /// each of the client's tasks.
 pub(super) struct Authorizer {
     guard: Arc<dyn GatewayGuard>,
-    origins: Mutex<BTreeMap<TaskId, Arc<OnceCell<Arc<TaskOrigin>>>>>,
+    origins: Mutex<SortedMap<TaskId, Arc<OnceCell<Arc<TaskOrigin>>>>>,
 }
 
 impl Authorizer {

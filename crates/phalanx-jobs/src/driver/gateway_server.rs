@@ -4,7 +4,6 @@
 //! The control node makes each call on the client's behalf, with its own call ID and retries, so workers need
 //! to track only control nodes. One async task serves each stream, reading and writing concurrently.
 
-use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::time::sleep;
 
@@ -87,7 +87,7 @@ struct Calls {
     service: ControlService,
     authorizer: Arc<Authorizer>,
     in_flight: FuturesUnordered<BoxFuture<'static, FinishedCall>>,
-    cancels: BTreeMap<u64, AbortHandle>,
+    cancels: SortedMap<u64, AbortHandle>,
     /// The stream's sending half, or `None` while a write is in progress.
     sink: Option<Box<dyn FrameSink>>,
     writing: FuturesUnordered<BoxFuture<'static, Written>>,
@@ -101,7 +101,7 @@ impl Calls {
             service,
             authorizer: Arc::new(authorizer),
             in_flight: FuturesUnordered::new(),
-            cancels: BTreeMap::new(),
+            cancels: SortedMap::new(),
             sink: Some(sink),
             writing: FuturesUnordered::new(),
             waiting: Vec::new(),

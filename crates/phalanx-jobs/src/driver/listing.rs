@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Fence, Generation, Labels, NodeId, NodeStatus, Usage};
 use tokio::sync::oneshot;
 use tokio::time::{Duration, timeout};
@@ -158,7 +159,7 @@ impl ControlService {
 /// Sorts the workers by name and keeps only the newest entry for each.
 fn keep_newest(nodes: &mut Vec<NodeSummary>) {
     // Each control node's list is already sorted, so the stable sort merely merges them.
-    nodes.sort_by(|one, other| {
+    nodes.shared_sort_by(|one, other| {
         let newest_first = || (other.generation, other.fence).cmp(&(one.generation, one.fence));
         one.node.cmp(&other.node).then_with(newest_first)
     });

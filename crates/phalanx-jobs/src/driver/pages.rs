@@ -1,6 +1,7 @@
 //! Pagination of the workers that a node hosts, and of their changes.
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 use postcard::ser_flavors::Size;
 use serde::Serialize;
 
@@ -83,7 +84,7 @@ pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
     let mut more = end.is_some();
     let mut joined: Vec<HostedWorker> = pages.into_iter().flat_map(|page| page.workers).collect();
     // Each page is already sorted, so the stable sort merely merges them.
-    joined.sort_by(|a, b| a.worker.cmp(&b.worker));
+    joined.shared_sort_by(|a, b| a.worker.cmp(&b.worker));
     if let Some(end) = end {
         joined.retain(|hosted| hosted.worker <= end);
     }

@@ -1,7 +1,6 @@
 //! Delays a worker's shutdown until the job supervisors have received the results of its tasks.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -18,7 +17,7 @@ use crate::worker::WorkerCore;
 #[derive(Default)]
 pub(super) struct ShutdownBarrier {
     /// The finished tasks whose results have not been sent yet, keyed by the call that requested the result.
-    pending_replies: BTreeMap<CallId, TaskId>,
+    pending_replies: SortedMap<CallId, TaskId>,
     waiting: Vec<oneshot::Sender<()>>,
 }
 

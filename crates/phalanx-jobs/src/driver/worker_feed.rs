@@ -4,10 +4,11 @@
 //! moves it only together with the changes, so a lost reply loses no change. A node that cannot serve the cursor
 //! sends all of its workers. That is the case if it has restarted, has dropped part of its log, or is too old.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use super::control::ControlService;
 use super::listing::{NodeSummary, summary};
@@ -17,7 +18,7 @@ use crate::wire::{ChangeCursor, Changes, HostedWorker};
 #[derive(Debug, Default)]
 struct Host {
     cursor: ChangeCursor,
-    workers: BTreeMap<NodeId, HostedWorker>,
+    workers: SortedMap<NodeId, HostedWorker>,
 }
 
 impl Host {
@@ -26,7 +27,7 @@ impl Host {
         let (cursor, gone) = changes.map(|Changes { cursor, gone }| (cursor, gone)).unwrap_or_default();
         self.cursor = cursor;
         let gone = gone.unwrap_or_else(|| {
-            let names: BTreeSet<&NodeId> = listed.iter().map(|one| &one.worker).collect();
+            let names: SortedSet<&NodeId> = listed.iter().map(|one| &one.worker).collect();
             self.workers.keys().filter(|name| !names.contains(name)).cloned().collect()
         });
         changed.extend(gone.into_iter().filter(|name| self.workers.remove(name).is_some()));
@@ -51,7 +52,7 @@ pub struct Refreshed {
 /// The workers that [`ControlService::nodes`] would have returned at the last refresh.
 #[derive(Debug, Default)]
 pub struct WorkerFeed {
-    hosts: BTreeMap<NodeId, Host>,
+    hosts: SortedMap<NodeId, Host>,
 }
 
 impl WorkerFeed {

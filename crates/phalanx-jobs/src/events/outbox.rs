@@ -4,9 +4,8 @@
 //! log are evicted and replaced by a gap, so a noisy task loses its own events rather than those of other
 //! tasks.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{TraceParent, planted};
 
 use super::log::{Entry, Log};
@@ -32,7 +31,7 @@ const LOG_ENTRIES_MAX: usize = 65_536;
 /// A worker's buffer of unacknowledged events, with one log per task.
 #[derive(Debug)]
 pub struct Outbox {
-    logs: BTreeMap<TaskId, Log>,
+    logs: SortedMap<TaskId, Log>,
     bytes: usize,
     bytes_max: usize,
     in_flight: usize,
@@ -53,7 +52,7 @@ impl Outbox {
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self {
-            logs: BTreeMap::new(),
+            logs: SortedMap::new(),
             bytes: 0,
             bytes_max,
             in_flight: 0,

@@ -3,11 +3,11 @@
 //! An artifact is one [`Content`]: the bytes of its files, padding, the encoded list of its [`Entry`]s, and the length
 //! of that list as a little-endian `u64`. It has no times or owners, so equal files give an equal hash.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use super::content::{ChunkHash, ChunkStore, Content, INLINE_BYTES_MAX};
@@ -113,7 +113,7 @@ pub fn trailer(entries: &[Entry]) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub struct Tree {
     /// Whether each path is a directory.
-    paths: BTreeMap<String, bool>,
+    paths: SortedMap<String, bool>,
     paths_bytes: usize,
     bytes: u64,
 }

@@ -6,6 +6,7 @@
 
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_base::extensions::Extension;
+use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use super::tree::{TreeEntry, ages, damaged, invalid, read_tree, tree_order, write_tree};
@@ -141,7 +142,7 @@ async fn store_tree(
 ) -> Result<Content, ContentError> {
     let mut entries: Vec<_> =
         files.into_iter().zip(ages).map(|(file, age)| TreeEntry::File(file, age)).collect();
-    entries.sort_unstable_by(|one, other| tree_order(one.path(), other.path()));
+    entries.shared_sort_by(|one, other| tree_order(one.path(), other.path()));
     write_tree(&entries, store).await
 }
 

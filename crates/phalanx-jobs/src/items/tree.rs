@@ -7,6 +7,7 @@ use std::cmp::Ordering;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 
 use super::{ChunkStore, Content, ContentError, ContentWriter, NamedFile};
@@ -75,7 +76,7 @@ pub struct Uploads {
 pub fn ages<T: Ord>(times: impl IntoIterator<Item = T>) -> Vec<u32> {
     let times: Vec<T> = times.into_iter().collect();
     let mut distinct: Vec<&T> = times.iter().collect();
-    distinct.sort_unstable_by(|one, other| other.cmp(one));
+    distinct.shared_sort_by(|one, other| other.cmp(one));
     distinct.dedup();
     times.iter().map(|time| distinct.partition_point(|other| *other > time) as u32).collect()
 }

@@ -1,7 +1,9 @@
 //! The most recently finished tasks, retained for late callers within limits on their number and output size.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
+
+use phalanx_base::sorted::SortedMap;
 
 use super::TaskMetadata;
 use crate::exit_status::TaskEnding;
@@ -55,7 +57,7 @@ impl FinishedTask {
 /// The most recently finished tasks. Each task is added once.
 #[derive(Debug, Default)]
 pub(super) struct EndedTasks {
-    tasks: BTreeMap<TaskId, FinishedTask>,
+    tasks: SortedMap<TaskId, FinishedTask>,
     order: VecDeque<TaskId>,
     output_bytes: usize,
 }

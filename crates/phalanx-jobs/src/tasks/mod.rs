@@ -10,10 +10,10 @@
 mod ended;
 mod endpoints;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 
 use self::ended::{EndedTasks, FinishedTask};
 use self::endpoints::Exposure;
@@ -58,9 +58,9 @@ pub struct Waiting {
 /// lines.
 #[derive(Debug, Default)]
 pub struct TaskTable {
-    running: BTreeMap<TaskId, RunningTask>,
+    running: SortedMap<TaskId, RunningTask>,
     /// The next deadline of each running task that has one, in order. Each task appears at most once.
-    due: BTreeSet<(Instant, TaskId)>,
+    due: SortedSet<(Instant, TaskId)>,
     /// The number of running tasks that outlive the worker's process.
     outliving: usize,
     /// The total number of task starts and ends.
@@ -127,7 +127,7 @@ impl TaskTable {
             usage: None,
             stop_at: None,
             stop_grace: None,
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             commands: Vec::new(),
             watchers: Vec::new(),
         };
@@ -378,7 +378,7 @@ impl TaskTable {
     }
 
     /// Returns the unfinished tasks that run one of `attempts`.
-    pub(crate) fn running_attempts(&self, attempts: &BTreeSet<&Instance>) -> Vec<TaskId> {
+    pub(crate) fn running_attempts(&self, attempts: &SortedSet<&Instance>) -> Vec<TaskId> {
         let runs =
             |task: &RunningTask| task.metadata.instance.as_ref().is_some_and(|own| attempts.contains(own));
         self.running.iter().filter(|(_, running)| runs(running)).map(|(task, _)| task.clone()).collect()
@@ -431,7 +431,7 @@ impl TaskTable {
         let due = self.due.iter().take_while(|(at, _)| *at <= now).map(|(_, task)| task);
         let is_due = |task: &&TaskId| self.running.get(*task).and_then(&time).is_some_and(|at| at <= now);
         let mut tasks: Vec<TaskId> = due.filter(is_due).cloned().collect();
-        tasks.sort_unstable();
+        tasks.shared_sort();
         tasks
     }
 
@@ -690,7 +690,7 @@ struct RunningTask {
     stop_at: Option<Instant>,
     /// The `stop-grace` of the task's job, once the job's supervisor has sent it.
     stop_grace: Option<Duration>,
-    streams: BTreeMap<CommandStream, u64>,
+    streams: SortedMap<CommandStream, u64>,
     commands: Vec<CallId>,
     watchers: Vec<CallId>,
 }

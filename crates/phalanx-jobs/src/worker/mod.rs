@@ -19,10 +19,11 @@ mod status;
 mod traces;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, TraceParent, Usage};
 
 use self::lease::Lease;
@@ -149,23 +150,23 @@ pub struct WorkerCore {
     identity: WorkerIdentity,
     config: Config,
     /// The task limits of the classes whose handlers set their own.
-    class_limits: BTreeMap<Cow<'static, str>, usize>,
+    class_limits: SortedMap<Cow<'static, str>, usize>,
     /// The tags of the start extensions that each class supports.
-    extension_tags: BTreeMap<Cow<'static, str>, Vec<u16>>,
+    extension_tags: SortedMap<Cow<'static, str>, Vec<u16>>,
     /// The extension lists of the accepted tasks that the driver has not started yet.
-    start_extensions: BTreeMap<TaskId, Extensions>,
+    start_extensions: SortedMap<TaskId, Extensions>,
     status: NodeStatus,
     arbiter: Arbiter,
-    sessions: BTreeMap<LinkNumber, Session>,
+    sessions: SortedMap<LinkNumber, Session>,
     /// The most recent ownership claim that the worker refused on each session. If the worker loses its
     /// current owner, it immediately grants the stored claim that has the newest roster version.
-    refused_claims: BTreeMap<LinkNumber, Attach>,
+    refused_claims: SortedMap<LinkNumber, Attach>,
     /// The links to control nodes that have redirected the worker to another owner.
-    redirected_by: BTreeSet<LinkNumber>,
+    redirected_by: SortedSet<LinkNumber>,
     /// The open links that a later link to the same process has replaced.
-    replaced: BTreeSet<LinkNumber>,
+    replaced: SortedSet<LinkNumber>,
     /// The number of transfers in progress on each link.
-    transfers: BTreeMap<LinkNumber, usize>,
+    transfers: SortedMap<LinkNumber, usize>,
     begun: BegunTable,
     running: CallMap<RunningCall>,
     /// The earliest deadline of the running calls.
@@ -174,7 +175,7 @@ pub struct WorkerCore {
     accounts: Accounts,
     instances: InstanceTable,
     /// The tasks that are waiting for an earlier attempt to end.
-    pending_starts: BTreeMap<TaskId, PendingStart>,
+    pending_starts: SortedMap<TaskId, PendingStart>,
     outbox: Outbox,
     traces: Traces,
     /// Whether events can be sent to the worker's current owner. This is set when the owner's first heartbeat
@@ -217,23 +218,23 @@ impl WorkerCore {
         Self {
             identity,
             config,
-            class_limits: BTreeMap::new(),
-            extension_tags: BTreeMap::new(),
-            start_extensions: BTreeMap::new(),
+            class_limits: SortedMap::new(),
+            extension_tags: SortedMap::new(),
+            start_extensions: SortedMap::new(),
             status: NodeStatus::Ready,
             arbiter: Arbiter::default(),
-            sessions: BTreeMap::new(),
-            refused_claims: BTreeMap::new(),
-            redirected_by: BTreeSet::new(),
-            replaced: BTreeSet::new(),
-            transfers: BTreeMap::new(),
+            sessions: SortedMap::new(),
+            refused_claims: SortedMap::new(),
+            redirected_by: SortedSet::new(),
+            replaced: SortedSet::new(),
+            transfers: SortedMap::new(),
             begun: BegunTable::default(),
             running: CallMap::default(),
             earliest: EarliestDeadline::default(),
             tasks: TaskTable::default(),
             accounts: Accounts::default(),
             instances: InstanceTable::default(),
-            pending_starts: BTreeMap::new(),
+            pending_starts: SortedMap::new(),
             outbox,
             traces: Traces::default(),
             may_send_events: false,

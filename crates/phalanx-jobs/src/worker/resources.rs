@@ -1,10 +1,10 @@
 //! How a worker reserves resources for its tasks, and counts batch items as tasks.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::Resources;
+use phalanx_base::sorted::SortedMap;
 
 use super::WorkerCore;
 use crate::admission::Admission;
@@ -35,7 +35,7 @@ fn is_same_instance(one: &Instance, other: Option<&Instance>) -> bool {
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     pub(super) ledger: Ledger,
-    reservations: BTreeMap<TaskId, (Reservation, Option<Instance>)>,
+    reservations: SortedMap<TaskId, (Reservation, Option<Instance>)>,
     retained: Vec<Retained>,
     admissions: Vec<(ClassId, Arc<dyn Admission>)>,
     hold_until: Option<Instant>,

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Labels, NodeStatus};
 
 use super::{WorkerCore, WorkerEvent};
@@ -209,7 +210,7 @@ impl WorkerCore {
         let stopping = count(running.iter().filter(|(ends_in, _)| ends_in.is_some()).count());
         let tasks = count(running.len() + self.accounts.items());
         // A task that was not asked to stop may run forever, so it sorts first.
-        running.sort_by_key(|(ends_in, _)| Reverse(ends_in.unwrap_or(Duration::MAX)));
+        running.shared_sort_by_key(|(ends_in, _)| Reverse(ends_in.unwrap_or(Duration::MAX)));
         let named = running.into_iter().take(STOPPING_NAMED_MAX).filter_map(|(ends_in, task)| {
             let class = self.tasks.class(&task)?.clone();
             let ends_in_ms = ends_in.map(|time| u64::try_from(time.as_millis()).unwrap_or(u64::MAX));

@@ -7,6 +7,7 @@ mod dissemination;
 
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Address, AddressList, Boot, NodeId, Role, RosterView};
 
 use crate::config::{Config, ConfigError};
@@ -518,7 +519,7 @@ impl Membership {
     #[must_use]
     pub fn snapshot(&self) -> RosterSnapshot {
         let mut records: Vec<Record> = self.roster.records().cloned().collect();
-        records.sort_unstable_by(|a, b| a.boot.node.cmp(&b.boot.node));
+        records.shared_sort_by(|a, b| a.boot.node.cmp(&b.boot.node));
         RosterSnapshot::new(records)
     }
 

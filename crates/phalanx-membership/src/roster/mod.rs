@@ -10,8 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{AddressList, NodeId, RosterView};
 
 use crate::limits::ROSTER_NODES_MAX;
@@ -39,14 +38,14 @@ pub(crate) enum Merge {
 pub(crate) struct Roster {
     own: Record,
     /// The records of all other nodes.
-    others: BTreeMap<NodeId, Record>,
+    others: SortedMap<NodeId, Record>,
 }
 
 impl Roster {
     /// Creates a roster from the `stored` records. `own` is the local node's record. Its version is raised
     /// above that of any stored record for the same node.
     pub(crate) fn new(own: Record, stored: impl IntoIterator<Item = Record>) -> Self {
-        let mut roster = Self { own, others: BTreeMap::new() };
+        let mut roster = Self { own, others: SortedMap::new() };
         for record in stored {
             roster.merge(record);
         }

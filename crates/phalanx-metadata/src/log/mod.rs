@@ -6,9 +6,10 @@
 //! so it resyncs the whole log. It keeps its old records until the resync is complete, so that none is
 //! missing in the meantime.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use phalanx_base::Boot;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use crate::Key;
 use crate::config::Limits;
@@ -29,13 +30,13 @@ pub(crate) struct Log {
     complete: u64,
     watermark: u64,
     records: BTreeMap<Key, (u64, Record)>,
-    by_version: BTreeMap<u64, Key>,
+    by_version: SortedMap<u64, Key>,
     /// The versions of the records that hold no value: tombstones, and vacant records. A vacant record
     /// replaces one that lost a conflict long ago.
-    dead: BTreeSet<u64>,
+    dead: SortedSet<u64>,
     /// During a resync, the version numbers of the old records that the peer's deltas did not contain. Those
     /// records are deleted when the resync completes.
-    stale: BTreeSet<u64>,
+    stale: SortedSet<u64>,
     bytes: usize,
 }
 

@@ -124,7 +124,7 @@ proptest! {
     fn replicas_converge_to_the_origin(steps in prop::collection::vec(step(), 0..120)) {
         let mut world = World { logs: std::iter::repeat_with(Log::default).take(REPLICAS + 1).collect(), delayed: vec![] };
         // A complete replica shows the records that the origin had at that version.
-        let mut seen: BTreeMap<u64, Vec<(Key, Record)>> = BTreeMap::new();
+        let mut seen: SortedMap<u64, Vec<(Key, Record)>> = SortedMap::new();
         let living = |log: &Log| -> Vec<(Key, Record)> {
             let living = log.records().filter(|(_, record)| !record.is_dead());
             living.map(|(key, record)| (key.clone(), record.clone())).collect()

@@ -4,9 +4,9 @@
 //! departed nodes: digests are compared with a random peer once per second, and with any peer whose messages
 //! reveal a gap.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId};
 
 use super::{Metadata, Transmit};
@@ -184,7 +184,7 @@ impl Metadata {
     /// Builds the response to a peer's digest: the deltas that the peer lacks, as far as they fit into one
     /// message.
     fn answer(&self, request: &Digest) -> Body {
-        let theirs: BTreeMap<&Boot, (u64, u64)> =
+        let theirs: SortedMap<&Boot, (u64, u64)> =
             request.positions.iter().map(|at| (&at.origin, (at.known, at.known + at.ahead))).collect();
         let (mut deltas, mut more, mut budget) = (Vec::new(), false, PAYLOAD_BYTES_MAX);
         for (origin, log) in self.replica.logs() {

@@ -2,9 +2,9 @@
 //! compaction.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, planted};
 
 use super::Metadata;
@@ -106,7 +106,7 @@ impl Metadata {
         }
         match self.recovery.decide(self.now, self.unix_ms, alone, has_synced_all) {
             Decision::Wait => {}
-            Decision::Discard => self.replica.set_restored(BTreeMap::new()),
+            Decision::Discard => self.replica.set_restored(SortedMap::new()),
             Decision::Rewrite { all } => self.rewrite_restored(all),
         }
         if std::mem::replace(&mut self.had_unconfirmed, self.replica.has_unconfirmed())
@@ -127,7 +127,7 @@ impl Metadata {
         // node's log, and an operator may yet set the clock.
         let is_certain = self.origins.is_alone() || self.is_time_confirmed();
         let is_in_future = |record: &Record| !is_certain && self.is_ahead(record.timestamp.unix_ms);
-        let (mut written, mut waiting) = (Vec::new(), BTreeMap::new());
+        let (mut written, mut waiting) = (Vec::new(), SortedMap::new());
         for (key, record) in self.replica.restored() {
             if !self.replica.is_unconfirmed(key) || !self.is_worth_keeping(key, record) {
                 continue;
@@ -246,7 +246,7 @@ impl Metadata {
     /// Withdraws the records in this node's log that another node's log has overridden for a long time. Each
     /// is replaced with a vacant record, a placeholder that never wins a conflict.
     fn vacate(&mut self) {
-        let mut losing = BTreeMap::new();
+        let mut losing = SortedMap::new();
         for (key, record) in self.replica.own_log().records() {
             let lost = self.replica.winner(key).is_some_and(|(origin, _)| {
                 *origin != self.boot && self.origins.retention(self.now, origin) == Retention::Present
@@ -258,7 +258,7 @@ impl Metadata {
         }
         let now = self.now;
         let old: Vec<Key> =
-            losing.extract_if(.., |_, since| now >= *since + VACATE_AFTER).map(|(key, _)| key).collect();
+            losing.extract_if(|_, since| now >= *since + VACATE_AFTER).map(|(key, _)| key).collect();
         self.losing = losing;
         for key in old {
             let timestamp = Stamp { unix_ms: self.unix_ms, counter: 0, writer: self.boot.node.clone() };

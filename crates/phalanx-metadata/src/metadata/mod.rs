@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId, planted};
 
 use crate::changes::MetadataEvent;
@@ -129,7 +130,7 @@ pub struct Metadata {
     random: Random,
     /// The keys whose record in this node's log is overridden by a record in another node's log, each with
     /// the time since when it has been overridden.
-    losing: BTreeMap<Key, Instant>,
+    losing: SortedMap<Key, Instant>,
     /// The version up to which this node's own metadata log should be pushed to all peers.
     push_target: u64,
     flush_at: Option<Instant>,
@@ -177,7 +178,7 @@ impl Metadata {
             had_unconfirmed: false,
             is_announce_due: false,
             random,
-            losing: BTreeMap::new(),
+            losing: SortedMap::new(),
             push_target: 0,
             flush_at: None,
             exchange_at: now + phase,
@@ -308,7 +309,7 @@ impl Metadata {
         // Keep the records of undeclared tables, which a later version of the application may read.
         let undeclared = self.replica.restored().iter();
         let undeclared = undeclared.filter(|(key, _)| self.replica.rule(key.table()).is_none());
-        let records: BTreeMap<_, _> = winners.chain(undeclared).collect();
+        let records: SortedMap<_, _> = winners.chain(undeclared).collect();
         let coverage = self.recovery.coverage(self.now, self.time(unix_ms));
         recovery::encode(&self.boot.node, coverage, records.into_iter())
     }

@@ -1,7 +1,9 @@
 //! Duplicate detection for incoming messages, which the server resends if it has not seen their
 //! acknowledgement.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
+
+use phalanx_base::sorted::SortedSet;
 
 #[derive(Debug)]
 pub(super) struct Arrivals {
@@ -12,12 +14,12 @@ pub(super) struct Arrivals {
     /// How many of the packet IDs in `recent` arrived before the current connection.
     earlier: usize,
     /// The QoS 2 packet IDs for which no PUBREL has arrived yet.
-    unreleased: BTreeSet<u16>,
+    unreleased: SortedSet<u16>,
 }
 
 impl Arrivals {
     pub(super) fn new(window: u16) -> Self {
-        Self { recent: VecDeque::new(), recent_max: window.into(), earlier: 0, unreleased: BTreeSet::new() }
+        Self { recent: VecDeque::new(), recent_max: window.into(), earlier: 0, unreleased: SortedSet::new() }
     }
 
     /// Records the start of a new connection. The server begins each connection by resending the messages

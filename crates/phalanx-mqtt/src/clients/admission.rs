@@ -1,11 +1,11 @@
 //! Handling of CONNECT: accepts or refuses a client and resumes its session.
 
-use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
 use super::client::{Client, Connection};
@@ -325,8 +325,8 @@ impl Clients {
             last_received_at: now.at,
             window: usize::from(connect.receive_maximum.min(self.settings.window)),
             packet_bytes_max: connect.maximum_packet_size.map_or(usize::MAX, |bytes| bytes as usize),
-            aliases: BTreeMap::new(),
-            outbound_aliases: BTreeMap::new(),
+            aliases: SortedMap::new(),
+            outbound_aliases: SortedMap::new(),
             outbound_aliases_max: connect.topic_alias_maximum.min(TOPIC_ALIASES_MAX),
             receiving: 0,
             acks: Replies::default(),

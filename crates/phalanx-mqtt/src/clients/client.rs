@@ -1,12 +1,13 @@
 //! The state of one client: its session, and its connection if it has one.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Filter, Receipt, SubscriberId, TopicName};
 
 use super::ConnectionId;
@@ -74,9 +75,9 @@ pub(super) struct Connection {
     pub(super) window: usize,
     pub(super) packet_bytes_max: usize,
     /// The Topic Aliases that the client has defined.
-    pub(super) aliases: BTreeMap<u16, TopicName>,
+    pub(super) aliases: SortedMap<u16, TopicName>,
     /// The Topic Aliases that the server has defined, at most `outbound_aliases_max`.
-    pub(super) outbound_aliases: BTreeMap<TopicName, u16>,
+    pub(super) outbound_aliases: SortedMap<TopicName, u16>,
     pub(super) outbound_aliases_max: u16,
     /// The number of QoS 1 and 2 messages in flight from the client.
     pub(super) receiving: u16,
@@ -131,9 +132,9 @@ pub(super) struct Client {
     /// The share group state, once the client has a shared subscription.
     pub(super) sharing: Option<Box<ShareState>>,
     /// The cursors of the subscriptions that still have retained messages to send.
-    pub(super) retained: BTreeMap<Filter, Cursor>,
+    pub(super) retained: SortedMap<Filter, Cursor>,
     /// The QoS 2 messages that the client has published and not yet released with a PUBREL, by packet ID.
-    pub(super) received: BTreeMap<u16, Received>,
+    pub(super) received: SortedMap<u16, Received>,
     /// When the client last connected, in milliseconds since the Unix epoch.
     pub(super) since_unix_ms: u64,
     /// The recent consecutive takeovers of this session. In a takeover, a new connection with the same client
@@ -176,8 +177,8 @@ impl Client {
             mailbox: Mailbox::default(),
             window: Window::default(),
             sharing: None,
-            retained: BTreeMap::new(),
-            received: BTreeMap::new(),
+            retained: SortedMap::new(),
+            received: SortedMap::new(),
             since_unix_ms: 0,
             takeover_streak: None,
             durable: None,

@@ -1,10 +1,10 @@
 //! Delivery of retained messages that are replicated to this node just after a client has subscribed.
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_topics::{Delivery, Exchange, Message, Now, TopicName};
 
 use super::Clients;
@@ -21,12 +21,12 @@ const SEEN_MAX: usize = 1_000;
 pub(super) struct SeenRetained {
     until: Instant,
     /// The topics whose retained message the client already has.
-    topics: BTreeSet<TopicName>,
+    topics: SortedSet<TopicName>,
 }
 
 impl SeenRetained {
     pub(super) fn new(now: Now) -> Self {
-        Self { until: now.at + LATE_MAX, topics: BTreeSet::new() }
+        Self { until: now.at + LATE_MAX, topics: SortedSet::new() }
     }
 
     pub(super) fn until(&self) -> Instant {

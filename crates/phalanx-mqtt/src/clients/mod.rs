@@ -25,13 +25,14 @@ mod teardown;
 mod wills;
 mod window;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_topics::{Delivery, Exchange, Now, Qos, Receipt, SubscriberId};
 
 use self::client::Access;
@@ -99,7 +100,7 @@ pub struct Clients {
     /// other nodes. This is when the last of those periods ends.
     late_retained_until: Option<Instant>,
     closing: VecDeque<Output>,
-    timers: BTreeSet<(Instant, SubscriberId)>,
+    timers: SortedSet<(Instant, SubscriberId)>,
     waiting: Waiters,
     /// The share group members whose capacity may have changed.
     members: Vec<SubscriberId>,
@@ -142,7 +143,7 @@ impl Clients {
             resume_scan_at: None,
             late_retained_until: None,
             closing: VecDeque::new(),
-            timers: BTreeSet::new(),
+            timers: SortedSet::new(),
             waiting: Waiters::default(),
             members: Vec::new(),
             denied_members: Vec::new(),

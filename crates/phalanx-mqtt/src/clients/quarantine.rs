@@ -5,9 +5,10 @@
 //! from any peer. The end of the stream follows them at once. The node therefore waits briefly, and handles
 //! the packets only if the connection stays open. A false alarm, such as a slow election, disconnects no client.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Now};
 
 use super::client::Connection;
@@ -60,7 +61,7 @@ pub(super) struct Quarantine {
     /// The lease reveals a shorter cut than the membership does, but not every node has one.
     lease: Outage,
     majority: Outage,
-    held: BTreeMap<ConnectionId, Vec<Packet>>,
+    held: SortedMap<ConnectionId, Vec<Packet>>,
     held_bytes: usize,
     deadlines: VecDeque<(Instant, ConnectionId)>,
 }

@@ -1,9 +1,10 @@
 //! Rate-limited reports of refused clients, refused packets and dropped messages, for the node's log.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::Now;
 
 use super::Clients;
@@ -58,7 +59,7 @@ struct Period {
 
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
-    periods: BTreeMap<&'static str, Period>,
+    periods: SortedMap<&'static str, Period>,
     /// The earliest end of a period that has unreported occurrences.
     due: Option<Instant>,
     reports: VecDeque<Refusal>,

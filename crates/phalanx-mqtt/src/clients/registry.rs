@@ -2,10 +2,11 @@
 
 #![expect(clippy::disallowed_types, reason = "nothing iterates over the connections")]
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::SubscriberId;
 
 use super::ConnectionId;
@@ -23,7 +24,7 @@ struct Slot {
 pub(super) struct Registry {
     slots: Vec<Slot>,
     free: Vec<u32>,
-    by_id: BTreeMap<Arc<str>, SubscriberId>,
+    by_id: SortedMap<Arc<str>, SubscriberId>,
     by_connection: HashMap<ConnectionId, SubscriberId, BuildHasherDefault<NumberHasher>>,
 }
 

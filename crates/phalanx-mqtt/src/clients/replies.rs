@@ -1,8 +1,9 @@
 //! Acknowledgements that are delayed until other nodes have the message or subscription.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Receipt, SubscriberId};
 
 use super::ConnectionId;
@@ -87,7 +88,7 @@ pub(super) struct Waiter {
 /// The pending acknowledgements of all clients, indexed by receipt.
 #[derive(Debug, Default)]
 pub(super) struct Waiters {
-    waiters: BTreeMap<(Receipt, u64), Waiter>,
+    waiters: SortedMap<(Receipt, u64), Waiter>,
     deadlines: VecDeque<(Instant, (Receipt, u64))>,
     /// The pending acknowledgements that are past their deadline. They get a grace period, because the other
     /// nodes' confirmations may have arrived but not been processed yet.

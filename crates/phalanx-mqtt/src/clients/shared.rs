@@ -1,9 +1,10 @@
 //! A client's side of shared subscriptions: the messages assigned to it and its capacity for more.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::BytesMut;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{Exchange, Filter, Message, Now, Qos, Shared, SubscriberId};
 
 use super::client::{Access, Client};
@@ -16,7 +17,7 @@ pub(super) struct ShareState {
     /// The assigned messages that have not been sent yet.
     queue: VecDeque<Shared>,
     /// The shared subscription through which each unacknowledged message was delivered, by packet ID.
-    sent: BTreeMap<u16, Filter>,
+    sent: SortedMap<u16, Filter>,
     /// Whether the client is queued in `Clients::members`, because its capacity for share group messages may
     /// have changed and has yet to be reported.
     is_dirty: bool,
@@ -24,7 +25,7 @@ pub(super) struct ShareState {
     version: Option<u64>,
     /// The shared subscriptions for which the access rules no longer let the client read every matching
     /// topic.
-    denied: BTreeSet<Filter>,
+    denied: SortedSet<Filter>,
 }
 
 impl Clients {

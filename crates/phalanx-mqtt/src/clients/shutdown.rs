@@ -1,10 +1,11 @@
 //! Graceful shutdown. Connections are closed in batches so that the clients do not all reconnect to other
 //! nodes at once. Those nodes take over the persistent sessions.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
 use super::Clients;
@@ -88,7 +89,7 @@ impl Clients {
 
     /// Asks the backup nodes of these clients to take over their sessions.
     fn hand_over_sessions(&mut self, batch: &[SubscriberId]) {
-        let mut by_backup = BTreeMap::<NodeId, Vec<String>>::new();
+        let mut by_backup = SortedMap::<NodeId, Vec<String>>::new();
         let clients = batch.iter().filter_map(|subscriber| self.registry.get(*subscriber));
         for client in clients.filter(|client| client.outbound.is_none()) {
             if let Some(backup) = self.migrations.backup_for(&client.id) {

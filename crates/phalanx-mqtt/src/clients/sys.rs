@@ -1,11 +1,11 @@
 //! The `$SYS/broker` topics. They describe this node, go only to its own clients, and are computed only while
 //! a connected client subscribes to them.
 
-use std::collections::BTreeSet;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedSet;
 use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, TopicName};
 
 use super::Clients;
@@ -22,7 +22,7 @@ pub(super) struct Sys {
     started_at: Option<Instant>,
     update_at: Option<Instant>,
     /// The new subscribers, which are sent the current values as retained messages at `greet_at`.
-    new: BTreeSet<SubscriberId>,
+    new: SortedSet<SubscriberId>,
     greet_at: Option<Instant>,
 }
 
@@ -67,7 +67,7 @@ impl Clients {
     }
 
     /// Sends the current values to the `new` subscribers, or else to all. Returns whether there were any.
-    fn send_sys(&mut self, now: Now, exchange: &Exchange, new: Option<&BTreeSet<SubscriberId>>) -> bool {
+    fn send_sys(&mut self, now: Now, exchange: &Exchange, new: Option<&SortedSet<SubscriberId>>) -> bool {
         let (mut deliveries, mut has_subscribers) = (Vec::new(), false);
         for (name, value) in self.sys_values(now, exchange) {
             let topic = TopicName::new(&format!("$SYS/broker/{name}")).expect("the names are valid topics");

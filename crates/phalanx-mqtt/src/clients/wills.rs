@@ -9,11 +9,12 @@
 //! Subscribers can receive a will last although it has not replaced the retained message: from the log, or
 //! from a node that returns after a partition. The client's node then repeats the retained message.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use phalanx_base::Boot;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{
     Displaced, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, SubscriberId, TopicName, WillTag,
 };
@@ -31,10 +32,10 @@ const RETURN_DELAY: Duration = Duration::from_secs(3);
 pub(super) struct Wills {
     /// The connected clients that have a retained will, by the hash of their client ID. The value is whether
     /// the client has published a retained message on the will's topic since it connected.
-    connected: BTreeMap<u64, (SubscriberId, bool)>,
+    connected: SortedMap<u64, (SubscriberId, bool)>,
     /// The wills that are not yet delivered or logged, each with the hash of its client ID, and the reverse.
-    unsettled: BTreeMap<Receipt, u64>,
-    receipts: BTreeMap<u64, Receipt>,
+    unsettled: SortedMap<Receipt, u64>,
+    receipts: SortedMap<u64, Receipt>,
     /// The replies to claims that wait for a will, in the order of their deadlines.
     delayed: VecDeque<(Instant, Receipt, (u64, Bytes))>,
     /// The nodes that have become reachable again, each with the time at which to look for its wills.

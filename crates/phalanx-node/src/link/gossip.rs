@@ -1,10 +1,10 @@
 //! Carries membership messages over the links between control nodes: datagrams directly, and state syncs on a
 //! stream.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Lane, NodeId};
 use phalanx_jobs::wire::{Frame, Kind, Opening};
 use phalanx_jobs::{Carrier, LinkNumber, Stream};
@@ -32,7 +32,7 @@ pub(crate) struct Gossip(Arc<Inner>);
 
 struct Inner {
     /// The current link to each other control node.
-    peers: Mutex<BTreeMap<NodeId, Peer>>,
+    peers: Mutex<SortedMap<NodeId, Peer>>,
     incoming: mpsc::Sender<Incoming>,
     inbox: AsyncMutex<mpsc::Receiver<Incoming>>,
 }
@@ -43,7 +43,7 @@ impl Gossip {
         Self(Arc::new(Inner { peers: Mutex::default(), incoming, inbox: AsyncMutex::new(inbox) }))
     }
 
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeId, Peer>> {
+    fn peers(&self) -> MutexGuard<'_, SortedMap<NodeId, Peer>> {
         self.0.peers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -4,10 +4,10 @@
 //! as news with a reserved name, which older versions show as an ordinary event. The control nodes and the
 //! nodes with that name show a notice while the conflict lasts.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::Spawn as _;
 use tokio::time::{Instant, sleep_until};
@@ -49,7 +49,7 @@ struct Inner {
 
 #[derive(Default)]
 struct State {
-    names: BTreeMap<NodeId, Conflict>,
+    names: SortedMap<NodeId, Conflict>,
     /// Whether the task that expires conflicts is running. One task handles all conflicts, so that a clone
     /// that keeps dialling cannot start an unbounded number of tasks.
     is_expiry_running: bool,

@@ -1,7 +1,6 @@
 //! Collects the metrics that every node has: its machine, its tasks and its links.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Role, TransportKind, Usage};
 use phalanx_jobs::{Spawn, TaskState};
 
@@ -66,7 +65,7 @@ pub(super) fn collect_worker(families: &mut Families) {
 
 /// Adds the metrics of the node's links and discovery.
 pub(super) fn collect_links(families: &mut Families, node: &Node, discovery: &DiscoveryView) {
-    let mut links: BTreeMap<(TransportKind, Role), u64> = BTreeMap::new();
+    let mut links: SortedMap<(TransportKind, Role), u64> = SortedMap::new();
     for transport in TransportKind::ALL {
         links.extend([Role::Control, Role::Worker].map(|role| ((transport, role), 0)));
     }
@@ -95,7 +94,7 @@ pub(super) fn collect_links(families: &mut Families, node: &Node, discovery: &Di
         }
     }
     // Several strategies may have the same name, so their results are merged.
-    let mut strategies: BTreeMap<&str, (u64, bool)> = BTreeMap::new();
+    let mut strategies: SortedMap<&str, (u64, bool)> = SortedMap::new();
     for strategy in &discovery.strategies {
         let (found, has_failed) = strategies.entry(strategy.name).or_default();
         *found += strategy.found as u64;

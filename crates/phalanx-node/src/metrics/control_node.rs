@@ -1,8 +1,7 @@
 //! Collects the kernel's metrics that only control nodes have: calls, workers, membership, metadata and
 //! the cluster state.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{NodeId, NodeStatus, Role};
 use phalanx_consensus::internal::Obstacle;
 use phalanx_consensus::{StateMode, StateStatus};
@@ -87,7 +86,7 @@ pub(super) fn collect_state(families: &mut Families, status: &StateStatus, me: &
     families.count(names::STATE_VOTERS, &[], voters.clone().count() as u64);
     // A node that has lost its replica can be a member twice, but a label value may occur only once.
     let unreachable = status.unreachable_voters();
-    for voter in voters.map(|voter| &voter.node).collect::<BTreeSet<_>>() {
+    for voter in voters.map(|voter| &voter.node).collect::<SortedSet<_>>() {
         families.count(names::STATE_VOTER_UNREACHABLE, &[voter.as_str()], unreachable.contains(voter).into());
     }
     families.count(names::STATE_BYTES, &[], status.bytes);

@@ -1,9 +1,9 @@
 //! The data model of metrics: families of series, each series identified by its label values.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{Durations, WorkerCounts};
 use serde::{Deserialize, Serialize};
 
@@ -122,7 +122,7 @@ macro_rules! metric_definitions {
 /// A node's metric families while they are being collected. Every family exists from the start, even before
 /// it has values.
 pub struct Families {
-    by_name: BTreeMap<&'static str, MetricFamily>,
+    by_name: SortedMap<&'static str, MetricFamily>,
     /// The counters of the node's local worker, which are read once for all services.
     pub worker: Arc<WorkerCounts>,
 }

@@ -3,10 +3,11 @@
 //! One warning covers all addresses, after a delay that lets transient failures pass. It is repeated only for
 //! a new reason or after a long time. The node's notice always has the current reasons.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, Role};
 use phalanx_transport::DialError;
 use tokio::time::Instant;
@@ -48,7 +49,7 @@ pub(crate) struct Reasons {
 struct WarningThrottle {
     since: Option<Instant>,
     warned_at: Option<Instant>,
-    warned: BTreeSet<(String, String)>,
+    warned: SortedSet<(String, String)>,
 }
 
 impl WarningThrottle {
@@ -164,13 +165,13 @@ pub(crate) struct Dials(Arc<Mutex<DialResults>>);
 
 #[derive(Default)]
 struct DialResults {
-    failures: BTreeMap<DialTarget, Option<String>>,
+    failures: SortedMap<DialTarget, Option<String>>,
     /// The node that last responded at each target.
-    nodes: BTreeMap<DialTarget, NodeId>,
+    nodes: SortedMap<DialTarget, NodeId>,
 }
 
 /// Inserts a value for a target, unless the target is new and the map is full.
-fn insert_bounded<T>(targets: &mut BTreeMap<DialTarget, T>, target: DialTarget, value: T) {
+fn insert_bounded<T>(targets: &mut SortedMap<DialTarget, T>, target: DialTarget, value: T) {
     if targets.len() < TARGETS_MAX || targets.contains_key(&target) {
         targets.insert(target, value);
     }
@@ -198,7 +199,7 @@ impl Dials {
     pub(crate) fn sockets(&self, known: &[DialTarget]) -> Vec<SocketView> {
         let dials = self.lock();
         let tried = dials.failures.keys().chain(dials.nodes.keys());
-        let targets: BTreeSet<DialTarget> = known.iter().take(TARGETS_MAX).chain(tried).copied().collect();
+        let targets: SortedSet<DialTarget> = known.iter().take(TARGETS_MAX).chain(tried).copied().collect();
         let view = |target: DialTarget| SocketView {
             socket: target.socket,
             node: dials.nodes.get(&target).cloned(),

@@ -1,10 +1,10 @@
 //! A control node's side of `follower`: judges the anchors of its peers, and has other control nodes judge its own.
 //! A verdict depends only on local knowledge, so it never waits for consensus.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{AddressList, Generation, NodeId, Role, RosterState, Spawn};
 use phalanx_consensus::internal::{Anchor, Verdict};
 use phalanx_jobs::Stream;
@@ -37,9 +37,9 @@ const REFUSALS_MAX: usize = 1_024;
 pub(crate) struct Judge {
     controls: watch::Sender<AddressList>,
     /// The workers that refuse this node, each with its anchor and the time of its last refusal.
-    refusals: watch::Sender<BTreeMap<NodeId, (Option<Anchor>, Instant)>>,
+    refusals: watch::Sender<SortedMap<NodeId, (Option<Anchor>, Instant)>>,
     /// The control nodes that lack this node's anchor. The ring passes them over.
-    pub(crate) foreign: watch::Sender<BTreeMap<NodeId, Generation>>,
+    pub(crate) foreign: watch::Sender<SortedMap<NodeId, Generation>>,
 }
 
 /// Closes a link whose stream of reports has ended. A peer that stops gracefully ends its streams before its links,
@@ -88,7 +88,7 @@ impl Node {
             let is_gone = entry.state == RosterState::Gone;
             ranked.extend(entry.addresses.iter().enumerate().map(|(at, address)| ((is_gone, at), address)));
         }
-        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.shared_sort_by_key(|(rank, _)| *rank);
         let first = ranked.into_iter().take(AddressList::LENGTH_MAX).map(|(_, address)| address.clone());
         let controls = AddressList::new(first).unwrap_or_default();
         self.control().judge.controls.send_if_modified(|old| std::mem::replace(old, controls) != *old);

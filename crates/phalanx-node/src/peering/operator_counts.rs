@@ -1,8 +1,9 @@
 //! Counters of operators' connections and actions, which the application's operator server updates.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use phalanx_base::sorted::SortedMap;
 
 /// The operator actions whose counters are exported as zero before they first occur. A metrics scraper would
 /// otherwise miss their first increase.
@@ -13,10 +14,10 @@ const ACTIONS: &[&str] =
 #[derive(Debug)]
 pub struct OperatorCounts {
     connected: AtomicU64,
-    actions: Mutex<BTreeMap<(&'static str, &'static str), u64>>,
+    actions: Mutex<SortedMap<(&'static str, &'static str), u64>>,
     audit_errors: AtomicU64,
     is_audit_failing: AtomicBool,
-    certificate_expiries: Mutex<BTreeMap<&'static str, u64>>,
+    certificate_expiries: Mutex<SortedMap<&'static str, u64>>,
 }
 
 impl Default for OperatorCounts {
@@ -73,7 +74,7 @@ impl OperatorCounts {
             .insert(listener, unix_seconds);
     }
 
-    pub(crate) fn certificate_expiries(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn certificate_expiries(&self) -> SortedMap<&'static str, u64> {
         self.certificate_expiries.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -86,7 +87,7 @@ impl OperatorCounts {
         self.connected.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn actions(&self) -> BTreeMap<(&'static str, &'static str), u64> {
+    pub(crate) fn actions(&self) -> SortedMap<(&'static str, &'static str), u64> {
         self.actions.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

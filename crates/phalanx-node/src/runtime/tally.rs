@@ -1,11 +1,12 @@
 //! Counters for rare events, keyed by label.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use phalanx_base::sorted::SortedMap;
 
 /// A set of counters keyed by label.
 #[derive(Debug, Default)]
-pub(crate) struct Tally(Mutex<BTreeMap<&'static str, u64>>);
+pub(crate) struct Tally(Mutex<SortedMap<&'static str, u64>>);
 
 impl Tally {
     /// Creates counters for `labels` at zero, so that the first increment shows up as a change.
@@ -13,7 +14,7 @@ impl Tally {
         Self(Mutex::new(labels.iter().map(|label| (*label, 0)).collect()))
     }
 
-    fn counts(&self) -> MutexGuard<'_, BTreeMap<&'static str, u64>> {
+    fn counts(&self) -> MutexGuard<'_, SortedMap<&'static str, u64>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -21,7 +22,7 @@ impl Tally {
         *self.counts().entry(label).or_default() += 1;
     }
 
-    pub(crate) fn read(&self) -> BTreeMap<&'static str, u64> {
+    pub(crate) fn read(&self) -> SortedMap<&'static str, u64> {
         self.counts().clone()
     }
 }

@@ -1,10 +1,10 @@
 //! State derived from membership: worker ownership, the stored roster, and when this node starts to own
 //! workers.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId, RosterState};
 use phalanx_jobs::{ControlService, Owners, Spawn};
 use phalanx_membership::driver::MembershipHandle;
@@ -83,7 +83,7 @@ impl Ownership {
 pub(crate) async fn follow_owners(
     (mut view, mut foreign): (
         watch::Receiver<Arc<ClusterView>>,
-        watch::Receiver<BTreeMap<NodeId, Generation>>,
+        watch::Receiver<SortedMap<NodeId, Generation>>,
     ),
     service: ControlService,
     spawn: Arc<dyn Spawn>,

@@ -1,7 +1,8 @@
 //! Reports when this control node starts or stops hosting a worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Fence, Generation, NodeId};
 use phalanx_jobs::{ControlService, NodeSummary, WorkerChange};
 use tokio::sync::broadcast::{self, error::RecvError, error::TryRecvError};
@@ -36,7 +37,7 @@ pub struct HostedChanges {
     changes: broadcast::Receiver<WorkerChange>,
     has_missed: bool,
     /// The hosted workers, as last reported.
-    known: BTreeMap<NodeId, (Generation, Fence)>,
+    known: SortedMap<NodeId, (Generation, Fence)>,
     /// The workers whose hosting state must be checked. These come from at most one batch of notifications.
     /// If notifications were missed, all workers are checked.
     pending: BTreeSet<NodeId>,
@@ -50,7 +51,7 @@ impl HostedChanges {
             changes: service.subscribe(),
             service,
             has_missed: false,
-            known: BTreeMap::new(),
+            known: SortedMap::new(),
             pending: BTreeSet::new(),
             unreported: Vec::new(),
         }

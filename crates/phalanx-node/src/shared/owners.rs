@@ -1,7 +1,6 @@
 //! Worker ownership for the job layer, derived from placement and membership.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{AddressList, Generation, NodeId, RosterEntry, RosterState, RosterVersion};
 use phalanx_jobs::wire::Standby;
 use phalanx_jobs::{Acting, Owners};
@@ -19,7 +18,7 @@ pub(crate) struct PlacedOwners {
     foreign: Vec<NodeId>,
     majority: bool,
     leaving: bool,
-    addresses: BTreeMap<NodeId, AddressList>,
+    addresses: SortedMap<NodeId, AddressList>,
     roster: RosterVersion,
 }
 
@@ -49,7 +48,7 @@ impl PlacedOwners {
     }
 
     /// Passes over the control nodes that have another history of the cluster state, unless they have restarted.
-    pub(crate) fn exclude(&mut self, foreign: &BTreeMap<NodeId, Generation>, view: &ClusterView) {
+    pub(crate) fn exclude(&mut self, foreign: &SortedMap<NodeId, Generation>, view: &ClusterView) {
         for (node, generation) in foreign {
             if view.member(node).is_some_and(|member| member.boot.generation <= *generation) {
                 self.foreign.extend(self.alive.extract_if(.., |other| other == node));

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_metadata::{Entry, Metadata, MetadataConfig, MetadataEvent, Rule, Table};
 
 /// A table's name and the rule by which its records are merged.
@@ -28,7 +29,7 @@ pub trait Mirror: Send + Sync {
 #[derive(Default)]
 pub(crate) struct Tables {
     rules: BTreeMap<Table, Rule>,
-    mirrors: BTreeMap<Table, Arc<dyn Mirror>>,
+    mirrors: SortedMap<Table, Arc<dyn Mirror>>,
 }
 
 impl Tables {

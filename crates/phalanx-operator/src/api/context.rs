@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx::{Batches, Control, OperatorRole, TraceParent};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -12,7 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::drains::Drains;
-use super::operation::{ErasedOperation, ErasedResult, Spec};
+use super::operation::{ErasedOperation, ErasedResult, Spec, downcast};
 use super::snapshot::NodeCache;
 use super::staged_chunks::StagedChunks;
 use super::{ApiOperation, Snapshot, envelope};
@@ -140,14 +141,16 @@ impl Context {
     /// Returns the operation's error, or the reason why it was refused or its outcome is unknown.
     pub async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, ApiError> {
         let response = self.invoke_erased(Box::new(operation)).await?;
-        Ok(*response.downcast().expect("an operation returns its own type of response"))
+        Ok(downcast(response))
     }
 
-    async fn invoke_erased(&self, operation: Box<dyn ErasedOperation>) -> ErasedResult {
-        if !operation.spec().runs_in_node && operation.record_access() == RecordAccess::Read {
-            self.dispatch(Box::new(RefreshRecords {})).await?;
-        }
-        self.dispatch(operation).await
+    pub(super) fn invoke_erased(&self, operation: Box<dyn ErasedOperation>) -> BoxFuture<'_, ErasedResult> {
+        Box::pin(async move {
+            if !operation.spec().runs_in_node && operation.record_access() == RecordAccess::Read {
+                self.dispatch(Box::new(RefreshRecords {})).await?;
+            }
+            self.dispatch(operation).await
+        })
     }
 
     async fn dispatch(&self, operation: Box<dyn ErasedOperation>) -> ErasedResult {

@@ -1,10 +1,11 @@
 //! The drains and stops of workers that run in the background, with their progress.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
@@ -48,7 +49,7 @@ pub(super) fn record(progress: watch::Sender<Progress>) -> impl Fn(Notice) {
 
 /// The drain and the stop that is running or last ran for each worker.
 #[derive(Default)]
-pub(super) struct Drains(Mutex<BTreeMap<Key, Running>>);
+pub(super) struct Drains(Mutex<SortedMap<Key, Running>>);
 
 struct Running {
     progress: watch::Receiver<Progress>,
@@ -56,7 +57,7 @@ struct Running {
 }
 
 impl Drains {
-    fn all(&self) -> MutexGuard<'_, BTreeMap<Key, Running>> {
+    fn all(&self) -> MutexGuard<'_, SortedMap<Key, Running>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

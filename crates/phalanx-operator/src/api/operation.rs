@@ -218,8 +218,8 @@ pub struct Entry {
     pub spec: Spec,
     /// The schemas of the operation's request and response.
     pub schemas: Schemas,
-    /// Invokes the operation with parameters in JSON.
-    pub invoke: fn(Context, Value) -> BoxFuture<'static, Result<Value, ApiError>>,
+    parse: fn(Value) -> Result<Box<dyn ErasedOperation>, ApiError>,
+    serialize_response: fn(Box<dyn Any + Send>) -> serde_json::Result<Value>,
 }
 
 impl Entry {
@@ -227,12 +227,15 @@ impl Entry {
         Self {
             spec: O::SPEC,
             schemas: Schemas::of::<O, O::Response>(),
-            invoke: |cx, parameters| {
-                Box::pin(async move {
-                    serde_json::to_value(cx.invoke(parse::<O>(parameters)?).await?).map_err(ApiError::failed)
-                })
-            },
+            parse: |parameters| Ok(Box::new(parse::<O>(parameters)?)),
+            serialize_response: |response| serde_json::to_value(downcast::<O::Response>(response)),
         }
+    }
+
+    /// Invokes the operation with parameters in JSON.
+    pub async fn invoke(&self, cx: Context, parameters: Value) -> Result<Value, ApiError> {
+        let response = cx.invoke_erased((self.parse)(parameters)?).await?;
+        (self.serialize_response)(response).map_err(ApiError::failed)
     }
 }
 
@@ -271,6 +274,10 @@ pub(super) const RECORD_ROUTES: &[&str] = &[
 
 /// The result of an [`ErasedOperation`]. The box holds its [`ApiOperation::Response`].
 pub(super) type ErasedResult = Result<Box<dyn Any + Send>, ApiError>;
+
+pub(super) fn downcast<Response: 'static>(response: Box<dyn Any + Send>) -> Response {
+    *response.downcast().expect("an operation returns its own type of response")
+}
 
 /// An [`ApiOperation`] as a trait object, so that the code that dispatches, authorizes and audits operations is
 /// compiled once, and not once for each of them.

@@ -158,7 +158,7 @@ impl Fixture {
             "import_mqtt_accounts" => format!("a:$6${}${}==", "A".repeat(16), "A".repeat(86)),
             _ => "a".to_owned(),
         };
-        (entry.invoke)(cx.clone().with_body(body.into()), parameters).await
+        entry.invoke(cx.clone().with_body(body.into()), parameters).await
     }
 
     /// Returns the row of an operation, in which `+` marks the roles whose result passes `test`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use phalanx::{NodeId, NodeStatus};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
@@ -24,10 +25,12 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    async fn fetch(cx: &Context) -> Result<Arc<Self>, ApiError> {
-        let (nodes, status) = (cx.nodes().await?, cx.status().await?);
-        let missing = cx.missing().await?;
-        Ok(Arc::new(Self { status, nodes, missing }))
+    fn fetch(cx: &Context) -> BoxFuture<'_, Result<Arc<Self>, ApiError>> {
+        Box::pin(async move {
+            let (nodes, status) = (cx.nodes().await?, cx.status().await?);
+            let missing = cx.missing().await?;
+            Ok(Arc::new(Self { status, nodes, missing }))
+        })
     }
 
     /// Returns the serving node's status as a control node.

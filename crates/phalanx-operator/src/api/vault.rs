@@ -1,9 +1,8 @@
 //! Operations on the vault. None of them returns a secret's value.
 
-use std::collections::BTreeMap;
-
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, JobName};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::internal::{SECRET_BYTES_MAX, SecretRef, check_secret_name};
 use phalanx_vault::internal::VaultError;
 use schemars::JsonSchema;
@@ -29,8 +28,8 @@ impl From<VaultError> for ApiError {
 }
 
 /// Returns the jobs that use each secret, in their current version or in the one that an update is replacing.
-async fn jobs_by_secret(control: &Control) -> BTreeMap<String, Vec<String>> {
-    let mut users = BTreeMap::<String, Vec<String>>::new();
+async fn jobs_by_secret(control: &Control) -> SortedMap<String, Vec<String>> {
+    let mut users = SortedMap::<String, Vec<String>>::new();
     for job in control.jobs().list().await.iter().filter(|job| !job.is_being_removed) {
         let stable = control.jobs().stable_spec(&job.spec.name);
         for reference in stable.iter().chain([&job.spec]).flat_map(|spec| SecretRef::in_body(&spec.body)) {

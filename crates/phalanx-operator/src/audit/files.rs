@@ -6,6 +6,8 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use phalanx_base::sorted::SharedSort;
+
 use super::entry::{AuditEntry, AuditQuery};
 use crate::limits::PAGE_BYTES_MAX;
 
@@ -79,7 +81,7 @@ pub(super) fn numbers(directory: &Path) -> io::Result<Vec<u64>> {
         let name = entry?.file_name();
         numbers.extend(name.to_str().and_then(|name| name.strip_suffix(EXTENSION)?.parse::<u64>().ok()));
     }
-    numbers.sort_unstable();
+    numbers.shared_sort();
     Ok(numbers)
 }
 

@@ -7,12 +7,12 @@ pub(crate) mod entry;
 mod files;
 mod rate_limit;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use phalanx::{NodeId, OperatorCounts, SystemWallClock, WallClock};
+use phalanx_base::sorted::SortedMap;
 
 pub use entry::{AuditEntry, AuditResult};
 pub(crate) use entry::{AuditEvent, AuditPage, AuditQuery};
@@ -41,7 +41,7 @@ struct Inner {
 struct State {
     files: Option<Files>,
     limiter: RateLimiter,
-    shared: BTreeMap<RateKey, Arc<Mutex<Line>>>,
+    shared: SortedMap<RateKey, Arc<Mutex<Line>>>,
     /// Whether the last write failed, so that the error is logged only once.
     is_broken: bool,
 }

@@ -1,7 +1,7 @@
 //! Rate limiting for the audit log: similar events beyond a limit share one line per second. The caller
 //! supplies the time.
 
-use std::collections::BTreeMap;
+use phalanx_base::sorted::SortedMap;
 
 use super::entry::AuditEvent;
 
@@ -31,7 +31,7 @@ pub(super) enum LineKind {
 
 /// For each key, the last second in which an event occurred and the number of events in that second.
 #[derive(Default)]
-pub(super) struct RateLimiter(BTreeMap<RateKey, (u64, u32)>);
+pub(super) struct RateLimiter(SortedMap<RateKey, (u64, u32)>);
 
 pub(super) fn key(event: &AuditEvent) -> RateKey {
     (event.who.clone(), event.from.clone(), event.action)

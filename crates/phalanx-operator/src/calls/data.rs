@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use phalanx::{
     CallOptions, Entropy, NodeId, Reason, SystemEntropy, SystemWallClock, WallClock, WorkerHandle,
 };
+use phalanx_base::sorted::SortedMap;
 use phalanx_data::sets::{PartStatus, SetAnswer, SetQuestion, SetReply, SetRequest};
 use phalanx_data::{Cluster, DataSet, KnownSet, OrphanedSet, Part, Policy, SetHealth, SetName};
 use phalanx_jobs::DataQuestions;
@@ -266,7 +267,7 @@ fn check_done(set: &SetName, response: SetAnswer) -> Result<(), Failure> {
 struct GatewayCluster {
     calls: Calls,
     entropy: SystemEntropy,
-    cache: Mutex<BTreeMap<SetName, (Instant, Arc<KnownSet>)>>,
+    cache: Mutex<SortedMap<SetName, (Instant, Arc<KnownSet>)>>,
 }
 
 impl GatewayCluster {

@@ -52,28 +52,31 @@ enum Route {
 
 impl Calls {
     /// Connects to the target's gateway, which `transfers` must lead to as well. Must be called within a tokio runtime.
-    pub(crate) async fn start(target: Target, transfers: Target) -> Result<Self, AskError> {
-        if let Target::InProcess(service) = &target {
-            let control = service.read("calls").await.and_then(Service::control).map_err(Failure::from)?;
-            let route = Route::Local(Box::new(control.clone()), service.clone());
-            return Ok(Self {
-                route,
-                node: control.id().clone(),
-                wire: service.node.wire_max(),
-                trace: None,
-            });
-        }
-        let FrameConnection { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
-        let gateway_node = node.node.clone();
-        let carrier =
-            OperatorCarrier { target, transfers, node, wire, first: Arc::new(Mutex::new(Some(stream))) };
-        // A random name cannot conflict with a worker's.
-        let me = Boot {
-            node: NodeId::from_bits(SystemEntropy::new().bits128()),
-            generation: Generation::from_u64(1),
-        };
-        let route = Route::Gateway(Gateway::start(me, Arc::new(carrier), &CurrentRuntime));
-        Ok(Self { route, node: gateway_node, wire, trace: None })
+    pub(crate) fn start(target: Target, transfers: Target) -> BoxFuture<'static, Result<Self, AskError>> {
+        Box::pin(async move {
+            if let Target::InProcess(service) = &target {
+                let control =
+                    service.read("calls").await.and_then(Service::control).map_err(Failure::from)?;
+                let route = Route::Local(Box::new(control.clone()), service.clone());
+                return Ok(Self {
+                    route,
+                    node: control.id().clone(),
+                    wire: service.node.wire_max(),
+                    trace: None,
+                });
+            }
+            let FrameConnection { stream, node, wire } = open(&target, WireRange::SUPPORTED.max).await?;
+            let gateway_node = node.node.clone();
+            let carrier =
+                OperatorCarrier { target, transfers, node, wire, first: Arc::new(Mutex::new(Some(stream))) };
+            // A random name cannot conflict with a worker's.
+            let me = Boot {
+                node: NodeId::from_bits(SystemEntropy::new().bits128()),
+                generation: Generation::from_u64(1),
+            };
+            let route = Route::Gateway(Gateway::start(me, Arc::new(carrier), &CurrentRuntime));
+            Ok(Self { route, node: gateway_node, wire, trace: None })
+        })
     }
 
     /// Returns a handle to the named worker, whichever control node hosts it. Performs no I/O: if the name is

@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx::{Address, Credential, Operator, Secret};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -107,29 +108,32 @@ impl Client {
         Self::connect(Target::Network(dial.connect(addresses).await?, dial)).await
     }
 
-    pub(crate) async fn connect(target: Target) -> Result<Self, ConnectError> {
-        let channel = match &target {
-            Target::Socket(path) => {
-                let stream = UnixStream::connect(path).await.map_err(|error| connect_error(path, error))?;
-                Channel::operator_end(stream)
-            }
-            Target::Network(operator, _) => {
-                let stream = operator.open().await;
-                let stream = stream.map_err(|error| {
-                    let refusal = operator.refusal().map(io::Error::other);
-                    ConnectError::Lost(refusal.unwrap_or_else(|| io::Error::other(error)))
-                })?;
-                Channel::Network(Box::new(stream))
-            }
-            // Only `Door::client` leads here. Operations call the service directly.
-            Target::InProcess(service) => {
-                let (near, far) = UnixStream::pair().map_err(ConnectError::Lost)?;
-                // The task ends when the connection closes.
-                drop(tokio::spawn(Service::clone(service).serve(Channel::node_end(far), None)));
-                Channel::operator_end(near)
-            }
-        };
-        Ok(Self { channel, target })
+    pub(crate) fn connect(target: Target) -> BoxFuture<'static, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            let channel = match &target {
+                Target::Socket(path) => {
+                    let stream =
+                        UnixStream::connect(path).await.map_err(|error| connect_error(path, error))?;
+                    Channel::operator_end(stream)
+                }
+                Target::Network(operator, _) => {
+                    let stream = operator.open().await;
+                    let stream = stream.map_err(|error| {
+                        let refusal = operator.refusal().map(io::Error::other);
+                        ConnectError::Lost(refusal.unwrap_or_else(|| io::Error::other(error)))
+                    })?;
+                    Channel::Network(Box::new(stream))
+                }
+                // Only `Door::client` leads here. Operations call the service directly.
+                Target::InProcess(service) => {
+                    let (near, far) = UnixStream::pair().map_err(ConnectError::Lost)?;
+                    // The task ends when the connection closes.
+                    drop(tokio::spawn(Service::clone(service).serve(Channel::node_end(far), None)));
+                    Channel::operator_end(near)
+                }
+            };
+            Ok(Self { channel, target })
+        })
     }
 
     /// Opens another connection to the same node, over the same transport.

@@ -1,6 +1,6 @@
 //! Checks that the control nodes can discover, reach and work with each other.
 
-use std::collections::{BTreeMap, BTreeSet};
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 
 use super::{Facts, Finding, name_list};
 use crate::{Formation, Liveness};
@@ -56,7 +56,7 @@ pub(super) fn members(facts: &Facts) -> Vec<Finding> {
 /// Reports pairs of control nodes that both respond but have no link to each other. A link is recognized by
 /// its round-trip time metric.
 pub(super) fn links(facts: &Facts) -> Vec<Finding> {
-    let mut linked: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut linked: SortedMap<&str, SortedSet<&str>> = SortedMap::new();
     for node in facts.sums("phalanx_majority", &[]).into_keys() {
         let family =
             facts.metrics[node].iter().find(|family| family.name == "phalanx_peer_round_trip_seconds");
@@ -64,7 +64,7 @@ pub(super) fn links(facts: &Facts) -> Vec<Finding> {
         let peers = family.series.iter().filter_map(|series| series.labels.first());
         linked.insert(node.as_str(), peers.map(String::as_str).collect());
     }
-    let (mut pairs, mut about) = (Vec::new(), BTreeSet::new());
+    let (mut pairs, mut about) = (Vec::new(), SortedSet::new());
     for (one, peers_of_one) in &linked {
         for (other, peers_of_other) in linked.iter().filter(|(other, _)| *other > one) {
             if !peers_of_one.contains(other) && !peers_of_other.contains(one) {
@@ -123,13 +123,13 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
     let mut times: Vec<_> = facts.sums("phalanx_schedule_time_seconds", &[]).into_iter().collect();
     // A node that knows no schedules reports 0.
     times.retain(|(_, time)| *time > 0.0);
-    times.sort_by(|a, b| a.1.total_cmp(&b.1));
+    times.shared_sort_by(|a, b| a.1.total_cmp(&b.1));
     if let Some(&(_, median)) = times.get(times.len() / 2)
         && ahead.values().all(|seconds| *seconds == 0.0)
     {
         ahead.extend(times.into_iter().map(|(node, time)| (node, time - median)));
     }
-    let wrong: BTreeMap<String, i64> = ahead
+    let wrong: SortedMap<String, i64> = ahead
         .into_iter()
         .filter(|(_, seconds)| seconds.abs() >= 60.0)
         .map(|(node, seconds)| (node.to_string(), (seconds / 60.0).round() as i64))
@@ -152,7 +152,7 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
 
 /// Reports a cluster whose nodes run different versions.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
-    let mut nodes: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut nodes: SortedMap<&str, Vec<String>> = SortedMap::new();
     for (node, families) in &facts.metrics {
         let info = families.iter().find(|family| family.name == "phalanx_build_info");
         let at = info.and_then(|info| info.labels.iter().position(|label| label == "version"));

@@ -1,12 +1,12 @@
 //! Checks the replication and availability of data sets.
 
-use std::collections::BTreeSet;
+use phalanx_base::sorted::SortedSet;
 
 use super::facts::number;
 use super::{Facts, Finding, name_list};
 
 /// Returns the sets for which any control node reports a nonzero value of the metric `name`.
-fn sets(facts: &Facts, name: &str) -> BTreeSet<String> {
+fn sets(facts: &Facts, name: &str) -> SortedSet<String> {
     let families = facts.metrics.values().flatten().filter(|family| family.name == name);
     let counted = families.flat_map(|family| &family.series).filter(|series| number(&series.value) > 0.0);
     counted.filter_map(|series| series.labels.first().cloned()).collect()

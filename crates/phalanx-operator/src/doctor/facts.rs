@@ -1,8 +1,9 @@
 //! The data that is collected from a cluster for diagnosis.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use phalanx::{MetricFamily, MetricValue, NodeId};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 #[cfg(feature = "json")]
 use crate::api::batches::BatchView;
@@ -31,7 +32,7 @@ pub struct Facts {
     pub(crate) orphaned_tasks: BTreeMap<String, String>,
     /// The batches that have items left but run none, by name.
     #[cfg(feature = "json")]
-    pub(crate) stalled_batches: BTreeMap<String, BatchView>,
+    pub(crate) stalled_batches: SortedMap<String, BatchView>,
     /// The batches whose sampled files are lost, on no reachable node, or under-replicated.
     pub(crate) lost_files: Vec<String>,
     pub(crate) unavailable_files: Vec<String>,
@@ -47,7 +48,7 @@ pub struct Facts {
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
     /// The owners of the batches and jobs.
-    pub(crate) users: BTreeSet<String>,
+    pub(crate) users: SortedSet<String>,
     /// The nodes that run programs without restricting their file access.
     pub(crate) unisolated: Vec<String>,
     pub(crate) state: super::state::StateFacts,
@@ -112,7 +113,7 @@ impl Facts {
 
     /// Returns, for each node that reports the metric `name`, the sum of the series that have all these label
     /// values.
-    pub(super) fn sums(&self, name: &str, labels: &[&str]) -> BTreeMap<&NodeId, f64> {
+    pub(super) fn sums(&self, name: &str, labels: &[&str]) -> SortedMap<&NodeId, f64> {
         let sum = |families: &Vec<MetricFamily>| {
             let family = families.iter().find(|family| family.name == name)?;
             let has_all =

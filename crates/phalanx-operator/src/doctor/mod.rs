@@ -11,6 +11,8 @@ mod state;
 mod tests;
 mod work;
 
+use phalanx_base::sorted::SharedSort;
+
 pub use facts::{Facts, JobFacts};
 #[cfg(feature = "json")]
 pub(crate) use state::{StateLosses, may_be_electing};
@@ -101,7 +103,7 @@ const RULES: &[Rule] = &[
 #[must_use]
 pub fn examine(facts: &Facts) -> Vec<Finding> {
     let mut findings: Vec<Finding> = RULES.iter().flat_map(|rule| rule(facts)).collect();
-    findings.sort_by_key(|finding| finding.is_past);
+    findings.shared_sort_by_key(|finding| finding.is_past);
     findings
 }
 

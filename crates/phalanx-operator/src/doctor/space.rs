@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_base::sorted::SharedSort;
+
 use super::facts::number;
 use super::{Facts, Finding, name_list};
 
@@ -29,7 +31,7 @@ impl Facts {
 /// Returns the names of the five largest consumers, and a sentence with their sizes.
 fn largest(sizes: &BTreeMap<String, u64>, subject: &str) -> (Vec<String>, String) {
     let mut sizes = Vec::from_iter(sizes.iter().filter(|(_, bytes)| **bytes > 0));
-    sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
+    sizes.shared_sort_by_key(|(_, bytes)| std::cmp::Reverse(**bytes));
     let describe =
         |(name, bytes): (&String, &u64)| (name.clone(), format!("{name} ({} MiB)", bytes.div_ceil(1 << 20)));
     let (names, list): (Vec<_>, Vec<_>) = sizes.into_iter().take(5).map(describe).unzip();

@@ -1,6 +1,6 @@
 //! Checks the replication of the cluster state, from the metrics of each control node.
 
-use std::collections::BTreeSet;
+use phalanx_base::sorted::SortedSet;
 
 use super::facts::number;
 use super::{Facts, Finding, name_list};
@@ -48,7 +48,7 @@ pub(crate) struct StateLosses {
 
 /// Returns a finding whose description ends with `names`, unless there are none.
 fn listing(code: &str, names: &[String], description: &str, remedy: &str) -> Option<Finding> {
-    let names = Vec::from_iter(BTreeSet::from_iter(names.iter().cloned()));
+    let names = Vec::from_iter(SortedSet::from_iter(names.iter().cloned()));
     let description = format!("{description}: {}.", name_list(&names));
     (!names.is_empty()).then(|| Finding::new(code, names, description, remedy))
 }
@@ -76,7 +76,7 @@ fn unreachable_voters(facts: &Facts) -> Vec<String> {
         .flat_map(|(_, families)| families);
     let families = families.filter(|family| family.name == "phalanx_state_voter_unreachable");
     let series = families.flat_map(|family| &family.series).filter(|series| number(&series.value) > 0.0);
-    let voters: BTreeSet<&String> = series.filter_map(|series| series.labels.first()).collect();
+    let voters: SortedSet<&String> = series.filter_map(|series| series.labels.first()).collect();
     voters.into_iter().cloned().collect()
 }
 

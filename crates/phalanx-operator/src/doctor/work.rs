@@ -1,6 +1,6 @@
 //! Checks for missing workers, unhealthy jobs, stalled batches, orphaned tasks and overloaded handlers.
 
-use std::collections::BTreeMap;
+use phalanx_base::sorted::SortedMap;
 
 use super::{Facts, Finding, JobFacts, name_list};
 #[cfg(feature = "json")]
@@ -71,7 +71,7 @@ pub(super) fn unhealthy_jobs(facts: &Facts) -> Vec<Finding> {
 
 /// Reports each job that no longer exists, but still has running tasks.
 pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
-    let mut jobs: BTreeMap<&String, Vec<String>> = BTreeMap::new();
+    let mut jobs: SortedMap<&String, Vec<String>> = SortedMap::new();
     for (task, job) in &facts.orphaned_tasks {
         jobs.entry(job).or_default().push(task.clone());
     }

@@ -4,11 +4,12 @@
 //! report of an event counts as the nth occurrence. That report is shown unless another node has already
 //! reported the event n times.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::DefaultHasher;
-use std::collections::{BTreeMap, VecDeque};
 use std::hash::{Hash, Hasher};
 
 use phalanx::Boot;
+use phalanx_base::sorted::SortedMap;
 
 use super::event::event_name;
 use crate::EventKind;
@@ -20,7 +21,7 @@ const TRACKED_MAX: usize = 65_536;
 /// many times each node has reported it and how many times it has been shown.
 #[derive(Default)]
 pub struct Deduplicator {
-    events: BTreeMap<String, Occurrences>,
+    events: SortedMap<String, Occurrences>,
     order: VecDeque<String>,
 }
 

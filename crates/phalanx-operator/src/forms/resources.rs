@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, NodeId, Resources};
+use phalanx_base::sorted::SharedSort;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -48,7 +49,7 @@ impl ResourcesView {
         let mut totals: Vec<_> =
             nodes.iter().map(|node| (node.tasks, node.node.clone(), total(&node.classes))).collect();
         totals.retain(|(_, _, total)| !total.is_empty());
-        totals.sort_by_key(|(tasks, ..)| Reverse(*tasks));
+        totals.shared_sort_by_key(|(tasks, ..)| Reverse(*tasks));
         let options = CallOptions { deadline: QUERY_TIMEOUT, ..CallOptions::default() };
         let mut queries = Vec::new();
         for (index, (_, node, total)) in totals.into_iter().enumerate() {

@@ -1,5 +1,7 @@
 //! Spelling suggestions by edit distance.
 
+use phalanx_base::sorted::SharedSort;
+
 /// Returns the entry of `known` that has the smallest edit distance to `input`.
 pub fn nearest<'a>(input: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     known.into_iter().min_by_key(|known| distance(input, known))
@@ -10,7 +12,7 @@ pub(crate) fn likely_meant<'a>(input: &str, known: impl IntoIterator<Item = &'a 
     let input = plain_letters(input);
     let sorted = |text: &str| {
         let mut letters: Vec<char> = text.chars().collect();
-        letters.sort_unstable();
+        letters.shared_sort();
         letters
     };
     let edits = |name: &str| {

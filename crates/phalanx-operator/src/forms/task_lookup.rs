@@ -1,13 +1,13 @@
 //! Listing the tasks of a cluster, and resolving a task name.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join};
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, stream};
 use phalanx::{CallOptions, NodeId, OperationError, TaskId, TaskNote, WorkerHandle};
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 use super::error::{ApiError, Code};
 use super::task_name::{Fit, TaskName, shown};
@@ -67,7 +67,7 @@ async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, Operation
     }
     let notes = notes.into_iter().flatten().map(|note| (note.task.clone(), note));
     // A task that ended in between has two notes. The later, more complete one wins.
-    let mut notes: BTreeMap<TaskId, TaskNote> = notes.collect();
+    let mut notes: SortedMap<TaskId, TaskNote> = notes.collect();
     let tasks: Vec<TaskId> = rows.iter().map(|row| row.task.clone()).collect();
     let mut users = worker.task_users(&tasks).await?;
     for row in &mut rows {
@@ -83,7 +83,7 @@ async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, Operation
 /// only one per request.
 async fn query_exits(worker: &WorkerHandle, rows: &mut [Row]) {
     let mut unknown: Vec<&mut Row> = rows.iter_mut().filter(|row| row.is_unjudged()).collect();
-    unknown.sort_by_key(|row| row.ended_ms_ago());
+    unknown.shared_sort_by_key(|row| row.ended_ms_ago());
     for row in unknown.into_iter().take(EXIT_QUERIES_MAX) {
         // A worker of version 0.1.0 does not report exits.
         let Ok(Some(exit)) = worker.task_exit(&row.task).await else { return };
@@ -128,12 +128,12 @@ pub async fn find(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeI
             Err(error) => unreachable.push((worker, error.to_string())),
         }
         // Keep only as many matches as an error needs, because this may run in a node.
-        best.sort_by_cached_key(|(worker, task)| {
+        best.shared_sort_by_cached_key(|(worker, task)| {
             (Reverse(name.fits(worker, task)), worker.clone(), task.clone())
         });
         best.truncate(NAMED_MAX + 1);
     }
-    unreachable.sort();
+    unreachable.shared_sort();
     unique_match(name, best, &unreachable)
 }
 

@@ -1,5 +1,6 @@
 //! Handlers that list and disconnect MQTT clients, and manage their passwords and topic rules.
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_mqtt::Rule;
 
 use crate::MqttClient;
@@ -68,7 +69,7 @@ impl Service {
             MqttRequest::Rules { after } => {
                 let mut rules =
                     Vec::from_iter(self.topic_rules().await?.iter().filter_map(WireRule::from_rule));
-                rules.sort_unstable();
+                rules.shared_sort();
                 let rest = rules.into_iter().filter(|rule| after.as_ref().is_none_or(|after| rule > after));
                 let Page { items: rules, more } = next_page(&mut rest.peekable());
                 MqttReply::Rules { rules, more }

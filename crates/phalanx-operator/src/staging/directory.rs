@@ -1,8 +1,6 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
 use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
@@ -14,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use phalanx::{BatchError, Entropy, SystemEntropy};
+use phalanx_base::sorted::{Entry, SortedMap};
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile, file_name_key};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
@@ -86,9 +85,9 @@ pub struct Directory {
     local_files: Option<Arc<dyn LocalOutputs>>,
     ignores_case: bool,
     /// The item to which each path belongs. Paths are hashed, because there may be millions.
-    owners: RefCell<BTreeMap<[u8; 16], Owner>>,
+    owners: RefCell<SortedMap<[u8; 16], Owner>>,
     /// A directory on each device that has received files since the last sync. A subdirectory may be a mount point.
-    unsynced: RefCell<BTreeMap<u64, File>>,
+    unsynced: RefCell<SortedMap<u64, File>>,
     pub totals: Cell<Totals>,
 }
 

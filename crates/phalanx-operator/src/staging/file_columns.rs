@@ -1,6 +1,5 @@
 //! Finds, checks and sends the files that the values of `--file-columns` name.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::os::unix::ffi::OsStrExt;
@@ -9,6 +8,7 @@ use std::path::PathBuf;
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx::BatchError;
 use phalanx_base::fields::encoded_len;
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{Items, PAGE_BYTES_MAX, Spec};
 use phalanx_jobs::items::{ChunkStore, FileList, Item, ItemLayout, NamedFile, ages, transfer_files};
 
@@ -123,7 +123,7 @@ impl FileColumns {
         let paths =
             self.cells(&item).filter_map(|(at, value)| Some((self.layout.column_path(&item, at)?, value)));
         let (mut files, mut times) = (Vec::new(), Vec::new());
-        for (path, value) in BTreeMap::from_iter(paths) {
+        for (path, value) in SortedMap::from_iter(paths) {
             let (source, metadata) = self.find(value).map_err(invalid)?;
             let (content, is_executable) = send_file(store, &source).await?;
             files.push(NamedFile { path: path.into(), is_executable, content });

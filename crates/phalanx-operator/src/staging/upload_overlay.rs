@@ -1,10 +1,10 @@
 //! Combines the files of `batch retry --upload` with those that the batch already has.
 
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
 use phalanx::{BatchError, BatchErrorKind, Batches};
+use phalanx_base::sorted::{SharedSort, SortedSet};
 use phalanx_batch::internal::{Amendment, BatchState, Patch, Request, Spec, Status};
 use phalanx_jobs::items::{
     BatchId, ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order,
@@ -145,7 +145,7 @@ async fn read_trees(spec: &Spec, command: Command, store: &dyn ChunkStore) -> Re
 
 /// Adds the old entries that no new one replaces, as older files. The shared tree stays the same unless it has new files.
 fn merge(new: &mut Trees, mut old: Trees) -> Result<(), String> {
-    let replaced: BTreeSet<&Path> = new[0].iter().map(|entry| as_path(entry.path())).collect();
+    let replaced: SortedSet<&Path> = new[0].iter().map(|entry| as_path(entry.path())).collect();
     for tree in &mut old {
         tree.retain(|entry| !as_path(entry.path()).ancestors().any(|path| replaced.contains(path)));
     }
@@ -160,7 +160,7 @@ fn merge(new: &mut Trees, mut old: Trees) -> Result<(), String> {
     ages(&mut old).filter(|age| **age < limit).for_each(|age| *age = age.saturating_add(shift).min(limit));
     for (new, old) in new.iter_mut().zip(old) {
         new.extend(old);
-        new.sort_by(|one, other| tree_order(one.path(), other.path()));
+        new.shared_sort_by(|one, other| tree_order(one.path(), other.path()));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
 use super::directory::is_kept_aside;
@@ -80,7 +81,7 @@ impl Found<'_> {
 pub fn find<'a>(roots: &'a [Root], reserved: &[&str]) -> Result<Vec<Found<'a>>, String> {
     let mut found = Vec::new();
     roots.iter().try_for_each(|root| walk(root, &mut found))?;
-    found.sort_unstable_by(|a, b| {
+    found.shared_sort_by(|a, b| {
         (&a.name, &a.kind, b.root.is_shared).cmp(&(&b.name, &b.kind, a.root.is_shared))
     });
     for [one, other] in found.array_windows().filter(|[a, b]| a.name == b.name && b.is_file()) {

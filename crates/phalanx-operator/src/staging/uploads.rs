@@ -1,6 +1,5 @@
 //! Turns `--upload` and `--share` into trees, and sends them.
 
-use std::collections::BTreeMap;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
@@ -8,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind, Batches};
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{PAGE_BYTES_MAX, Request, Spec};
 use phalanx_jobs::items::{
     ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
@@ -218,7 +218,7 @@ impl UploadPlan {
 /// Returns the age for each file, given its modification time and whether it is shared. The ages of shared files have
 /// gaps for the uploads. Unless a gap overflows, the shared tree is therefore the same with any uploads.
 fn spaced_ages<T: Ord>(files: &[(T, bool)]) -> Vec<u32> {
-    let mut times = BTreeMap::<_, (bool, u32)>::new();
+    let mut times = SortedMap::<_, (bool, u32)>::new();
     files.iter().for_each(|(time, is_shared)| times.entry(time).or_default().0 |= is_shared);
     let gap = AGE_GAP_MAX.min(AGE_GAPS_MAX / times.values().filter(|it| it.0).count().max(1) as u32);
     let (mut next, mut next_shared) = (0, SHARED_AGE_MIN);

@@ -3,6 +3,8 @@
 use std::fs::{self, FileType};
 use std::path::{Path, PathBuf};
 
+use phalanx_base::sorted::SharedSort;
+
 use super::directory::is_kept_aside;
 use super::error::unreadable;
 use super::pattern::Patterns;
@@ -57,7 +59,7 @@ impl Walk {
             let entry = entry.and_then(|entry| Ok((directory.join(entry.file_name()), entry.file_type()?)));
             self.stack.push(entry.map_err(|error| unreadable(&path, &error))?);
         }
-        self.stack[start..].sort_unstable_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));
+        self.stack[start..].shared_sort_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));
         Ok(())
     }
 

@@ -1,12 +1,13 @@
 //! Builds a control node's catalog from its copy of the job records and the reports of the workers.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{AbortHandle, BoxStream, SelectAll, abortable, unfold};
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::ControlService;
 use phalanx_membership::ClusterView;
 use phalanx_node::Ownership;
@@ -35,10 +36,10 @@ pub fn start(cx: &mut ControlContext) {
         service: cx.control.service.clone(),
         view: cx.control.membership.view(),
         ownership: cx.control.ownership.clone(),
-        jobs: BTreeMap::new(),
-        services: BTreeMap::new(),
+        jobs: SortedMap::new(),
+        services: SortedMap::new(),
         instances: 0,
-        workers: BTreeMap::new(),
+        workers: SortedMap::new(),
         reports: SelectAll::new(),
         catalog,
     };
@@ -60,11 +61,11 @@ struct Registry {
     view: watch::Receiver<Arc<ClusterView>>,
     ownership: watch::Receiver<Ownership>,
     /// Whether each job is a service, with the revisions of the spec and the job record that show it.
-    jobs: BTreeMap<String, ((u64, Option<u64>), bool)>,
+    jobs: SortedMap<String, ((u64, Option<u64>), bool)>,
     /// The workers of each service.
-    services: BTreeMap<JobName, BTreeSet<NodeId>>,
+    services: SortedMap<JobName, BTreeSet<NodeId>>,
     instances: u32,
-    workers: BTreeMap<NodeId, Watched>,
+    workers: SortedMap<NodeId, Watched>,
     reports: SelectAll<BoxStream<'static, (NodeId, Option<Report>)>>,
     catalog: watch::Sender<Arc<Catalog>>,
 }
@@ -99,7 +100,7 @@ impl Registry {
     /// Finds the services, and watches the workers on which their tasks may run.
     fn read_records(&mut self) {
         let known = std::mem::take(&mut self.jobs);
-        (self.services, self.instances) = (BTreeMap::new(), 0);
+        (self.services, self.instances) = (SortedMap::new(), 0);
         for (name, stored) in self.records.list(JOBS) {
             let Ok(job) = JobName::new(&name) else { continue };
             let revisions = (stored.revision, self.records.get(JOB_RECORDS, &name).map(|one| one.revision));
@@ -118,7 +119,7 @@ impl Registry {
             }
         }
         let mut known = std::mem::take(&mut self.workers);
-        for worker in self.services.values().flatten().cloned().collect::<BTreeSet<_>>() {
+        for worker in self.services.values().flatten().cloned().collect::<SortedSet<_>>() {
             let watched = known.remove(&worker).unwrap_or_else(|| self.watch(worker.clone()));
             self.workers.insert(worker, watched);
         }
@@ -144,7 +145,7 @@ impl Registry {
 
     fn publish(&self) {
         let is_known = self.records.status().borrow().has_quorum;
-        let mut endpoints: BTreeMap<&str, Vec<ServiceEndpoint>> = BTreeMap::new();
+        let mut endpoints: SortedMap<&str, Vec<ServiceEndpoint>> = SortedMap::new();
         for (worker, watched) in &self.workers {
             let Some(report) = &watched.report else { continue };
             for task in &report.endpoints {
@@ -161,7 +162,7 @@ impl Registry {
         }
         let services = self.services.iter().map(|(job, workers)| {
             let mut endpoints = endpoints.remove(job.as_str()).unwrap_or_default();
-            endpoints.sort();
+            endpoints.shared_sort();
             // Without a quorum, this node may be the one that is cut off, so an absence proves nothing.
             let is_settled = |one: &Watched| one.report.is_some() || is_known && one.is_known;
             let is_complete = (is_known || !endpoints.is_empty())

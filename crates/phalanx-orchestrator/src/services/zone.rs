@@ -6,7 +6,6 @@
 //! | `_PORT._tcp.JOB.service`, or `_udp` | SRV of the named port |
 //! | `ADDRESS.addr` | the A or AAAA record of an SRV target |
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::str::FromStr;
 
@@ -14,6 +13,7 @@ use hickory_proto::op::{Edns, Header, Message, MessageType, Metadata, OpCode, Qu
 use hickory_proto::rr::rdata::{NS, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::BinDecodable;
+use phalanx_base::sorted::SortedSet;
 
 use super::catalog::{Catalog, ServiceEndpoint};
 
@@ -99,7 +99,7 @@ impl Zone {
         }
         let by = turn.checked_rem(data.len()).unwrap_or(0);
         data.rotate_left(by);
-        let mut targets = BTreeSet::new();
+        let mut targets = SortedSet::new();
         for data in data.into_iter().take(ANSWERS_MAX) {
             if let RData::SRV(SRV { target, .. }) = &data
                 && let Some(address) =
@@ -144,7 +144,7 @@ impl Zone {
             return Err(ResponseCode::ServFail);
         }
         let addresses = service.endpoints.iter().filter(|_| port.is_none()).map(|endpoint| endpoint.address);
-        let mut data: Vec<RData> = addresses.collect::<BTreeSet<_>>().into_iter().map(RData::from).collect();
+        let mut data: Vec<RData> = addresses.collect::<SortedSet<_>>().into_iter().map(RData::from).collect();
         data.extend(service.endpoints.iter().filter_map(|endpoint| self.srv(endpoint, port)));
         Ok(data)
     }

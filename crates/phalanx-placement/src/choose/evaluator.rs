@@ -1,7 +1,8 @@
 //! Evaluates one worker. This is the only place where requirements and preferences are applied.
 
-use std::collections::BTreeMap;
 use std::iter::once_with;
+
+use phalanx_base::sorted::SortedMap;
 
 use super::preferences::{Preferences, Spread};
 use super::refusal::Refusal;
@@ -11,7 +12,7 @@ use super::worker::WorkerView;
 use crate::hash::draw;
 
 /// The number of the job's tasks at each value of one label. Workers without a value count under `None`.
-type TaskCounts<'w> = BTreeMap<Option<&'w str>, u32>;
+type TaskCounts<'w> = SortedMap<Option<&'w str>, u32>;
 
 /// Evaluates workers against the requirements and preferences of one scheduling decision.
 pub(super) struct Evaluator<'r, 'w> {

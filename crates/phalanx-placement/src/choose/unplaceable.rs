@@ -1,7 +1,8 @@
 //! The error for work that no worker is eligible for, which is reported immediately instead of at a deadline.
 
-use std::collections::BTreeMap;
 use std::fmt;
+
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 use super::refusal::{Condition, Refusal};
 
@@ -89,7 +90,7 @@ impl std::error::Error for NeverPlaceable {}
 /// Counts the ineligible workers, grouped by the first condition that each one fails.
 #[derive(Default)]
 pub(super) struct Tally<'r> {
-    counts: BTreeMap<usize, (usize, Refusal<'r>)>,
+    counts: SortedMap<usize, (usize, Refusal<'r>)>,
 }
 
 impl<'r> Tally<'r> {
@@ -102,7 +103,7 @@ impl<'r> Tally<'r> {
         let cause =
             |(workers, refusal): (usize, Refusal<'_>)| Cause { workers, condition: refusal.condition() };
         let mut causes: Vec<Cause> = self.counts.into_values().map(cause).collect();
-        causes.sort_by_key(|cause| std::cmp::Reverse(cause.workers));
+        causes.shared_sort_by_key(|cause| std::cmp::Reverse(cause.workers));
         NeverPlaceable { workers: causes.iter().map(|cause| cause.workers).sum(), causes }
     }
 }

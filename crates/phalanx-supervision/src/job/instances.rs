@@ -5,10 +5,10 @@
 //! instance becomes active again when it is borrowed mutably, when its timer expires, or when one of its workers
 //! or the job changes. [`parking`](crate::reconcile::parking) decides which instances may be parked.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use crate::instance::Instance;
 use crate::job_state::Tally;
@@ -39,10 +39,10 @@ struct Parked {
 /// The parked instances and their indexes.
 #[derive(Debug, Default)]
 struct ParkedSet {
-    by_name: BTreeMap<InstanceName, Parked>,
-    by_wait: [BTreeSet<InstanceName>; 4],
-    by_worker: BTreeMap<NodeId, BTreeSet<InstanceName>>,
-    timers: BTreeSet<(Instant, InstanceName)>,
+    by_name: SortedMap<InstanceName, Parked>,
+    by_wait: [SortedSet<InstanceName>; 4],
+    by_worker: SortedMap<NodeId, SortedSet<InstanceName>>,
+    timers: SortedSet<(Instant, InstanceName)>,
     live: InstanceCounts,
     tally: Tally,
 }
@@ -104,7 +104,7 @@ fn live_worker(instance: &Instance) -> Option<&NodeId> {
 /// The instances of one job.
 #[derive(Debug, Default)]
 pub(crate) struct Instances {
-    active: BTreeMap<InstanceName, Box<Instance>>,
+    active: SortedMap<InstanceName, Box<Instance>>,
     parked: ParkedSet,
 }
 

@@ -7,9 +7,10 @@ mod instances;
 mod orphans;
 mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, NodeStatus, planted};
 
 use self::instances::Instances;
@@ -51,7 +52,7 @@ pub(crate) struct Job {
     pub(crate) placement: PlacementRules,
     pub(crate) refusals: Refusals,
     /// Why no task of a task version can start, whichever worker is chosen.
-    pub(crate) blocked: BTreeMap<u64, String>,
+    pub(crate) blocked: SortedMap<u64, String>,
     task: TaskIdentity,
     pub(crate) stable: Option<Stable>,
     /// Identifies the job record that was last given to the I/O driver to be stored.
@@ -81,7 +82,7 @@ impl Job {
         Self {
             placement: PlacementRules::new(&spec),
             refusals: Refusals::default(),
-            blocked: BTreeMap::new(),
+            blocked: SortedMap::new(),
             task: TaskIdentity::of(&spec),
             stable: None,
             recorded: None,
@@ -238,9 +239,9 @@ impl Job {
 
     /// Returns the old attempts that must keep running while their instances move to other workers. The value
     /// for each is the time when the attempt that replaces it will count as healthy, if that is known.
-    pub(crate) fn set_asides(&self, nodes: &Nodes, now: Instant) -> BTreeMap<OrphanKey, Option<Instant>> {
+    pub(crate) fn set_asides(&self, nodes: &Nodes, now: Instant) -> SortedMap<OrphanKey, Option<Instant>> {
         if self.orphans.is_empty() || !self.may_overlap() {
-            return BTreeMap::new();
+            return SortedMap::new();
         }
         let still_needed = |instance: &Instance| {
             let (name, aside) = (&instance.record.instance, instance.record.set_aside()?);

@@ -1,10 +1,10 @@
 //! Orphan tasks, which run but should not: old attempts that returned with their worker, and duplicates of
 //! the current attempt.
 
-use std::collections::BTreeMap;
 use std::time::Instant;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use crate::name::{Attempt, InstanceName};
 use crate::record::TaskName;
@@ -28,7 +28,7 @@ pub(crate) struct Orphan {
 pub(crate) type OrphanKey = (InstanceName, Attempt, NodeId);
 
 #[derive(Debug, Default)]
-pub(crate) struct Orphans(BTreeMap<OrphanKey, Orphan>);
+pub(crate) struct Orphans(SortedMap<OrphanKey, Orphan>);
 
 impl Orphans {
     /// Adds an orphaned task, which will be sent stop requests starting at `stop_at`. If the orphan is

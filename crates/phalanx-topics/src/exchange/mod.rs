@@ -7,11 +7,12 @@ mod status;
 mod stored_groups;
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Boot, NodeId, planted};
 
 use crate::filter::Filter;
@@ -118,11 +119,11 @@ pub struct Exchange {
     retained: Retained,
     /// The shared subscriptions (`$share/...`).
     shares: Shares,
-    peers: BTreeMap<NodeId, Peer>,
+    peers: SortedMap<NodeId, Peer>,
     /// The node ID for each peer index used in `routes`.
-    nodes_by_index: BTreeMap<PeerIndex, NodeId>,
+    nodes_by_index: SortedMap<PeerIndex, NodeId>,
     /// Pending publish receipts, each with the number of nodes that have yet to acknowledge the message.
-    publishers: BTreeMap<Receipt, usize>,
+    publishers: SortedMap<Receipt, usize>,
     /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and a
     /// deadline.
     subscribers: VecDeque<(u64, Receipt, Instant)>,
@@ -152,9 +153,9 @@ impl Exchange {
             log: RouteLog::default(),
             routes: Routes::new(hasher),
             retained: Retained::new(now, me.clone(), seed),
-            peers: BTreeMap::new(),
-            nodes_by_index: BTreeMap::new(),
-            publishers: BTreeMap::new(),
+            peers: SortedMap::new(),
+            nodes_by_index: SortedMap::new(),
+            publishers: SortedMap::new(),
             subscribers: VecDeque::new(),
             unconfirmed: VecDeque::new(),
             settled: VecDeque::new(),
@@ -666,7 +667,7 @@ impl Exchange {
 }
 
 /// Decrements the number of nodes that a publish receipt waits for, and settles the receipt at zero.
-fn settle(publishers: &mut BTreeMap<Receipt, usize>, settled: &mut VecDeque<Receipt>, receipt: Receipt) {
+fn settle(publishers: &mut SortedMap<Receipt, usize>, settled: &mut VecDeque<Receipt>, receipt: Receipt) {
     if let Some(nodes) = publishers.get_mut(&receipt) {
         *nodes -= 1;
         if *nodes == 0 {
@@ -772,7 +773,7 @@ impl Exchange {
     fn with_groups(&self, mut filters: Vec<(Filter, usize)>, max: usize) -> Vec<(Filter, usize)> {
         filters.extend(self.shares.sizes());
         if filters.len() > max {
-            filters.sort_by_key(|(_, subscribers)| Reverse(*subscribers));
+            filters.shared_sort_by_key(|(_, subscribers)| Reverse(*subscribers));
             filters.truncate(max);
         }
         filters

@@ -6,6 +6,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 
 use crate::topic::TopicName;
 
@@ -22,11 +23,11 @@ pub(super) struct Backfill {
     unsynced: BTreeSet<NodeId>,
     /// Whether the update that is being applied may belong to a first sync.
     is_collecting: bool,
-    pending: BTreeSet<TopicName>,
+    pending: SortedSet<TopicName>,
     /// The pending topics, each with the time of its change. Cancelled ones remain.
     changes: VecDeque<(Instant, TopicName)>,
     /// The topics on which other nodes have forwarded a retained message.
-    forwarded: BTreeSet<TopicName>,
+    forwarded: SortedSet<TopicName>,
 }
 
 impl Backfill {

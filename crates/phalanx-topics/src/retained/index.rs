@@ -155,6 +155,7 @@ fn skip_subtree(key: &str, wildcard_end: Option<usize>) -> Step {
 
 #[cfg(test)]
 mod tests {
+
     use std::collections::BTreeSet;
 
     use proptest::prelude::*;

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use index::Index;
 pub use index::RetainedPlace;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_metadata::{
     Key, Limits, Metadata, MetadataConfig, MetadataEvent, Order, RestoreError, Rule, Table, WriteError,
@@ -135,11 +136,11 @@ pub(crate) struct Retained {
     table: Table,
     metadata: Metadata,
     /// The other live control nodes.
-    peers: BTreeMap<NodeId, Boot>,
+    peers: SortedMap<NodeId, Boot>,
     entries: BTreeMap<Key, RetainedEntry>,
     index: Index,
     /// The keys of expiring messages, ordered by the Unix time in milliseconds at which to check them.
-    expiry_checks: BTreeSet<(u64, Key)>,
+    expiry_checks: SortedSet<(u64, Key)>,
     expire_at: Instant,
     bytes: usize,
     caps: Caps,
@@ -148,7 +149,7 @@ pub(crate) struct Retained {
     /// The retained messages that recently arrived from other nodes. They are kept for subscribers that
     /// subscribed just before these messages arrived.
     updates: VecDeque<Arc<Message>>,
-    displaced: BTreeMap<Key, Displaced>,
+    displaced: SortedMap<Key, Displaced>,
     sweeper: parts::Sweeper,
     backfill: backfill::Backfill,
     last_timeout: Instant,
@@ -172,17 +173,17 @@ impl Retained {
             metadata: Metadata::new(me.clone(), config, now.at, now.unix_ms, seed),
             me,
             table,
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             entries: BTreeMap::new(),
             index: Index::default(),
-            expiry_checks: BTreeSet::new(),
+            expiry_checks: SortedSet::new(),
             expire_at: now.at + EXPIRY_INTERVAL,
             bytes: 0,
             caps: CAPS,
             refused: 0,
             changes: 0,
             updates: VecDeque::new(),
-            displaced: BTreeMap::new(),
+            displaced: SortedMap::new(),
             sweeper: parts::Sweeper::default(),
             backfill: backfill::Backfill::default(),
             last_timeout: now.at,
@@ -312,7 +313,7 @@ impl Retained {
     pub(crate) fn handle_peers(&mut self, now: Now, known: &[Boot], live: &[NodeId]) {
         self.metadata.handle_roster(now.at, known, live);
         let others = known.iter().filter(|boot| boot.node != self.me.node && live.contains(&boot.node));
-        let others: BTreeMap<NodeId, Boot> = others.map(|boot| (boot.node.clone(), boot.clone())).collect();
+        let others: SortedMap<NodeId, Boot> = others.map(|boot| (boot.node.clone(), boot.clone())).collect();
         for node in self.peers.keys().filter(|node| !others.contains_key(*node)) {
             self.metadata.handle_peer_down(node);
         }

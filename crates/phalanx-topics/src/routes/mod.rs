@@ -7,11 +7,11 @@
 mod nodes;
 
 use std::collections::hash_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
 
 use nodes::NodeSets;
 pub(crate) use nodes::{NodeSet, PeerIndex};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use crate::fingerprint::{Fingerprint, FingerprintMap, Hasher, Levels, Probe, Shape};
 use crate::subscriptions::RouteChecksum;
@@ -28,7 +28,7 @@ pub(crate) struct Routes {
     /// Maps each fingerprint to the ID of its node set in `sets`.
     table: FingerprintMap<Halves, u32>,
     sets: NodeSets,
-    peers: BTreeMap<PeerIndex, Peer>,
+    peers: SortedMap<PeerIndex, Peer>,
     /// The filter shapes (wildcard patterns) with which a topic is looked up in the routing table. These are
     /// the shapes of all nodes except those in `over_shape_limit`.
     probes: Vec<Probe>,
@@ -76,7 +76,7 @@ impl Routes {
             hasher,
             table: FingerprintMap::default(),
             sets: NodeSets::default(),
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             probes: Vec::new(),
             unsynced: NodeSet::default(),
             over_shape_limit: NodeSet::default(),
@@ -193,10 +193,10 @@ impl Routes {
     /// Rebuilds the list of filter shapes that each topic is looked up with, after a peer's shapes have
     /// changed. A shape is a filter's number of levels and the positions of its wildcards.
     fn rebuild_probes(&mut self) {
-        let mut shapes = BTreeSet::new();
+        let mut shapes = SortedSet::new();
         self.over_shape_limit = NodeSet::default();
         for (peer, known) in &self.peers {
-            let new: BTreeSet<Shape> =
+            let new: SortedSet<Shape> =
                 known.shapes.iter().filter(|shape| !shapes.contains(*shape)).copied().collect();
             if shapes.len() + new.len() > SHAPES_MAX {
                 self.over_shape_limit = self.over_shape_limit.with(*peer);

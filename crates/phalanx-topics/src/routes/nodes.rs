@@ -1,7 +1,6 @@
 //! Interned sets of nodes: each distinct set is stored once, however many routes use it.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use slab::Slab;
 
 /// A peer's index, assigned by the local exchange. The range covers the largest possible number of control
@@ -79,7 +78,7 @@ impl Iterator for Nodes {
 pub(super) struct NodeSets {
     /// Each distinct set of nodes, with the number of routes that refer to it.
     sets: Slab<(NodeSet, u32)>,
-    ids: BTreeMap<NodeSet, u32>,
+    ids: SortedMap<NodeSet, u32>,
 }
 
 impl NodeSets {

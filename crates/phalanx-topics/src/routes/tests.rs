@@ -1,5 +1,7 @@
 //! Tests of the routing table against a simple model, and of its limits.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 
 use super::*;

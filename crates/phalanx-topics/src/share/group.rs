@@ -1,9 +1,10 @@
 //! A share group: its local and remote members, and the round-robin selection among them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use super::queue::Queue;
 use crate::exchange::Receipt;
@@ -28,13 +29,13 @@ pub(super) struct Group {
     pub(super) name: Filter,
     pub(super) topics: Filter,
     /// The members on this node.
-    members: BTreeMap<SubscriberId, Member>,
+    members: SortedMap<SubscriberId, Member>,
     connected: u32,
     /// The local members that can accept a message, least recently served first.
-    ready: BTreeSet<(u64, SubscriberId)>,
+    ready: SortedSet<(u64, SubscriberId)>,
     turns: u64,
     /// The other nodes that have members.
-    remotes: BTreeMap<NodeId, RemoteMembers>,
+    remotes: SortedMap<NodeId, RemoteMembers>,
     /// This node's credit in the weighted round robin: how far it is behind its share of messages.
     credit: i64,
     pub(super) queue: Queue,
@@ -90,11 +91,11 @@ impl Group {
         Self {
             name,
             topics,
-            members: BTreeMap::new(),
+            members: SortedMap::new(),
             connected: 0,
-            ready: BTreeSet::new(),
+            ready: SortedSet::new(),
             turns: 0,
-            remotes: BTreeMap::new(),
+            remotes: SortedMap::new(),
             credit: 0,
             queue: Queue::default(),
             is_stored: false,
@@ -277,6 +278,8 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::topic::TopicName;
 

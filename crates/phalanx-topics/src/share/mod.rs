@@ -13,10 +13,11 @@ mod queue;
 mod replay_buffer;
 mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use slab::Slab;
 
@@ -60,12 +61,12 @@ pub struct Shared {
 pub(crate) struct Shares {
     me: Boot,
     groups: Slab<Group>,
-    by_name: BTreeMap<Filter, usize>,
+    by_name: SortedMap<Filter, usize>,
     /// An index that finds the shared subscriptions that match a topic. It uses the keys of `groups` as its
     /// subscriber IDs.
     index: Subscriptions,
-    members: BTreeMap<SubscriberId, Member>,
-    peers: BTreeMap<NodeId, Peer>,
+    members: SortedMap<SubscriberId, Member>,
+    peers: SortedMap<NodeId, Peer>,
     /// The epoch number that was given to the most recently added peer. Each added peer gets the next number.
     last_epoch: u64,
     /// The sequence numbers already received from peers that have since been removed. They are kept to detect
@@ -93,10 +94,10 @@ impl Shares {
         Self {
             me,
             groups: Slab::new(),
-            by_name: BTreeMap::new(),
+            by_name: SortedMap::new(),
             index: Subscriptions::new(hasher),
-            members: BTreeMap::new(),
-            peers: BTreeMap::new(),
+            members: SortedMap::new(),
+            peers: SortedMap::new(),
             last_epoch: 0,
             removed_peers: VecDeque::new(),
             version: 0,
@@ -231,7 +232,7 @@ impl Shares {
 
     /// Requeues messages that disconnected members left unacknowledged. `messages` must be in delivery order.
     pub(crate) fn requeue(&mut self, now: Now, messages: Vec<(Filter, Arc<Message>)>) {
-        let mut groups = BTreeMap::<usize, Vec<_>>::new();
+        let mut groups = SortedMap::<usize, Vec<_>>::new();
         for (name, message) in messages {
             if let Some(&at) = self.by_name.get(&name) {
                 groups.entry(at).or_default().push(message);
@@ -373,7 +374,7 @@ impl Shares {
 struct Member {
     /// The number of messages that the subscriber can accept now, or `None` while it is disconnected.
     capacity: Option<u32>,
-    groups: BTreeSet<usize>,
+    groups: SortedSet<usize>,
     /// The index of the share group that last delivered a message to this member. When several groups have a
     /// backlog, they take turns, starting with the next group.
     last_served: usize,
@@ -588,14 +589,14 @@ impl Shares {
     }
 
     /// Returns the names of the groups that have local members.
-    fn own_groups(&self) -> BTreeSet<Filter> {
+    fn own_groups(&self) -> SortedSet<Filter> {
         self.sizes().map(|(name, _)| name).collect()
     }
 
     /// Puts the messages that were assigned to `node` back into the queues of their shared subscriptions.
     /// Their publish receipts are marked as settled.
     fn reassign(&mut self, now: Now, node: &NodeId, messages: Vec<Assignment>) {
-        let mut groups = BTreeMap::<Filter, Vec<_>>::new();
+        let mut groups = SortedMap::<Filter, Vec<_>>::new();
         for Assignment { group, message, receipt, .. } in messages {
             self.settled_publishes.extend(receipt);
             groups.entry(group).or_default().push(message);

@@ -1,11 +1,12 @@
 //! The share group state for one peer: the groups to report to it, and the messages assigned to its members.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::Boot;
+use phalanx_base::sorted::SortedSet;
 
 use crate::exchange::Receipt;
 use crate::filter::Filter;
@@ -58,7 +59,7 @@ pub(super) struct Peer {
     has_begun: bool,
     has_all: bool,
     /// The shared subscription groups whose status has yet to be reported to the peer.
-    unreported: BTreeSet<Filter>,
+    unreported: SortedSet<Filter>,
     queued: VecDeque<Assignment>,
     /// The messages of the current batch, kept until the peer responds.
     unacked: Vec<Assignment>,
@@ -116,7 +117,7 @@ pub(super) struct ResponseOutcome {
 }
 
 impl Peer {
-    pub(super) fn new(boot: Boot, epoch: u64, groups: BTreeSet<Filter>, received: Received) -> Self {
+    pub(super) fn new(boot: Boot, epoch: u64, groups: SortedSet<Filter>, received: Received) -> Self {
         Self {
             boot,
             epoch,
@@ -167,7 +168,7 @@ impl Peer {
 
     /// Starts over with reporting this node's share groups, `groups`, to the peer. This is needed when the
     /// peer has lost its state about this node.
-    pub(super) fn restart_sync(&mut self, groups: BTreeSet<Filter>) {
+    pub(super) fn restart_sync(&mut self, groups: SortedSet<Filter>) {
         (self.has_begun, self.has_all, self.unreported) = (false, false, groups);
     }
 
@@ -254,7 +255,7 @@ impl Peer {
         let unacked = mem::take(&mut self.unacked);
         let (mut returned, accepted): (Vec<Assignment>, Vec<Assignment>) =
             unacked.into_iter().partition(|queued| refused.contains(&queued.index));
-        let full: BTreeSet<Filter> = returned.iter().map(|queued| queued.group.clone()).collect();
+        let full: SortedSet<Filter> = returned.iter().map(|queued| queued.group.clone()).collect();
         if !full.is_empty() {
             // Also take back the later messages of those groups, so that they do not overtake the refused
             // ones.

@@ -1,9 +1,8 @@
 //! The requests and responses about share groups that control nodes exchange.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 
 use super::Shares;
 use super::group::GroupStatus;
@@ -113,7 +112,7 @@ impl Shares {
         self.resync_if_needed(from, request.knows);
         self.apply_reports(now, &request);
         self.drain_reported_queues(now, &request.groups);
-        let named: BTreeSet<&str> = request.entries.iter().map(|entry| entry.group).collect();
+        let named: SortedSet<&str> = request.entries.iter().map(|entry| entry.group).collect();
         let refused = self.accept_batch(now, from, request.batch, request.entries, body);
         let statuses: Vec<(Filter, GroupStatus)> = named
             .into_iter()

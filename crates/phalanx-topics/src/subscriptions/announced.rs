@@ -4,8 +4,7 @@
 //! Peers look up each topic once per shape, so the number of shapes is limited. A filter whose shape exceeds
 //! the limit is widened to its literal prefix followed by `#`.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
 use crate::filter::Filter;
@@ -68,9 +67,9 @@ impl Route {
 #[derive(Debug, Default)]
 pub(super) struct Announced {
     routes: FingerprintMap<Fingerprint, u32>,
-    shapes: BTreeMap<Shape, u32>,
+    shapes: SortedMap<Shape, u32>,
     /// The routes added (`true`) or removed (`false`) since the changes were last taken.
-    changed: BTreeMap<Fingerprint, bool>,
+    changed: SortedMap<Fingerprint, bool>,
     checksum: RouteChecksum,
 }
 

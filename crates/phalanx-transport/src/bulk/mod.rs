@@ -27,11 +27,11 @@ mod link;
 mod negotiation;
 mod task;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, Role, Spawn};
 use tokio::time::{Instant, timeout_at};
 
@@ -67,7 +67,7 @@ pub(crate) struct BulkConnector {
     handshake_timeout: Duration,
     /// The links that are waiting for a bulk connection. The key is the name with which that connection will
     /// identify itself. Each link has at most one such name.
-    expected: Mutex<BTreeMap<Name, Weak<QuicCarrier>>>,
+    expected: Mutex<SortedMap<Name, Weak<QuicCarrier>>>,
 }
 
 impl BulkConnector {
@@ -90,7 +90,7 @@ impl BulkConnector {
 
     /// Locks the map of links that are waiting for a bulk connection. Poisoning is ignored because no code
     /// that holds the lock can panic.
-    fn expected(&self) -> MutexGuard<'_, BTreeMap<Name, Weak<QuicCarrier>>> {
+    fn expected(&self) -> MutexGuard<'_, SortedMap<Name, Weak<QuicCarrier>>> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -3,10 +3,10 @@
 //! During a secret rotation, some nodes know only the older secret and reject the current one. The secret
 //! that a peer accepted is tried first for a while, so that only one handshake is wasted.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use tokio::time::Instant;
 
 use crate::trust::{Credential, SecretId};
@@ -19,14 +19,14 @@ const PEERS_MAX: usize = 4096;
 
 /// The peers that accepted an older secret, each with that secret's public key and the entry's expiry time.
 #[derive(Debug, Default)]
-pub(super) struct AcceptedSecrets(BTreeMap<SocketAddr, (SecretId, Instant)>);
+pub(super) struct AcceptedSecrets(SortedMap<SocketAddr, (SecretId, Instant)>);
 
 impl AcceptedSecrets {
     /// Sorts `secrets` into the order in which to try them for `address`.
     pub(super) fn order(&self, now: Instant, address: SocketAddr, secrets: &mut [Credential]) {
         if let Some((accepted, _)) = self.0.get(&address).filter(|(_, until)| now < *until) {
             // The sort is stable, so the other secrets keep their order.
-            secrets.sort_by_key(|secret| secret.present_public() != *accepted);
+            secrets.shared_sort_by_key(|secret| secret.present_public() != *accepted);
         }
     }
 

@@ -3,11 +3,11 @@
 //! QUIC comes first by default. If QUIC failed and another transport succeeded, that transport comes first
 //! for a while. Otherwise every dial on a network without UDP would wait for QUIC.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use phalanx_base::TransportKind;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use tokio::time::Instant;
 
 /// How long a successful fallback transport is preferred before QUIC is tried first again.
@@ -18,7 +18,7 @@ const PATHS_MAX: usize = 4096;
 
 /// The fallback transport that last succeeded for each peer address.
 #[derive(Debug, Default)]
-pub(super) struct Paths(BTreeMap<SocketAddr, Path>);
+pub(super) struct Paths(SortedMap<SocketAddr, Path>);
 
 #[derive(Debug, Clone, Copy)]
 struct Path {
@@ -32,7 +32,7 @@ impl Paths {
         let mut order = TransportKind::ALL.to_vec();
         if let Some(path) = self.0.get(&address).filter(|path| now < path.until) {
             // The sort is stable, so the other transports keep their order.
-            order.sort_by_key(|kind| *kind != path.kind);
+            order.shared_sort_by_key(|kind| *kind != path.kind);
         }
         order
     }

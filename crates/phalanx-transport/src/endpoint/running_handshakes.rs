@@ -1,11 +1,11 @@
 //! The incoming handshakes in flight, tracked by source.
 
-use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use phalanx_base::sorted::SortedMap;
 
 use super::source::Source;
 use crate::link::Link;
@@ -19,7 +19,7 @@ type Outcome = (Source, u64, Option<Link>);
 pub(super) struct RunningHandshakes {
     handshakes: FuturesUnordered<BoxFuture<'static, Outcome>>,
     /// The abort handle of each handshake, by source and sequence number.
-    sources: BTreeMap<Source, BTreeMap<u64, AbortHandle>>,
+    sources: SortedMap<Source, SortedMap<u64, AbortHandle>>,
     count: u64,
 }
 
@@ -30,7 +30,7 @@ impl RunningHandshakes {
 
     /// Returns the number of running handshakes from `source`.
     pub(super) fn count_from(&self, source: Source) -> usize {
-        self.sources.get(&source).map_or(0, BTreeMap::len)
+        self.sources.get(&source).map_or(0, SortedMap::len)
     }
 
     /// Starts a handshake. A panic in the handshake is a bug. Because unauthenticated peers can reach this
@@ -80,7 +80,7 @@ impl RunningHandshakes {
 
     /// Aborts the oldest handshake from `source`. The handshake then completes without a link.
     pub(super) fn abort_oldest(&mut self, source: Source) {
-        if let Some((_, abort_handle)) = self.sources.get(&source).and_then(BTreeMap::first_key_value) {
+        if let Some((_, abort_handle)) = self.sources.get(&source).and_then(SortedMap::first_key_value) {
             abort_handle.abort();
         }
     }

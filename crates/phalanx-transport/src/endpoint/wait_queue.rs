@@ -8,9 +8,10 @@
 //! arrival. Thousands of peers behind one address can thus use all slots while no other source needs any, but
 //! one attacker cannot lock out other peers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use tokio::time::Instant;
 
 use super::source::Source;
@@ -24,11 +25,11 @@ pub(super) struct WaitQueue<T> {
     count: u64,
     /// The connections that wait for a handshake slot, grouped by the host that they come from, in arrival
     /// order.
-    sources: BTreeMap<Source, VecDeque<Waiter<T>>>,
+    sources: SortedMap<Source, VecDeque<Waiter<T>>>,
     /// The sources that diallers connect from, each keyed by the sequence number of its first queued dialler.
-    heads: BTreeMap<u64, Source>,
+    heads: SortedMap<u64, Source>,
     /// The sources, ordered by their number of queued diallers.
-    sizes: BTreeSet<(usize, Source)>,
+    sizes: SortedSet<(usize, Source)>,
 }
 
 #[derive(Debug)]
@@ -118,6 +119,7 @@ impl<T> WaitQueue<T> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::net::SocketAddr;
 
     use proptest::prelude::*;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use tokio::time::Instant;
 
 /// The maximum number of links probed at once. Further ICMP hints are dropped, and those links rely on the
@@ -33,9 +34,9 @@ pub(super) type Key = (SocketAddr, u64);
 #[derive(Debug)]
 pub(super) struct Table<L, D> {
     links: BTreeMap<Key, Suspect<L>>,
-    dials: BTreeMap<Key, D>,
+    dials: SortedMap<Key, D>,
     /// The addresses of peers that were found dead, with the expiry time of each entry.
-    gone: BTreeMap<SocketAddr, Instant>,
+    gone: SortedMap<SocketAddr, Instant>,
     serial_last: u64,
     probes: usize,
     sweep_at: usize,
@@ -68,7 +69,7 @@ impl Suspicion {
 
 impl<L, D> Default for Table<L, D> {
     fn default() -> Self {
-        let (links, dials, gone) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let (links, dials, gone) = (BTreeMap::new(), SortedMap::new(), SortedMap::new());
         Self { links, dials, gone, serial_last: 0, probes: 0, sweep_at: SWEEP_MIN, ping_requested_at: None }
     }
 }

@@ -1,7 +1,6 @@
 //! The I/O driver of a multiplexed link: one task that moves bytes between the connection, the core and the
 //! streams' pipes.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::{Pin, pin};
@@ -10,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use phalanx_base::sorted::SortedMap;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, Sleep, sleep_until, timeout};
 
@@ -48,7 +48,7 @@ pub(crate) fn begin<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         io,
         core: Core::new(now, end, config),
         shared: shared.clone(),
-        pipes: BTreeMap::new(),
+        pipes: SortedMap::new(),
         outgoing: Outgoing::default(),
         must_flush: false,
         incoming: BytesMut::new(),
@@ -63,7 +63,7 @@ struct Driver<S> {
     io: S,
     core: Core,
     shared: Arc<Shared>,
-    pipes: BTreeMap<u64, Arc<Pipe>>,
+    pipes: SortedMap<u64, Arc<Pipe>>,
     outgoing: Outgoing,
     /// Whether written data may still be buffered in the connection.
     must_flush: bool,

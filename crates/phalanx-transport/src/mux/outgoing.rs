@@ -1,11 +1,12 @@
 //! The write buffer of a multiplexed connection. Frame heads and short payloads are coalesced, and long
 //! payloads are not copied.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io::IoSlice;
 use std::sync::Arc;
 
 use bytes::{Buf as _, Bytes, BytesMut};
+use phalanx_base::sorted::SortedMap;
 
 use super::pipe::Pipe;
 use super::wire::{Content, Transmit};
@@ -28,7 +29,7 @@ impl Outgoing {
         self.chunks.is_empty()
     }
 
-    pub(super) fn push(&mut self, transmit: &Transmit, pipes: &BTreeMap<u64, Arc<Pipe>>) {
+    pub(super) fn push(&mut self, transmit: &Transmit, pipes: &SortedMap<u64, Arc<Pipe>>) {
         self.scratch.extend_from_slice(transmit.head());
         self.bytes += transmit.head().len();
         match &transmit.content {

@@ -10,6 +10,7 @@
 //! be precomputed for a known name. Give each cluster a distinctive name.
 
 use argon2::{Algorithm, Argon2, Params, Version};
+use phalanx_base::sorted::SortedSet;
 use ring::digest::{SHA256, digest};
 use zeroize::Zeroizing;
 
@@ -95,7 +96,7 @@ fn check_password(password: &str) -> Result<(), PasswordError> {
     if characters < PASSWORD_CHARACTERS_MIN {
         return Err(PasswordError::TooShort { characters });
     }
-    let distinct = password.chars().collect::<std::collections::BTreeSet<_>>().len();
+    let distinct = password.chars().collect::<SortedSet<_>>().len();
     if distinct < DISTINCT_MIN {
         return Err(PasswordError::TooUniform { distinct });
     }

@@ -1,11 +1,12 @@
 //! The route that streams a page of a list, followed by the changes to it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::StreamExt;
 use futures_util::stream::{iter, unfold};
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::api::{Context, Spec};
 use phalanx_operator::forms::ApiError;
 use schemars::JsonSchema;
@@ -78,7 +79,7 @@ async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError>
         return Err(ApiError::usage("list: use nodes, tasks or jobs"));
     };
     let parameters = query.known_to(schema).to_json(spec, schema)?;
-    let (body, notices) = with_notices(cx.clone(), |cx| (entry.invoke)(cx, parameters)).await;
+    let (body, notices) = with_notices(cx.clone(), |cx| entry.invoke(cx, parameters)).await;
     let body = body?;
     let rows = body.get(path).unwrap_or(&body).as_array().into_iter().flatten();
     let rows = rows.filter_map(|row| Some((row[key].as_str()?.to_owned(), row.clone()))).collect();
@@ -89,7 +90,7 @@ async fn rows(cx: &Context, path: &str, query: &Query) -> Result<Rows, ApiError>
 /// The rows and total that were last sent to a viewer.
 #[derive(Default)]
 struct SentState {
-    rows: BTreeMap<String, Value>,
+    rows: SortedMap<String, Value>,
     total: Option<usize>,
     silent: Vec<Value>,
     is_stale: bool,

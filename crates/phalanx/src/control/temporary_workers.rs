@@ -1,9 +1,9 @@
 //! Forgets the temporary workers that have left, or that have been unreachable for too long.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::Reason;
 use phalanx_node::internal::{HostedChange, HostedChanges, Running};
@@ -54,7 +54,7 @@ async fn forget_departed(node: Weak<Running>, mut changes: HostedChanges) -> Opt
 async fn forget_absent(node: Weak<Running>) -> Option<()> {
     let mut temporary = upgrade(&node)?.certificates().temporary_workers();
     let owned = upgrade(&node)?.owned(NodeId::clone);
-    let mut absences = BTreeMap::<NodeId, Duration>::new();
+    let mut absences = SortedMap::<NodeId, Duration>::new();
     loop {
         let workers = temporary.wait_for(|workers| !workers.is_empty()).await.ok()?.clone();
         sleep(CHECK_INTERVAL).await;

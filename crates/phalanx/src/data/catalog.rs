@@ -1,11 +1,12 @@
 //! Each set's policy and replica sets in the cluster state. Every object request needs them, so they are
 //! cached in decoded form.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_data::{KnownSet, Orders, Part, Places, PlacesNumber, Policy, SetName};
 use phalanx_node::internal::{ControlContext, Record, RecordObserver, RecordTable, Records, Write};
 use serde::{Deserialize, Serialize};
@@ -27,7 +28,7 @@ struct ReplicaSetsRecord {
 
 impl ReplicaSetsRecord {
     fn new(shards: &[Places]) -> Self {
-        let workers: BTreeSet<&NodeId> = shards.iter().flat_map(Places::readers).collect();
+        let workers: SortedSet<&NodeId> = shards.iter().flat_map(Places::readers).collect();
         let workers: Vec<NodeId> = workers.into_iter().cloned().collect();
         let indexes = |members: &BTreeSet<NodeId>| {
             let index =
@@ -76,7 +77,7 @@ struct CachedSet {
 /// This control node's copy of the policies and replica sets of all sets.
 pub(crate) struct SetCatalog {
     records: Records,
-    cache: Mutex<BTreeMap<SetName, CachedSet>>,
+    cache: Mutex<SortedMap<SetName, CachedSet>>,
     changes: watch::Receiver<()>,
 }
 

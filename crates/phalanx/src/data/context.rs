@@ -1,13 +1,14 @@
 //! The [`Cluster`] implementation through which a control node reads, writes and repairs data, and the
 //! collection of workers' replica reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, NodeId, Spawn};
 use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, CopyReport, NAMES_MAX};
@@ -92,7 +93,7 @@ pub(super) struct Report {
 }
 
 /// Passes the workers' reports to a repair coordinator.
-pub(super) fn record(coordinator: &mut Keeper, reports: BTreeMap<NodeId, Report>) {
+pub(super) fn record(coordinator: &mut Keeper, reports: SortedMap<NodeId, Report>) {
     for (worker, Report { replicas, bytes, bytes_max, states }) in reports {
         coordinator.handle_report(&worker, replicas, bytes, bytes_max);
         coordinator.handle_states(&worker, states);
@@ -127,7 +128,7 @@ async fn states(cluster: &dyn Cluster, worker: &NodeId) -> Result<ReplicaStates,
 }
 
 /// Queries `workers` for their replicas. Workers that do not respond are left out of the result.
-pub(super) async fn reports(cluster: &dyn Cluster, workers: BTreeSet<NodeId>) -> BTreeMap<NodeId, Report> {
+pub(super) async fn reports(cluster: &dyn Cluster, workers: BTreeSet<NodeId>) -> SortedMap<NodeId, Report> {
     let queries = stream::iter(workers).map(|worker| async move {
         let report = report(cluster, &worker).await?;
         Some((worker, report))

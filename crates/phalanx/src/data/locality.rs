@@ -1,9 +1,8 @@
 //! Data locality: finds the workers that hold an object, and pins it there for a task.
 
-use std::collections::BTreeSet;
-
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_data::{DataError, DataSet, Whereabouts, object_of};
 use phalanx_jobs::{NodeSummary, Reason, WorkerHandle};
 
@@ -31,7 +30,7 @@ impl ObjectLocation {
     }
 
     /// Locates several objects concurrently.
-    pub(crate) async fn locate_all(sets: &DataSets, objects: BTreeSet<String>) -> Vec<Self> {
+    pub(crate) async fn locate_all(sets: &DataSets, objects: SortedSet<String>) -> Vec<Self> {
         join_all(objects.iter().map(|object| Self::locate(sets, object))).await
     }
 

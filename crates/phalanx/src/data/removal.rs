@@ -1,9 +1,8 @@
 //! Finds the newest write timestamp in a set, so that removing the set covers all of its objects.
 
-use std::collections::BTreeMap;
-
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX, SUMS_MAX};
 use phalanx_data::{Cluster, KnownSet, NoAnswer, Orders, Part, PartOf, SetName, ask};
 
@@ -20,7 +19,7 @@ const PAGES_MAX: usize = 8;
 /// Returns the newest write timestamp on any reachable replica of the data set. Returns 0 if all timestamps
 /// are earlier than the current minute. The timestamp can be in the future if a writer's clock was ahead.
 pub(super) async fn newest_ms(cluster: &dyn Cluster, set: &SetName, known: &KnownSet) -> u64 {
-    let mut by_worker: BTreeMap<&NodeId, Vec<(Part, &Orders)>> = BTreeMap::new();
+    let mut by_worker: SortedMap<&NodeId, Vec<(Part, &Orders)>> = SortedMap::new();
     for (shard, orders) in Part::all().zip(&known.parts) {
         for worker in orders.places.readers() {
             by_worker.entry(worker).or_default().push((shard, orders));

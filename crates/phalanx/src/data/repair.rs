@@ -1,7 +1,7 @@
 //! Drives the repair coordinator for this control node's share of the sets: polls the workers, and runs the
 //! steps that the core plans.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_data::wire::CopyError;
 use phalanx_data::{DataWorker, Keeper, KnownSet, NoAnswer, SetName, Step};
 use phalanx_jobs::Nodes;
@@ -36,7 +37,7 @@ const STEPS_PER_WORKER_MAX: usize = 4;
 
 /// The result of one of the repair driver's asynchronous operations.
 enum Completion {
-    Polled(Nodes, BTreeMap<NodeId, Report>),
+    Polled(Nodes, SortedMap<NodeId, Report>),
     Placed(SetName),
     StepFinished(Box<RepairStep>, Result<Outcome, NoAnswer>),
 }
@@ -49,10 +50,10 @@ pub(crate) struct RepairDriver {
     changes: watch::Receiver<()>,
     core: Keeper,
     /// Sets whose new replica sets are being published.
-    placing: BTreeSet<SetName>,
+    placing: SortedSet<SetName>,
     /// The data sets for which a warning was already logged that they may mix objects from before and after a
     /// removal of the data set.
-    merged: BTreeSet<SetName>,
+    merged: SortedSet<SetName>,
     waiting: VecDeque<RepairStep>,
     in_flight: Vec<RepairStep>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
@@ -70,8 +71,8 @@ impl RepairDriver {
             owned: cx.owned(|set| hashed_key(&format!("data {set}"))),
             view: cx.control.membership.view(),
             core: Keeper::default(),
-            placing: BTreeSet::new(),
-            merged: BTreeSet::new(),
+            placing: SortedSet::new(),
+            merged: SortedSet::new(),
             waiting: VecDeque::new(),
             in_flight: Vec::new(),
             work: FuturesUnordered::new(),
@@ -120,7 +121,7 @@ impl RepairDriver {
             self.core.handle_let_go(&lost);
         }
         if self.owned.keys().is_empty() {
-            self.context.stats.update(BTreeMap::new());
+            self.context.stats.update(SortedMap::new());
         }
         if self.is_polling || self.owned.keys().is_empty() {
             // A change of the assigned sets triggers an earlier poll.
@@ -195,7 +196,7 @@ impl RepairDriver {
         }
     }
 
-    fn handle_poll(&mut self, nodes: Nodes, reports: BTreeMap<NodeId, Report>) {
+    fn handle_poll(&mut self, nodes: Nodes, reports: SortedMap<NodeId, Report>) {
         let workers = u32::try_from(reports.len()).unwrap_or(u32::MAX);
         self.poll_at = Some(Instant::now() + POLL_INTERVAL.max(POLL_INTERVAL_PER_WORKER * workers));
         // The workers of an unreachable control node will soon fail over, so they must not count as lost.
@@ -217,7 +218,7 @@ impl RepairDriver {
         record(&mut self.core, reports);
         self.waiting.clear();
         let may_replace = self.context.service.may_replace();
-        let mut seen = BTreeMap::new();
+        let mut seen = SortedMap::new();
         for set in self.owned.keys().clone() {
             let Some(known) = self.context.catalog.set(&set) else { continue };
             if self.core.has_unrecorded_removal(&set, &known.policy) && self.merged.insert(set.clone()) {

@@ -1,8 +1,8 @@
 //! The latest statistics of the sets that this control node coordinates, for metrics and warnings.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_data::{SetName, Tally};
 
 /// The statistics that the repair driver updates and the metrics read.
@@ -13,7 +13,7 @@ pub(crate) struct SharedRepairStats(Mutex<RepairStats>);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RepairStats {
     /// The replication statistics of each data set, as of the last poll of the workers.
-    pub(crate) sets: BTreeMap<SetName, Tally>,
+    pub(crate) sets: SortedMap<SetName, Tally>,
     /// The number of entries that repair has copied between replicas since the node started.
     pub(crate) repaired: u64,
 }
@@ -34,7 +34,7 @@ impl SharedRepairStats {
 
     /// Replaces the statistics of all sets. Logs a warning when a set starts to have unavailable shards or to
     /// lack capacity for its replicas.
-    pub(super) fn update(&self, sets: BTreeMap<SetName, Tally>) {
+    pub(super) fn update(&self, sets: SortedMap<SetName, Tally>) {
         let mut stats = self.lock();
         for (set, tally) in &sets {
             let was_available = stats.sets.get(set).is_none_or(|before| before.shards_unavailable == 0);

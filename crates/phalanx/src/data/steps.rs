@@ -1,10 +1,10 @@
 //! Runs the repair coordinator's steps on the workers.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyError, CopyQuestion};
 use phalanx_data::{
@@ -158,10 +158,10 @@ impl RepairStep {
 /// Pending changes to the replica sets of one set.
 #[derive(Default)]
 pub(super) struct ReplicaSetChanges {
-    pub(super) replica_sets: BTreeMap<Part, Places>,
+    pub(super) replica_sets: SortedMap<Part, Places>,
     /// The shards whose replica a worker must mark before the replica sets change. The key holds the worker
     /// and the mark: `true` for filled (complete), and `false` for still filling.
-    pub(super) marks: BTreeMap<(NodeId, bool), Vec<Part>>,
+    pub(super) marks: SortedMap<(NodeId, bool), Vec<Part>>,
 }
 
 impl ReplicaSetChanges {
@@ -193,7 +193,7 @@ impl ReplicaSetChanges {
             let request = Request::Mark { set: set.clone(), parts: shards.clone(), filled: *filled };
             (*filled, shards, maintenance::request(context, worker, request).await.is_ok())
         });
-        let (mut required, mut marked) = (BTreeSet::<Part>::new(), BTreeSet::<Part>::new());
+        let (mut required, mut marked) = (SortedSet::<Part>::new(), SortedSet::<Part>::new());
         for (_, shards, is_done) in join_all(marking).await.into_iter().filter(|(filled, ..)| *filled) {
             required.extend(shards);
             marked.extend(shards.iter().filter(|_| is_done));

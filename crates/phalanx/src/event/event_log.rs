@@ -4,10 +4,11 @@
 //! All subscribers share one ring buffer instead of having a queue each. This bounds memory however slow they
 //! are, and lets a subscriber that reconnects catch up.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::Generation;
+use phalanx_base::sorted::SortedMap;
 use phalanx_membership::MemberEvent;
 use phalanx_node::WallClock;
 use phalanx_node::internal::EventSink;
@@ -63,7 +64,7 @@ pub(crate) struct EventCounts {
     /// The number of attempts of job instances that were started.
     pub(crate) attempts: u64,
     /// The number of failed attempts of each job.
-    pub(crate) failures: BTreeMap<JobName, u64>,
+    pub(crate) failures: SortedMap<JobName, u64>,
 }
 
 impl EventCounts {

@@ -3,10 +3,11 @@
 //! A node that sees at most half of the roster knows that it is cut off, and reports `PartitionOccurred`. The
 //! majority side cannot tell a partition from crashes. But two machines rarely crash at the same time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_membership::MemberEvent;
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ const DOWN_MIN: usize = 2;
 #[derive(Debug, Default)]
 pub(crate) struct PartitionDetector {
     /// The control nodes that are down, and since when. Bounded by the size of the roster.
-    down: BTreeMap<NodeId, Instant>,
+    down: SortedMap<NodeId, Instant>,
     /// The control nodes that were reported as cut off by a network partition and have not come back.
     reported: BTreeSet<NodeId>,
 }

@@ -4,7 +4,6 @@
 //! *claim*, whose revision is its *epoch*, and each of its writes is conditional on that epoch. A task starts only
 //! after its record is committed. A supervisor that is deposed or has no quorum therefore starts nothing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, planted};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{Record, RecordError, Records, Write};
@@ -37,7 +37,7 @@ const WRITE_BYTES: usize = 512 << 10;
 #[derive(Default)]
 struct Batch {
     /// The instance records by their keys. `None` deletes one.
-    instances: BTreeMap<String, Option<EncodedInstance>>,
+    instances: SortedMap<String, Option<EncodedInstance>>,
     job_record: Option<Bytes>,
     deletes_job: bool,
 }
@@ -52,7 +52,7 @@ impl Batch {
     /// Removes and returns as many changes as fit into one write.
     fn take(&mut self) -> Self {
         let (job_record, deletes_job) = (self.job_record.take(), std::mem::take(&mut self.deletes_job));
-        let (mut instances, mut bytes) = (BTreeMap::new(), 0);
+        let (mut instances, mut bytes) = (SortedMap::new(), 0);
         while bytes < WRITE_BYTES
             && let Some((key, instance)) = self.instances.pop_first()
         {
@@ -104,7 +104,7 @@ struct Held {
     queued: Batch,
     in_flight: Option<Batch>,
     /// The keys of the instance records that have changed since the supervisor read them.
-    unread: BTreeSet<String>,
+    unread: SortedSet<String>,
     is_failing: bool,
 }
 
@@ -128,10 +128,10 @@ pub(super) type Progress = (JobName, Vec<(InstanceName, u64)>);
 pub(super) struct Claims {
     records: Records,
     view: watch::Receiver<Arc<ClusterView>>,
-    held: BTreeMap<JobName, Held>,
-    acquiring: BTreeMap<JobName, CancelOnDrop>,
+    held: SortedMap<JobName, Held>,
+    acquiring: SortedMap<JobName, CancelOnDrop>,
     /// The jobs that may have changes to write.
-    unflushed: BTreeSet<JobName>,
+    unflushed: SortedSet<JobName>,
     work: FuturesUnordered<BoxFuture<'static, Completion>>,
 }
 
@@ -171,7 +171,7 @@ impl Claims {
 
     /// Notes that the instance records with these keys have changed. Returns the changed keys that this node is not
     /// about to overwrite, or `None` if it does not hold the job or is deleting it.
-    pub(super) fn readable(&mut self, job: &JobName, keys: BTreeSet<String>) -> Option<BTreeSet<String>> {
+    pub(super) fn readable(&mut self, job: &JobName, keys: SortedSet<String>) -> Option<SortedSet<String>> {
         let held = self.held.get_mut(job).filter(|held| held.batches().all(|batch| !batch.deletes_job))?;
         let unread = std::mem::take(&mut held.unread).into_iter().chain(keys);
         let (later, now) =

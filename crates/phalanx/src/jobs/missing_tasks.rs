@@ -1,8 +1,9 @@
 //! Finds the job tasks that were on unreachable workers, using the instance records.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::MISSED_TASKS_MAX;
 use phalanx_jobs::wire::{ClassId, Instance};
 use phalanx_node::internal::Records;
@@ -13,8 +14,11 @@ use super::task_calls::task_of;
 use crate::missing::MissingTask;
 
 /// Returns the job tasks that ran, or may have run, on `workers`, up to a limit per worker.
-pub(crate) fn placed_on(records: &Records, workers: &BTreeSet<NodeId>) -> BTreeMap<NodeId, Vec<MissingTask>> {
-    let mut placed: BTreeMap<NodeId, Vec<MissingTask>> = BTreeMap::new();
+pub(crate) fn placed_on(
+    records: &Records,
+    workers: &BTreeSet<NodeId>,
+) -> SortedMap<NodeId, Vec<MissingTask>> {
+    let mut placed: SortedMap<NodeId, Vec<MissingTask>> = SortedMap::new();
     for stored in records::jobs(records) {
         let class = &stored.spec().class;
         let class = ClassId { name: class.name.clone().into(), version: class.version };

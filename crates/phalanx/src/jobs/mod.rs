@@ -19,6 +19,7 @@ use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::sync::Arc;
 
 use futures_util::future::AbortHandle;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{EncodedTask, JobClass, PayloadError};
 use phalanx_membership::ClusterView;
@@ -206,7 +207,7 @@ impl Jobs {
         let is_being_removed = matches!(stored, StoredJob::Removing(_));
         let (StoredJob::Job(spec) | StoredJob::Removing(spec)) = stored;
         let mut instances = records::instances(&self.0.records, &spec.name);
-        instances.sort_by(|a, b| a.instance.cmp(&b.instance));
+        instances.shared_sort_by(|a, b| a.instance.cmp(&b.instance));
         Job { spec, instances, is_being_removed }
     }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::wire::{Instance, TaskId};
 use phalanx_jobs::{ControlService, TaskState, Tasks, WorkerHandle};
 use phalanx_node::internal::{Record, RecordError, RecordTable, Write};
@@ -43,7 +44,7 @@ impl Jobs {
     /// Adds the record of a job's removal to `write`, and drops the oldest records.
     pub(super) fn note_removal(&self, job: &JobName, write: Write) -> Write {
         let mut known = self.0.records.list(REMOVALS);
-        known.sort_by_key(|(_, record)| record.revision);
+        known.shared_sort_by_key(|(_, record)| record.revision);
         let oldest = known.iter().rev().skip(REMOVALS_MAX - 1);
         let write = oldest.fold(write, |write, (name, _)| write.delete(REMOVALS, name));
         write.put(REMOVALS, job.as_str(), records::encode(&self.0.wall_clock.unix_ms()))

@@ -1,9 +1,9 @@
 //! Plugs job supervision into a control node, and exports its metrics.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{ControlContext, Definition, Families, Service, hashed_key, metric_definitions};
 use phalanx_supervision::{InstanceState, JobName, JobState};
 use phalanx_vault::internal::Vault;
@@ -117,8 +117,8 @@ const STATES: [InstanceState; 9] = [
     InstanceState::Unknown,
 ];
 
-fn summed<'a>(jobs: &'a [Job], failures: &BTreeMap<JobName, u64>) -> BTreeMap<&'a str, Instances> {
-    let mut sums: BTreeMap<&str, Instances> = BTreeMap::new();
+fn summed<'a>(jobs: &'a [Job], failures: &SortedMap<JobName, u64>) -> SortedMap<&'a str, Instances> {
+    let mut sums: SortedMap<&str, Instances> = SortedMap::new();
     for (number, job) in jobs.iter().enumerate() {
         let name = if number < JOBS_MAX { job.spec.name.as_str() } else { "other" };
         let none = || Instances { wanted: 0, failures: 0, states: STATES.map(|state| (state, 0)).to_vec() };

@@ -1,7 +1,7 @@
 //! Drives the job supervisor for this control node's share of the jobs. Feeds the supervisor core with job
 //! records and the state of the workers, and runs the actions that the core decides on.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, abortable, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Generation, NodeId, planted};
 use phalanx_jobs::internal::{Refreshed, WorkerFeed};
 use phalanx_jobs::wire::TaskId;
@@ -57,7 +58,7 @@ enum Completion {
 /// The jobs whose records have changed since the supervisor read them, each with the keys of its changed instances.
 #[derive(Default)]
 struct ChangedJobs {
-    jobs: Mutex<BTreeMap<JobName, BTreeSet<String>>>,
+    jobs: Mutex<SortedMap<JobName, SortedSet<String>>>,
     wake: Notify,
 }
 
@@ -87,11 +88,11 @@ pub(crate) struct SupervisorDriver {
     view: watch::Receiver<Arc<ClusterView>>,
     changed: Arc<ChangedJobs>,
     /// The names of all jobs of the cluster.
-    jobs: BTreeSet<JobName>,
+    jobs: SortedSet<JobName>,
     forgotten: broadcast::Receiver<NodeId>,
     log: EventLog,
     workers: Workers,
-    followed: BTreeMap<(Tag, NodeId), Follower>,
+    followed: SortedMap<(Tag, NodeId), Follower>,
     /// The ended attempts whose workers retain their resources, and have not been sent a decision yet.
     undecided: Vec<(Tag, NodeId)>,
     /// The ended attempts for which a successor has been announced.
@@ -127,11 +128,11 @@ impl SupervisorDriver {
             owned,
             view: cx.control.membership.view(),
             changed,
-            jobs: BTreeSet::new(),
+            jobs: SortedSet::new(),
             forgotten: cx.control.subscribe_forgotten(),
             log,
             workers: Workers::default(),
-            followed: BTreeMap::new(),
+            followed: SortedMap::new(),
             undecided: Vec::new(),
             retained: Vec::new(),
             work: FuturesUnordered::new(),
@@ -259,7 +260,7 @@ impl SupervisorDriver {
     }
 
     fn handle_progress(&mut self, (job, durable): Progress) {
-        self.read(&job, BTreeSet::new());
+        self.read(&job, SortedSet::new());
         for (instance, revision) in durable {
             self.core.handle_recorded(now(), &job, &instance, revision);
         }
@@ -295,7 +296,7 @@ impl SupervisorDriver {
     }
 
     /// Takes over, updates or releases a job. `changed` has the keys of the instance records that have changed.
-    fn read(&mut self, name: &JobName, changed: BTreeSet<String>) {
+    fn read(&mut self, name: &JobName, changed: SortedSet<String>) {
         if !self.claims.want(name, self.owned.keys().contains(name)) {
             self.core.handle_release(name);
             // The job's next supervisor will start the successors.
@@ -391,13 +392,13 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// The data objects that this node's jobs require. Each is stored with the time and result of the last lookup
 /// of its location.
 #[derive(Default)]
-struct Objects(BTreeMap<String, (Instant, ObjectLocation)>);
+struct Objects(SortedMap<String, (Instant, ObjectLocation)>);
 
 impl SupervisorDriver {
     /// Returns the objects that are due for a lookup, and drops those that no job requires any more.
-    fn objects_to_find(&mut self) -> BTreeSet<String> {
+    fn objects_to_find(&mut self) -> SortedSet<String> {
         let now = Instant::now();
-        let (mut all, mut wanted) = (BTreeSet::new(), BTreeSet::new());
+        let (mut all, mut wanted) = (SortedSet::new(), SortedSet::new());
         for job in self.owned.keys().iter().filter_map(|name| self.core.job(name)) {
             let Some(object) = job.spec().requirements.object() else { continue };
             let is_known = self.objects.0.get(object).is_some_and(|(at, _)| now < *at + REFRESH_INTERVAL);

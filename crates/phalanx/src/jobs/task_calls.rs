@@ -1,8 +1,7 @@
 //! The job supervisor's calls to workers: starting tasks, waiting for them to end, checking their health, and
 //! listing them.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use phalanx_base::{Generation, NodeStatus, Resources, planted};
 use phalanx_jobs::internal::{Extensions, FencingToken, TaskUser};
 use phalanx_jobs::wire::{ClassId, Instance, OnDisconnect, TaskId};
@@ -294,7 +293,7 @@ pub(crate) async fn list(
         }
         // Fetch the details of ended tasks last, because a worker that is shutting down waits only for these
         // requests.
-        let mut listed: BTreeSet<TaskName> = tasks.iter().map(|found| found.task.clone()).collect();
+        let mut listed: SortedSet<TaskName> = tasks.iter().map(|found| found.task.clone()).collect();
         for (tag, name) in known.into_iter().filter(|(_, name)| listed.insert(name.clone())) {
             let Some(task) = task_of(&name) else { continue };
             let exit_status = fetch_exit_status(&worker, &task).await?;

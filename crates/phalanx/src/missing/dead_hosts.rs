@@ -1,9 +1,9 @@
 //! Tracks dead control nodes that are still recorded as hosts, so that the other control nodes can report
 //! their workers as missing.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use tokio::time::Instant;
 
@@ -19,10 +19,10 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// workers are missing.
 #[derive(Debug, Default)]
 pub(super) struct DeadHosts {
-    hosts: BTreeMap<Boot, DeadHost>,
+    hosts: SortedMap<Boot, DeadHost>,
     /// The workers that were already checked, each with the dead control node that hosted it. They are
     /// remembered so that a worker is not listed as missing again after an operator has forgotten it.
-    checked: BTreeMap<NodeId, Boot>,
+    checked: SortedMap<NodeId, Boot>,
 }
 
 #[derive(Debug)]
@@ -34,7 +34,7 @@ struct DeadHost {
 impl DeadHosts {
     /// Updates the set of dead control nodes that are still recorded as hosting workers. Returns the dead
     /// nodes whose workers are due to be checked, each with the time at which the node was first seen dead.
-    pub(super) fn update(&mut self, now: Instant, unix_ms: u64, dead: &BTreeSet<Boot>) -> Vec<(Boot, u64)> {
+    pub(super) fn update(&mut self, now: Instant, unix_ms: u64, dead: &SortedSet<Boot>) -> Vec<(Boot, u64)> {
         self.hosts.retain(|host, _| dead.contains(host));
         self.checked.retain(|_, host| dead.contains(host));
         let mut due = Vec::new();
@@ -73,7 +73,7 @@ mod tests {
         let boot =
             |generation| Boot { node: "c".parse().unwrap(), generation: Generation::from_u64(generation) };
         let worker: NodeId = "w".parse().unwrap();
-        let one = BTreeSet::from([boot(1)]);
+        let one = SortedSet::from([boot(1)]);
         assert!(gone.update(start, 7, &one).is_empty());
         assert_eq!(gone.check_at(), Some(start + GRACE));
         assert!(gone.update(start + GRACE / 2, 8, &one).is_empty());
@@ -84,7 +84,7 @@ mod tests {
         assert!(!gone.is_new(&worker, &boot(1)), "an operator may have forgotten the worker since");
         // The host's records disappear. The host then restarts and dies again, which loses the worker a
         // second time.
-        assert!(gone.update(start, 9, &BTreeSet::new()).is_empty() && gone.check_at().is_none());
+        assert!(gone.update(start, 9, &SortedSet::new()).is_empty() && gone.check_at().is_none());
         assert!(gone.is_new(&worker, &boot(2)));
     }
 }

@@ -4,9 +4,8 @@
 //! small batches. Other control nodes fill the table at the same time, and a worker that would be evicted
 //! from it immediately is not written at all.
 
-use std::collections::BTreeMap;
-
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::{MISSING_MAX, MissingWorker};
 
@@ -16,8 +15,8 @@ const BATCH_MAX: usize = 256;
 /// The missing workers whose records have not been written yet.
 #[derive(Debug, Default)]
 pub(super) struct WriteQueue {
-    by_age: BTreeMap<(u64, NodeId), MissingWorker>,
-    since: BTreeMap<NodeId, u64>,
+    by_age: SortedMap<(u64, NodeId), MissingWorker>,
+    since: SortedMap<NodeId, u64>,
 }
 
 impl WriteQueue {

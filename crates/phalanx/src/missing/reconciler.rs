@@ -1,9 +1,10 @@
 //! Adds records for missing workers, and removes them when the workers return or the records expire.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::{ControlService, Directory};
 use phalanx_membership::ClusterView;
@@ -228,9 +229,9 @@ impl Reconciler {
                 .is_some_and(|member| member.liveness.is_alive() && member.boot.generation <= host.generation)
         };
         let hosts = self.locations.boots().into_iter().filter(|host| !is_alive(host));
-        let hosts: BTreeSet<Boot> = hosts.collect();
+        let hosts: SortedSet<Boot> = hosts.collect();
         let unix_ms = self.unix_ms();
-        let mut lost: BTreeMap<NodeId, MissingWorker> = BTreeMap::new();
+        let mut lost: SortedMap<NodeId, MissingWorker> = SortedMap::new();
         let due = self.dead_hosts.update(now, unix_ms, &hosts);
         for (host, since_unix_ms) in due.into_iter().filter(|_| view.majority) {
             for (worker, generation, fence) in self.locations.hosted_by(&host) {

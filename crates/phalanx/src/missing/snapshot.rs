@@ -1,9 +1,8 @@
 //! The persisted list of workers that a control node hosted. After a full cluster stop, it is the only record
 //! of them.
 
-use std::collections::BTreeMap;
-
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Fence, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +17,7 @@ const FORMAT: u8 = 1;
 const RESTART_WINDOW_MS: u64 = 600_000;
 
 /// The workers that a control node hosts, each with its generation and fence.
-pub(super) type Hosted = BTreeMap<NodeId, (Generation, Fence)>;
+pub(super) type Hosted = SortedMap<NodeId, (Generation, Fence)>;
 
 /// The persisted list of the workers that this control node hosted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

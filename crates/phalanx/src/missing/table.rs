@@ -1,9 +1,10 @@
 //! The local, decoded copy of the missing-worker table.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_metadata::Entry;
 use phalanx_node::internal::Mirror;
 use tokio::sync::Notify;
@@ -22,8 +23,8 @@ pub(crate) struct MissingTable {
 
 #[derive(Default)]
 struct Workers {
-    by_name: BTreeMap<NodeId, Arc<MissingWorker>>,
-    by_age: BTreeSet<(u64, NodeId)>,
+    by_name: SortedMap<NodeId, Arc<MissingWorker>>,
+    by_age: SortedSet<(u64, NodeId)>,
 }
 
 impl Workers {

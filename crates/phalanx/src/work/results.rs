@@ -1,6 +1,5 @@
 //! The result streams of a map, and the in-flight tasks behind them.
 
-use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{Stream, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{EncodedTask, JobClass};
 use tokio::sync::watch;
 
@@ -89,12 +89,12 @@ pub struct MapResults<'a, C: JobClass> {
     in_flight: InFlight<'a, C>,
     next: u64,
     /// The results that arrived out of order, by task index.
-    early: BTreeMap<u64, Outcome<C>>,
+    early: SortedMap<u64, Outcome<C>>,
 }
 
 impl<'a, C: JobClass> MapResults<'a, C> {
     pub(super) fn new(in_flight: InFlight<'a, C>) -> Self {
-        Self { in_flight, next: 0, early: BTreeMap::new() }
+        Self { in_flight, next: 0, early: SortedMap::new() }
     }
 
     /// Waits for the next result. Returns `None` after the last one. Cancellation safe.

@@ -3,9 +3,10 @@
 //! Workers report their load only every few seconds, while a map starts many tasks at once. The scheduler
 //! therefore counts its own tasks.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, Resources};
 use phalanx_placement::{NeverPlaceable, Preferences, Ranking, Requirements};
 
@@ -69,8 +70,8 @@ pub(super) struct Scheduler {
     per_worker_max: u32,
     listed: Option<WorkerList>,
     /// The number of this scheduler's tasks on each worker.
-    task_counts: BTreeMap<NodeId, u32>,
-    cooldowns: BTreeMap<NodeId, Instant>,
+    task_counts: SortedMap<NodeId, u32>,
+    cooldowns: SortedMap<NodeId, Instant>,
     has_started: bool,
     none_since: Option<Instant>,
 }
@@ -87,8 +88,8 @@ impl Scheduler {
             preferences,
             per_worker_max: per_worker_max.max(1),
             listed: None,
-            task_counts: BTreeMap::new(),
-            cooldowns: BTreeMap::new(),
+            task_counts: SortedMap::new(),
+            cooldowns: SortedMap::new(),
             has_started: false,
             none_since: None,
         }

@@ -1,11 +1,12 @@
 //! A runner's state of one batch: its unstarted items, its running items and its unrecorded results.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::fields::Fields;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Resources};
 use phalanx_jobs::internal::{Reservation, SecretValues};
 use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
@@ -126,7 +127,7 @@ pub(super) struct Lane {
     /// The resources that wait for the scheduler's next grant, and since when.
     pub(super) slots: Vec<Option<Reservation>>,
     pub(super) asked_at: Instant,
-    pub(super) running: BTreeMap<u64, Running>,
+    pub(super) running: SortedMap<u64, Running>,
     /// Those of `running` whose results wait for space. They have no resources.
     pub(super) held: BTreeSet<u64>,
     /// The least and the greatest index of the attempts that a stop of the worker has killed.
@@ -179,7 +180,7 @@ impl Lane {
             queue: VecDeque::new(),
             slots: Vec::new(),
             asked_at: now,
-            running: BTreeMap::new(),
+            running: SortedMap::new(),
             held: BTreeSet::new(),
             interrupted: None,
             results: VecDeque::new(),
@@ -381,7 +382,7 @@ impl Lane {
 #[derive(Default)]
 struct Holdings {
     list: Vec<Holding>,
-    positions: BTreeMap<u64, usize>,
+    positions: SortedMap<u64, usize>,
 }
 
 impl Holdings {

@@ -10,10 +10,11 @@ mod needs;
 mod permit;
 mod sharing;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Boot, Generation, Resources};
 use phalanx_jobs::internal::{Ledger, Reservation, SecretValues};
 use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
@@ -107,11 +108,11 @@ pub(super) struct Runner<R> {
     pub(super) allocation: Allocation,
     /// An interrupted attempt that started before this time has had the whole allocation.
     outlasted_before: Option<Instant>,
-    lanes: BTreeMap<BatchId, Lane>,
-    callers: BTreeMap<Boot, Caller<R>>,
+    lanes: SortedMap<BatchId, Lane>,
+    callers: SortedMap<Boot, Caller<R>>,
     ended: VecDeque<(BatchId, u64)>,
     /// Each user's decayed usage, in seconds of the whole worker.
-    usage: BTreeMap<Arc<str>, f64>,
+    usage: SortedMap<Arc<str>, f64>,
     charged_at: Option<Instant>,
     /// The number of attempts that have failed since the last success.
     failures: u64,
@@ -136,7 +137,7 @@ impl<R> Runner<R> {
             lanes,
             callers,
             ended,
-            usage: BTreeMap::new(),
+            usage: SortedMap::new(),
             charged_at: None,
             failures: 0,
             version: 0,
@@ -574,7 +575,7 @@ impl<R> Runner<R> {
             (std::mem::take(&mut caller.fenced), caller.seen, caller.accepts_results);
         let mut changed: Vec<_> = self.changed(boot, version).collect();
         // In this order, the changes that do not fit stay above the reply's version.
-        changed.sort_by_key(|(_, lane)| lane.version);
+        changed.shared_sort_by_key(|(_, lane)| lane.version);
         let prefetch_max = QUEUED_MAX.saturating_sub(self.lanes.values().map(|lane| lane.queue.len()).sum());
         let mut bytes = 0;
         for (batch, lane) in changed {

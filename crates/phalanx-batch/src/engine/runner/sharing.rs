@@ -4,8 +4,8 @@
 //! leaves resources idle, so it must be the batch's turn, and each batch has a budget for it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Resources, planted};
 use phalanx_jobs::internal::Reservation;
 use phalanx_jobs::items::BatchId;
@@ -99,10 +99,10 @@ impl<R> Runner<R> {
         });
         let mut line: Vec<_> = waiting.collect();
         if line.len() > 1 {
-            let mut shares = BTreeMap::<&str, u64>::new();
+            let mut shares = SortedMap::<&str, u64>::new();
             busy.iter().for_each(|lane| *shares.entry(&lane.owner).or_default() += lane.share());
             // Floats that are not negative have the order of their bits.
-            line.sort_by_cached_key(|(_, lane)| {
+            line.shared_sort_by_cached_key(|(_, lane)| {
                 let user = (shares.get(&*lane.owner).copied(), self.used_by_owner(lane).to_bits());
                 let batch = (lane.share(), lane.used.to_bits(), lane.created_ms);
                 (Reverse(lane.spec.priority), lane.reserved.is_none(), user, batch)

@@ -6,11 +6,12 @@ mod journal;
 mod pool;
 mod quotas;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, Labels, NodeId};
 use phalanx_jobs::internal::{SecretRef, SecretValues};
 use phalanx_jobs::items::BatchId;
@@ -106,12 +107,12 @@ struct Silence {
 
 #[derive(Default)]
 pub(super) struct Scheduler {
-    batches: BTreeMap<BatchId, Batch>,
+    batches: SortedMap<BatchId, Batch>,
     /// The batches with [`KillWhenLost`].
     exclusive: BTreeSet<BatchId>,
-    links: BTreeMap<NodeId, Link>,
-    silent: BTreeMap<NodeId, Silence>,
-    candidates: BTreeMap<NodeId, Candidate>,
+    links: SortedMap<NodeId, Link>,
+    silent: SortedMap<NodeId, Silence>,
+    candidates: SortedMap<NodeId, Candidate>,
     /// The workers that a batch has lost since the last update of the candidates.
     lost: BTreeSet<NodeId>,
     sequence: u64,
@@ -122,7 +123,7 @@ pub(super) struct Scheduler {
     opening: BTreeSet<NodeId>,
     unopened: BTreeSet<NodeId>,
     /// When the batches' next commits are due.
-    commits: BTreeSet<(Instant, BatchId)>,
+    commits: SortedSet<(Instant, BatchId)>,
     next_tick: Option<Instant>,
     is_backlogged: bool,
     is_replacement_held: bool,

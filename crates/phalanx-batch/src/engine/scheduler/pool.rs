@@ -1,9 +1,10 @@
 //! The items of a batch that have no result and that no worker holds, and the cache of their inputs.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::Content;
 use tokio::time::Instant;
 
@@ -30,10 +31,10 @@ pub(super) struct Pool {
     /// The items without an earlier attempt.
     pub(super) fresh: Ranges,
     /// The other items, by the end of their backoff.
-    pub(super) retries: BTreeSet<(Instant, u64)>,
-    pub(super) due_at: BTreeMap<u64, Instant>,
+    pub(super) retries: SortedSet<(Instant, u64)>,
+    pub(super) due_at: SortedMap<u64, Instant>,
     /// The end of the retry delay of each item that is about to return after a failure.
-    pub(super) delays: BTreeMap<u64, Instant>,
+    pub(super) delays: SortedMap<u64, Instant>,
 }
 
 impl Pool {

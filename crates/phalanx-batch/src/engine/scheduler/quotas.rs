@@ -3,6 +3,7 @@
 //! One node schedules all batches that share a quota, so no count is ever stale. Such a batch gets grants only during
 //! [`Scheduler::share`]. Otherwise a batch whose item has ended would always take that quota again.
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::BatchId;
 use tokio::time::Instant;
 
@@ -37,7 +38,7 @@ impl Scheduler {
             return self.advance(now, stirred);
         };
         let (Allowance { quota, jobs, is_unknown, .. }, mut line) = (&share.allowance, self.sharers(stirred));
-        line.sort_by_cached_key(|id| self.batches[id].rank());
+        line.shared_sort_by_cached_key(|id| self.batches[id].rank());
         let mut free =
             line.iter().fold(quota.limit().minus(*jobs), |free, id| free.minus(self.batches[id].reserved()));
         if *is_unknown || line.iter().any(|id| self.batches[id].awaits_reports()) {

@@ -2,7 +2,6 @@
 //!
 //! Once a worker has been unreachable, no request waits for it. It is dialled in the background until it responds.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
@@ -10,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, Either, FutureExt, select};
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::ChunkHash;
 use phalanx_node::internal::TicketDialler;
 use tokio::sync::{Semaphore, watch};
@@ -53,9 +53,9 @@ pub(super) struct Connections {
     dialler: LazyLock<Option<TicketDialler>, MakeDialler>,
     spawn: Arc<dyn Spawn>,
     pub(super) stragglers: Arc<Semaphore>,
-    open: Mutex<BTreeMap<Key, (Instant, watch::Receiver<Status>)>>,
+    open: Mutex<SortedMap<Key, (Instant, watch::Receiver<Status>)>>,
     /// Whether each worker was reachable, and when.
-    outcomes: Mutex<BTreeMap<Host, (bool, Instant)>>,
+    outcomes: Mutex<SortedMap<Host, (bool, Instant)>>,
 }
 
 impl Connections {

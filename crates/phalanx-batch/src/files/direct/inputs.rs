@@ -3,13 +3,13 @@
 //! The connection's ticket names the batch and the request's token, so the connection carries only the input's bytes.
 //! TLS protects them, and the attempt checks their number.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{LazyLock, Mutex};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{ByteStream, Seams, TicketDialler};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,7 +33,7 @@ type Waiter = oneshot::Sender<mpsc::Receiver<Bytes>>;
 
 /// The attempts of a worker that wait for a connection, by batch and token.
 #[derive(Default)]
-pub(super) struct Inputs(Mutex<BTreeMap<(BatchId, u128), Waiter>>);
+pub(super) struct Inputs(Mutex<SortedMap<(BatchId, u128), Waiter>>);
 
 impl Inputs {
     /// Waits for the first connection with this batch and token, and returns its bytes.

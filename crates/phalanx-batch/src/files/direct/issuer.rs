@@ -1,12 +1,13 @@
 //! Issues routes on a control node, and arranges the workers of a batch in chains that pass its uploads on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::CallOptions;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep, timeout};
@@ -39,13 +40,13 @@ pub(in crate::files) struct Issuer {
     /// The storage workers that have responded, for each holder and for reading or writing.
     listings: Memo<(BatchId, bool), Listings>,
     /// The chains of each batch, after their last use.
-    chains: Mutex<BTreeMap<BatchId, (Instant, Chains)>>,
+    chains: Mutex<SortedMap<BatchId, (Instant, Chains)>>,
 }
 
 /// In a chain, each worker receives and sends the uploads once, so all links run at their full rate.
 #[derive(Default)]
 pub(super) struct Chains {
-    upstream: BTreeMap<NodeId, Option<NodeId>>,
+    upstream: SortedMap<NodeId, Option<NodeId>>,
     /// The last worker and the length of each chain that can grow.
     tails: VecDeque<(NodeId, usize)>,
 }

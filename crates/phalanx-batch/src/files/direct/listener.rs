@@ -1,11 +1,11 @@
 //! Serves the incoming ticket connections of a worker, and enforces their claims.
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::CHUNK_BYTES;
 use phalanx_node::internal::TicketListener;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -56,7 +56,7 @@ impl AsRef<[u8]> for Counted {
 }
 
 pub(super) async fn listen(worker: Arc<Peers>, mut listener: TicketListener, spawn: Arc<dyn Spawn>) {
-    let (total, mut shares) = (Limits::new(1), BTreeMap::<Peer, Weak<Limits>>::new());
+    let (total, mut shares) = (Limits::new(1), SortedMap::<Peer, Weak<Limits>>::new());
     while let Some((claims, io)) = listener.connections.recv().await {
         let Ok(Claims { peer, access, expires }) = postcard::from_bytes(&claims) else { continue };
         let Some(lifetime) = expires.checked_sub(worker.started.elapsed()) else { continue };

@@ -1,11 +1,11 @@
 //! Shares the result of a request among its callers for a while.
 
-use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, Shared};
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -14,7 +14,7 @@ use super::lock;
 /// The start of a request, the lifetime of its result, and the result.
 type Entry<V> = (Instant, Duration, Shared<oneshot::Receiver<V>>);
 
-pub(super) struct Memo<K, V>(Mutex<BTreeMap<K, Entry<V>>>);
+pub(super) struct Memo<K, V>(Mutex<SortedMap<K, Entry<V>>>);
 
 impl<K, V> Default for Memo<K, V> {
     fn default() -> Self {

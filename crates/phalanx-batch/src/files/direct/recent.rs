@@ -1,9 +1,10 @@
 //! The chunks of uploads that a worker is downloading or has just downloaded, for the next worker in its chain.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash, ContentError};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -20,8 +21,8 @@ type Key = (BatchId, ChunkHash);
 
 #[derive(Default)]
 struct State {
-    arriving: BTreeSet<Key>,
-    chunks: BTreeMap<Key, Bytes>,
+    arriving: SortedSet<Key>,
+    chunks: SortedMap<Key, Bytes>,
     order: VecDeque<Key>,
     bytes: usize,
 }

@@ -1,12 +1,12 @@
 //! Reads from the storage workers of a route, and writes to a quorum of them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::connections::Connections;
@@ -73,7 +73,7 @@ impl Storage {
 
     /// Sends a chunk to one replica, which forwards it to the others. Returns `None` unless a quorum has synced it.
     pub(super) async fn put(&self, route: &Route, hash: ChunkHash, chunk: &Bytes) -> Option<()> {
-        let (mut nodes, mut stored) = (candidates(route, &hash), BTreeSet::new());
+        let (mut nodes, mut stored) = (candidates(route, &hash), SortedSet::new());
         // A storage worker keeps its own output in place of the third replica, which saves a transfer and a hop.
         if let Some((name, _)) = self.local.as_ref().filter(|(name, _)| route.storage.contains_key(name)) {
             nodes.retain(|node| node != name);

@@ -3,7 +3,6 @@
 //! A worker never asks for a route. Without one, a transfer waits for the relay. The scheduler sends the route before
 //! it relays anything, and the transfer then starts again.
 
-use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
@@ -13,6 +12,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use phalanx_base::Spawn;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, InputRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::{Node, NodeContext, Service, SharedLinks, reachable_ip};
@@ -42,7 +42,7 @@ pub(crate) struct Peers {
     pub(super) recent: Recent,
     pub(super) inputs: Inputs,
     /// The routes, each after its expiry.
-    routes: watch::Sender<BTreeMap<Purpose, (Instant, Arc<HeldRoute>)>>,
+    routes: watch::Sender<SortedMap<Purpose, (Instant, Arc<HeldRoute>)>>,
 }
 
 impl Peers {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use futures_util::stream::{self, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn, Work};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, InputRequest};
 use phalanx_node::{FileStore, MemoryStore, Store};
@@ -66,8 +67,8 @@ struct World {
     group: AtomicU64,
     now_ms: AtomicU64,
     has_no_quorum: AtomicBool,
-    committed: Mutex<BTreeMap<BatchId, Option<String>>>,
-    replica: Mutex<BTreeMap<BatchId, Option<String>>>,
+    committed: Mutex<SortedMap<BatchId, Option<String>>>,
+    replica: Mutex<SortedMap<BatchId, Option<String>>>,
     emptied_sets: Mutex<Vec<String>>,
 }
 
@@ -116,7 +117,7 @@ impl Network for World {
 }
 
 impl Context for World {
-    fn batches(&self) -> BTreeMap<BatchId, Option<String>> {
+    fn batches(&self) -> SortedMap<BatchId, Option<String>> {
         self.replica.lock().unwrap().clone()
     }
 

@@ -12,10 +12,11 @@ mod slurm;
 mod survey;
 mod token;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::{Control, Entropy, NodeId, NodeSummary, OperatorRole, Permissions, SystemEntropy};
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::FutureWorkers;
 use phalanx_operator::api::Context;
 use phalanx_operator::forms::ApiError;
@@ -67,7 +68,7 @@ struct Provisioner {
     plan: Plan,
     is_acting: bool,
     drains: JoinSet<(NodeId, Result<(), ApiError>)>,
-    draining: BTreeMap<NodeId, AbortHandle>,
+    draining: SortedMap<NodeId, AbortHandle>,
     /// The machines that are gone, and whose records are still to be removed.
     gone: BTreeSet<NodeId>,
 }
@@ -154,7 +155,7 @@ impl Provisioner {
             plan: Plan::new(limits, traits),
             is_acting: false,
             drains: JoinSet::new(),
-            draining: BTreeMap::new(),
+            draining: SortedMap::new(),
             gone: BTreeSet::new(),
         }
     }
@@ -276,7 +277,7 @@ impl Provisioner {
         if let Some(problems) = self.plan.problems().filter(|problems| Some(problems) != known.as_ref()) {
             tracing::warn!("{problems}");
         }
-        let cancelled = self.draining.extract_if(.., |worker, _| !self.plan.is_draining(worker));
+        let cancelled = self.draining.extract_if(|worker, _| !self.plan.is_draining(worker));
         cancelled.for_each(|(_, drain)| drain.abort());
         for order in orders {
             match order {

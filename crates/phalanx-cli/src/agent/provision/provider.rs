@@ -1,10 +1,11 @@
 //! Starts, stops and lists machines, with the operator's programs or with Slurm.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 use zeroize::Zeroizing;
 
 use super::plan::Status;
@@ -48,13 +49,13 @@ impl Provider {
         &mut self,
         workers: &BTreeSet<NodeId>,
         tokens: &Tokens,
-    ) -> Result<BTreeMap<NodeId, Status>, Failure> {
+    ) -> Result<SortedMap<NodeId, Status>, Failure> {
         let mut listed = match self {
             Self::Programs { programs: Programs { status: Some(status), .. }, cluster } => {
                 let output = program::run(command(status, None, cluster), "").await?;
                 parse(output.complete_stdout()?).map_err(Failure::not_run)?
             }
-            Self::Programs { .. } => return Ok(BTreeMap::new()),
+            Self::Programs { .. } => return Ok(SortedMap::new()),
             Self::Slurm(slurm) => slurm.status(workers, tokens).await?,
         };
         Ok(workers
@@ -72,7 +73,7 @@ fn command(path: &Path, worker: Option<&NodeId>, cluster: &str) -> Command {
 }
 
 /// Parses the output of a `status` program. One invalid line fails it all, because an unlisted machine is stopped.
-fn parse(output: &str) -> Result<BTreeMap<String, Status>, String> {
+fn parse(output: &str) -> Result<SortedMap<String, Status>, String> {
     let entry = |line: String| {
         let line: String = line.chars().take(LINE_MAX).collect();
         let mut words = line.splitn(3, ' ');

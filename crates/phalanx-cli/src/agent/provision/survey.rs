@@ -1,9 +1,10 @@
 //! Reads the cluster state that the provisioner needs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
 use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{FutureWorkers, Spec};
 use phalanx_data::SetName;
 use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
@@ -29,12 +30,12 @@ pub(super) async fn survey(
         .nodes
         .iter()
         .filter(|node| future.includes(&node.node) && node.status != NodeStatus::NotConnected);
-    let retrying: BTreeSet<&NodeId> = jobs.iter().flat_map(pending).filter_map(failed_on).collect();
+    let retrying: SortedSet<&NodeId> = jobs.iter().flat_map(pending).filter_map(failed_on).collect();
     let ours: Vec<_> = ours
         .map(|node| worker_snapshot(control, node, per_node_jobs, retrying.contains(&node.node)))
         .collect();
     let ready = nodes.nodes.iter().filter(|node| node.status == NodeStatus::Ready);
-    let ready: BTreeSet<&NodeId> = ready.map(|node| &node.node).collect();
+    let ready: SortedSet<&NodeId> = ready.map(|node| &node.node).collect();
     let workers = stream::iter(ours).buffer_unordered(QUERIES_MAX).collect().await;
     let missing = control.missing().into_iter().filter(|worker| future.includes(&worker.node));
     // The classes of a missing worker may be unknown.
@@ -57,7 +58,7 @@ pub(super) async fn survey(
             .map(|(spec, _)| key(spec))
             .collect(),
         has_unknown_demand: demand.iter().any(|(_, items)| items.is_none()),
-        status: BTreeMap::new(),
+        status: SortedMap::new(),
         has_sets: !control.data_sets().list().is_empty(),
     };
     Some((snapshot, nodes.nodes))
@@ -127,7 +128,7 @@ fn failed_on(instance: &InstanceRecord) -> Option<&NodeId> {
 
 /// Counts the instances of a job that are waiting for a worker. A failed instance is not counted while the
 /// worker on which it failed is in `ready`.
-fn waiting(job: &Job, ready: &BTreeSet<&NodeId>) -> usize {
+fn waiting(job: &Job, ready: &SortedSet<&NodeId>) -> usize {
     let waits = pending(job).filter(|instance| failed_on(instance).is_none_or(|node| !ready.contains(node)));
     waits.count() + (demand(job).unwrap_or(0) as usize).saturating_sub(job.instances.len())
 }

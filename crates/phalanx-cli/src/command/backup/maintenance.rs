@@ -1,8 +1,8 @@
 //! Verifies and prunes a directory of backups, without a cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::ChunkHash;
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ const ERRORS_MAX: usize = 10;
 
 /// The distinct pages of some backups, each with the approximate number of its hashes.
 #[derive(Default)]
-struct Pages(BTreeMap<ChunkHash, u64>);
+struct Pages(SortedMap<ChunkHash, u64>);
 
 impl Pages {
     fn add(&mut self, manifest: &Manifest) {
@@ -37,8 +37,8 @@ impl Pages {
     }
 
     /// Reads each chunk once, and returns the pages that are damaged or list a damaged chunk.
-    fn damaged(&self, repository: &Repository) -> BTreeSet<ChunkHash> {
-        let (mut damaged, mut errors) = (BTreeSet::new(), 0);
+    fn damaged(&self, repository: &Repository) -> SortedSet<ChunkHash> {
+        let (mut damaged, mut errors) = (SortedSet::new(), 0);
         let mut report = |error: Failure| {
             errors += 1;
             if errors <= ERRORS_MAX {
@@ -46,7 +46,7 @@ impl Pages {
             }
         };
         for pass in self.passes() {
-            let mut is_intact = BTreeMap::new();
+            let mut is_intact = SortedMap::new();
             for &page in self.0.keys() {
                 let hashes = repository.page(page).unwrap_or_default();
                 for hash in hashes.iter().copied().chain([page]).filter(|hash| pass.contains(&hash[0])) {
@@ -123,7 +123,7 @@ pub(super) fn prune(repository: &Repository, keep: usize, saved: Option<u64>) ->
     pruned.removed.iter().try_for_each(|number| repository.remove(*number))?;
     repository.clean()?;
     for pass in pages.passes() {
-        let mut used = BTreeSet::new();
+        let mut used = SortedSet::new();
         for &page in pages.0.keys() {
             used.extend(
                 repository.page(page)?.into_iter().chain([page]).filter(|hash| pass.contains(&hash[0])),

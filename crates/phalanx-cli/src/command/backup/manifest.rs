@@ -1,9 +1,10 @@
 //! The description of one backup.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::FileHolder;
 use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
 use serde::{Deserialize, Serialize};
@@ -91,13 +92,13 @@ pub(crate) struct References {
     pub(crate) holders: Vec<FileHolder>,
     /// The names of the batches and pipelines of whose results the snapshot lacks some.
     pub(crate) omitted_results: BTreeSet<String>,
-    pub(super) data_sets: BTreeMap<String, phalanx_data::Policy>,
+    pub(super) data_sets: SortedMap<String, phalanx_data::Policy>,
 }
 
 impl References {
     /// Reads and verifies a snapshot file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
-        let (mut holders, mut data_sets) = (BTreeMap::new(), BTreeMap::new());
+        let (mut holders, mut data_sets) = (SortedMap::new(), SortedMap::new());
         let mut omitted_results = BTreeSet::new();
         let mut current_name = String::new();
 
@@ -148,7 +149,7 @@ impl References {
 
 /// Joins the first of some names for a message.
 pub(crate) fn list_names(names: impl IntoIterator<Item: Ord + ToString>) -> String {
-    let names = BTreeSet::from_iter(names);
+    let names = SortedSet::from_iter(names);
     let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(ToString::to_string)).join(", ");
     match names.len().saturating_sub(NAMES_MAX) {
         0 => first,

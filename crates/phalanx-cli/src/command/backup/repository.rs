@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash};
 
 use super::manifest::{Manifest, References};
@@ -117,7 +118,7 @@ impl Repository {
     pub(super) fn numbers(&self) -> Result<Vec<u64>, Failure> {
         let mut numbers =
             Vec::from_iter(names(&self.root.join("backups"))?.iter().flat_map(|it| it.parse::<u64>()));
-        numbers.sort_unstable();
+        numbers.shared_sort();
         Ok(numbers)
     }
 

@@ -6,6 +6,7 @@ use std::fs::File;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::SetName;
+use phalanx_base::sorted::SharedSort;
 use phalanx_batch::internal::{BackupRequest, FileHolder};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_operator::api::Context;
@@ -61,7 +62,8 @@ pub(super) async fn restore(
     let holders = &mut manifest.holders;
     holders.retain(|saved| saved.chunks > 0);
     // Large holders come first, because they are the most valuable sources of links.
-    holders.sort_by_cached_key(|it| (it.holder.owner.clone(), std::cmp::Reverse(it.bytes), it.holder.id));
+    holders
+        .shared_sort_by_cached_key(|it| (it.holder.owner.clone(), std::cmp::Reverse(it.bytes), it.holder.id));
     let session = Session::begin(cx.batches(), Some(holders.iter().map(|it| it.holder.id).collect())).await?;
     let uploader = Uploader { repository, session: &session, options, skipped: RefCell::default() };
     let upload = Box::pin(async {

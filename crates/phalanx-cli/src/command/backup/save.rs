@@ -1,12 +1,12 @@
 //! Saves a snapshot, and then the chunks of its holders that the directory lacks.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::rc::Rc;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::BatchErrorKind;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{
     Audit, AuditCursor, BackupRequest, FileHolder, HASHES_MAX, Request, Response, StorageRequest,
     StorageResponse,
@@ -44,7 +44,7 @@ struct Saver<'a> {
     is_forced: bool,
     permits: Semaphore,
     /// The sizes of the chunks in flight, so that holders which share one download it once.
-    in_flight: RefCell<BTreeMap<ChunkHash, Rc<OnceCell<u64>>>>,
+    in_flight: RefCell<SortedMap<ChunkHash, Rc<OnceCell<u64>>>>,
 }
 
 pub(super) async fn save(
@@ -100,7 +100,7 @@ impl Saver<'_> {
             self.repository.numbers()?.into_iter().rev().find_map(|it| self.repository.manifest(it).ok());
         let Some(previous) = previous else { return Ok(group) };
         let (other, ids) =
-            (&previous.snapshot.cluster, BTreeSet::from_iter(references.holders.iter().map(|it| it.id)));
+            (&previous.snapshot.cluster, SortedSet::from_iter(references.holders.iter().map(|it| it.id)));
         if *other != references.snapshot.cluster {
             return Err(Failure::usage(format!(
                 "the directory has backups of the cluster {other}; choose another"

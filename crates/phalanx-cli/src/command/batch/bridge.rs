@@ -17,6 +17,7 @@ use futures_util::{TryStreamExt, stream};
 use memmap2::MmapMut;
 use phalanx::{BatchError, BatchErrorKind, JobClass, NodeStatus};
 use phalanx_base::Resources;
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{
     CacheSalt, Change, Filter, ItemKeys, Items, Patch, Request, Response, Spec, Start, WAIT_MAX, WorkIdentity,
 };
@@ -189,7 +190,7 @@ struct Bridge {
     connection: Connection,
     embedded: Option<Arc<Embedded>>,
     /// The leased batches and those that have not been started, each with what happens to it when this process ends.
-    owned: Mutex<BTreeMap<BatchId, Change>>,
+    owned: Mutex<SortedMap<BatchId, Change>>,
     held: Arc<HeldItems>,
     interpreters: Interpreters,
 }
@@ -290,7 +291,7 @@ fn take(payload: &mut Bytes, len: usize) -> Result<Bytes, BatchError> {
 }
 
 impl Bridge {
-    fn owned(&self) -> MutexGuard<'_, BTreeMap<BatchId, Change>> {
+    fn owned(&self) -> MutexGuard<'_, SortedMap<BatchId, Change>> {
         self.owned.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

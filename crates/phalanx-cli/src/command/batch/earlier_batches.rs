@@ -1,9 +1,10 @@
 //! Finds the work that an earlier run of a Python script has left in the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::{BatchError, BatchErrorKind, BatchState};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{
     Activity, Amendment, CacheSalt, Filter, Patch, Request, Response, Status, WorkIdentity,
 };
@@ -79,7 +80,7 @@ fn is_progressing(status: &Status) -> bool {
 impl Unfinished {
     /// Returns the batches that share their results with the batch `id`, except for this client's `own`.
     pub(super) async fn find(connection: &Connection, id: BatchId, own: BTreeSet<BatchId>) -> Vec<Self> {
-        let (mut leased, mut after, mut found) = (BTreeMap::new(), String::new(), Vec::new());
+        let (mut leased, mut after, mut found) = (SortedMap::new(), String::new(), Vec::new());
         while let Ok(Response::List(page)) = connection.call(Request::List(after)).await
             && let Some(last) = page.last()
         {
@@ -117,7 +118,7 @@ impl Unfinished {
             else {
                 return None;
             };
-            let finished = BTreeSet::from_iter(results.iter().filter(|it| it.is_final).map(|it| it.index));
+            let finished = SortedSet::from_iter(results.iter().filter(|it| it.is_final).map(|it| it.index));
             self.items.retain(|(index, _)| !finished.contains(index));
             self.cursor = cursor;
             if is_caught_up {

@@ -2,7 +2,7 @@
 //!
 //! An unnamed batch ends with the bridge, so a copy on the control nodes would not make its items more durable.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream;
 use phalanx::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{Request, Response, send_input};
 use phalanx_jobs::items::{BatchId, InputRequest, Item};
 use phalanx_jobs::job_class;
@@ -59,13 +60,13 @@ struct State {
     eligible: BTreeSet<BatchId>,
     /// The batches whose requests are being fetched.
     served: BTreeSet<BatchId>,
-    items: BTreeMap<u64, Held>,
+    items: SortedMap<u64, Held>,
     last_key: u64,
     /// The tokens of the transfers that wait or run. Workers repeat their requests meanwhile.
-    tokens: BTreeSet<u128>,
+    tokens: SortedSet<u128>,
     failures: u32,
     /// The time of each worker's last failed direct transfer.
-    relayed: BTreeMap<NodeId, Instant>,
+    relayed: SortedMap<NodeId, Instant>,
 }
 
 impl State {

@@ -1,11 +1,11 @@
 //! Tracks the workers that keep interpreters for the bridge's executor, and ends those when the executor closes.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, Command};
 use tokio::time::timeout;
 
@@ -18,8 +18,8 @@ const DISMISSAL_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 struct State {
     /// The token of each batch's `runtime.zip`.
-    tokens: BTreeMap<BatchId, u128>,
-    workers: BTreeSet<(NodeId, u128)>,
+    tokens: SortedMap<BatchId, u128>,
+    workers: SortedSet<(NodeId, u128)>,
 }
 
 #[derive(Default)]

@@ -3,8 +3,7 @@
 //! A slow item holds back every later result. When too many are held, those of the last items are dropped,
 //! and read from the cluster again when their turn comes.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::Content;
 
@@ -19,13 +18,13 @@ pub(super) struct ReorderBuffer {
     /// The index of the first item that has not been released.
     pub(super) next: u64,
     /// Each result, and the cursor from which it was read.
-    held: BTreeMap<u64, (u64, ItemResult)>,
+    held: SortedMap<u64, (u64, ItemResult)>,
     /// The lowest index and the lowest cursor of the dropped results.
     dropped: Option<(u64, u64)>,
     /// The rounds of the released failures, which `batch retry` may supersede.
-    failures: BTreeMap<u64, u32>,
+    failures: SortedMap<u64, u32>,
     /// The index at which the order starts, and the earlier items that have been released.
-    start: (u64, BTreeSet<u64>),
+    start: (u64, SortedSet<u64>),
 }
 
 fn size_of(result: &ItemResult) -> usize {

@@ -4,13 +4,13 @@ mod connection;
 mod location;
 mod skipped;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use clap::Args;
 use phalanx::{NodeId, Reason};
+use phalanx_base::sorted::SortedMap;
 use phalanx_drivers::files::{FanOut, FilesClient, FilesClientError, FilesError, Receipt};
 use phalanx_operator::forms::{Code, code_of, reason_told};
 use serde_json::{Value, json};
@@ -107,14 +107,14 @@ async fn upload(
     let real = from.canonicalize()?;
     let name = real.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let path = to.path_for(&name);
-    let worker_bars: BTreeMap<NodeId, Bar> =
+    let worker_bars: SortedMap<NodeId, Bar> =
         to.nodes.iter().map(|node| (node.clone(), bars.bar(node.as_str()))).collect();
     let began = Instant::now();
     let progress_bars = worker_bars.clone();
     // A worker's last progress report marks the time at which its transfer finished.
-    let finish_times: Arc<Mutex<BTreeMap<NodeId, Duration>>> = Arc::default();
+    let finish_times: Arc<Mutex<SortedMap<NodeId, Duration>>> = Arc::default();
     let shared_finish_times = finish_times.clone();
-    let mut results = BTreeMap::new();
+    let mut results = SortedMap::new();
     let mut remaining = to.nodes.clone();
     loop {
         let (progress_bars, shared_finish_times) = (progress_bars.clone(), shared_finish_times.clone());

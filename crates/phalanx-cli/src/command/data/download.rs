@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
+use phalanx_base::sorted::SharedSort;
 use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use phalanx_operator::api::data::{DataPath, ObjectView};
 
@@ -125,7 +126,7 @@ impl Get {
             let message = format!("{} of {count} listed objects were not downloaded", count - read.len());
             return Err(Failure::new(exit, message));
         }
-        read.sort_by(|one, other| one.0.cmp(&other.0));
+        read.shared_sort_by(|one, other| one.0.cmp(&other.0));
         self.report(&read)
     }
 

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 use clap::Args;
 use futures_util::{Stream, StreamExt, stream};
+use phalanx_base::sorted::SharedSort;
 use phalanx_data::{DataError, DataSet, Kept, SMALL_BYTES_MAX};
 use phalanx_operator::api::data::{DataPath, StoredObject};
 use tokio::io::AsyncReadExt;
@@ -85,7 +86,7 @@ impl Put {
                 Err(error) => failed.push((name, error)),
             }
         }
-        stored.sort_by(|one, other| one.0.cmp(&other.0));
+        stored.shared_sort_by(|one, other| one.0.cmp(&other.0));
         self.report(&stored)?;
         match failed.len() {
             0 => Ok(()),
@@ -132,7 +133,7 @@ impl Put {
                 }
             }
         }
-        files.sort();
+        files.shared_sort();
         Ok(files)
     }
 

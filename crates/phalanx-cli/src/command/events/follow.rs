@@ -4,13 +4,14 @@
 //! The follower tracks the number of the last event received from each node. A node that returns resumes from
 //! there, and reports any gap itself.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::forms::{ReorderBuffer, Window};
 use phalanx_operator::{Calls, Client, EventKind, EventPage, EventsAsked, Failure as Refusal, Told};
 use tokio::time::{Instant, interval, sleep};
@@ -35,7 +36,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Follows the events of all control nodes. `after` holds the number of the last event received from each.
 pub(super) struct Follower {
-    pub(super) after: BTreeMap<NodeId, u64>,
+    pub(super) after: SortedMap<NodeId, u64>,
     /// Whether to follow only the events of the node that the CLI is connected to.
     pub(super) is_single_node: bool,
     /// The start time for nodes from which no event has been received yet.
@@ -259,7 +260,7 @@ mod tests {
             Line::parse_from([OsStr::new("phalanx"), OsStr::new("--socket"), path.as_os_str()]).target;
         let client = target.connect().await.unwrap();
         let follower = Follower {
-            after: BTreeMap::new(),
+            after: SortedMap::new(),
             is_single_node: false,
             from_unix_ms: 0,
             within: Duration::ZERO,

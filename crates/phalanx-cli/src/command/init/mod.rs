@@ -11,7 +11,6 @@ mod service;
 mod slurm;
 mod template;
 
-use std::collections::BTreeSet;
 use std::net::{SocketAddr, TcpListener, UdpSocket};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -20,6 +19,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{Address, CertificateKind, Credential, Login, NodeId, Role, Secret, Secrets};
+use phalanx_base::sorted::SortedSet;
 use phalanx_operator::Client;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::InviteWorkers;
@@ -338,7 +338,7 @@ impl Arguments {
         };
         let peers: Vec<Address> = settings.discover.iter().filter_map(|it| it.text().parse().ok()).collect();
         let (given, kept) = (&self.allowance, allowance_of(settings));
-        let programs = |it: &Allowance| it.allow_programs.iter().cloned().collect::<BTreeSet<_>>();
+        let programs = |it: &Allowance| it.allow_programs.iter().cloned().collect::<SortedSet<_>>();
         let flags = [
             ("--cluster", "cluster", self.cluster.as_ref().is_none_or(|it| *it == settings.cluster)),
             ("--node", "node", self.node.is_none() || self.node == settings.node),

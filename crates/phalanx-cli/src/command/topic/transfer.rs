@@ -1,12 +1,12 @@
 //! `phalanx topic export` and `phalanx topic import`: copy retained messages to and from JSON Lines.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader};
 use std::time::Duration;
 
 use clap::Args;
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::topics::{ExportRetained, RetainedRecord, import_retained};
 use phalanx_operator::staging::lines::Lines;
@@ -109,9 +109,9 @@ impl Import {
 }
 
 /// Returns the last record of each topic, and the number of skipped lines.
-fn read(input: Box<dyn BufRead + Send>) -> Result<(BTreeMap<TopicName, RetainedRecord>, usize), String> {
+fn read(input: Box<dyn BufRead + Send>) -> Result<(SortedMap<TopicName, RetainedRecord>, usize), String> {
     let mut lines = Lines::with_limit(input, LINE_BYTES_MAX).map_err(|error| error.to_string())?;
-    let (mut records, mut skipped, mut bytes) = (BTreeMap::new(), 0, 0);
+    let (mut records, mut skipped, mut bytes) = (SortedMap::new(), 0, 0);
     while let Some(line) = lines.read()? {
         if lines.is_blank(&line) {
             continue;

@@ -9,11 +9,11 @@ mod isolation;
 mod variable;
 mod wasm;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 
 use super::settings::Reader;
 use crate::size::Size;
@@ -74,7 +74,7 @@ pub(crate) struct Kv {
 #[derive(Debug)]
 #[cfg_attr(not(feature = "files"), allow(dead_code, reason = "no driver reads the settings"))]
 pub(crate) struct Files {
-    pub(crate) roots: BTreeMap<String, (PathBuf, Access)>,
+    pub(crate) roots: SortedMap<String, (PathBuf, Access)>,
     pub(crate) file_bytes_max: Option<u64>,
     pub(crate) transfers_max: usize,
 }
@@ -293,7 +293,7 @@ fn kv(reader: &mut Reader<'_>) -> Option<Kv> {
 }
 
 fn files(reader: &mut Reader<'_>) -> Option<Files> {
-    let mut roots = BTreeMap::new();
+    let mut roots = SortedMap::new();
     for (key, access) in [
         ("drivers.files.read", Access::Read),
         ("drivers.files.write", Access::Write),

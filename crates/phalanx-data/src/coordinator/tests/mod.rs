@@ -18,13 +18,13 @@ struct Cluster {
     coordinator: Keeper,
     policy: Policy,
     shard_configs: Vec<Orders>,
-    workers: BTreeMap<NodeId, (DataWorker, Disk)>,
+    workers: SortedMap<NodeId, (DataWorker, Disk)>,
 }
 
 /// A worker's model disk. Each replica's entries are a set of numbers.
 #[derive(Default, Clone)]
 struct Disk {
-    replicas: BTreeMap<PartOf, (Orders, BTreeSet<u64>)>,
+    replicas: SortedMap<PartOf, (Orders, BTreeSet<u64>)>,
     filled: BTreeSet<PartOf>,
     damaged: BTreeSet<PartOf>,
     is_full: bool,
@@ -41,7 +41,7 @@ impl Cluster {
             coordinator: Keeper::default(),
             policy,
             shard_configs: vec![Orders::default(); usize::from(crate::PARTS)],
-            workers: BTreeMap::new(),
+            workers: SortedMap::new(),
         };
         (0..workers).for_each(|number| cluster.add(number));
         cluster
@@ -177,7 +177,7 @@ impl Cluster {
 
     /// Asserts that each shard has all its replicas, in different zones, with every written entry.
     fn check(&self, written: u64) {
-        let mut replicas: BTreeMap<&NodeId, usize> = BTreeMap::new();
+        let mut replicas: SortedMap<&NodeId, usize> = SortedMap::new();
         for (shard, shard_config) in Part::all().zip(&self.shard_configs) {
             let shard_id = PartOf { set: set(), part: shard };
             let Places { present, former, .. } = &shard_config.places;

@@ -1,6 +1,5 @@
 //! Streams files into a container through the Docker API, so that it needs no access to the host.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -9,6 +8,7 @@ use bollard::Docker as Api;
 use bollard::query_parameters::UploadToContainerOptionsBuilder;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::artifact::EntryKind;
 use phalanx_jobs::items::{CHUNK_BYTES, ItemFailure, ItemRun, TreeEntry, transfer_files};
 use tokio::sync::mpsc;
@@ -40,7 +40,7 @@ const DIRECTORIES_MAX: usize = 1_024;
 pub(in crate::docker) struct Archive {
     buffer: Vec<u8>,
     sender: Option<mpsc::Sender<Bytes>>,
-    directories: BTreeSet<Vec<u8>>,
+    directories: SortedSet<Vec<u8>>,
     /// The modification time of the newest entries, in Unix seconds.
     pub(super) modified: u64,
 }
@@ -53,7 +53,7 @@ impl Archive {
     pub(in crate::docker) fn new(share: Option<&Share>) -> Self {
         let newest = share.map_or_else(staging_time, |share| share.newest);
         let modified = newest.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Self { buffer: Vec::new(), sender: None, directories: BTreeSet::new(), modified }
+        Self { buffer: Vec::new(), sender: None, directories: SortedSet::new(), modified }
     }
 
     pub(in crate::docker) async fn copy_artifacts(

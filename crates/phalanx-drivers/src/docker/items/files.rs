@@ -1,6 +1,5 @@
 //! Reads the files that an item has written in its container.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
@@ -8,6 +7,7 @@ use bollard::Docker as Api;
 use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{ChunkStore, ItemFailure};
 
 use super::archive::DIRECTORY;
@@ -33,7 +33,7 @@ pub(super) async fn leftover(
     let source = api.download_from_container(container, Some(options));
     let mut reader = tar::Reader::new(source.map_err(|error| disk_failure(to_docker_error(error))).boxed());
     let uploads = template.known_uploads();
-    let staged: BTreeSet<&[u8]> = uploads
+    let staged: SortedSet<&[u8]> = uploads
         .iter()
         .map(|entry| &**entry.path())
         .chain(invocation.inputs.iter().map(|(file, _)| &*file.path))
@@ -76,7 +76,7 @@ pub(super) async fn collect(
         }
     };
     let (mut reader, mut files) = (tar::Reader::new(source.boxed()), Outputs::new(bytes_max));
-    let (mut spool, mut ranges) = (Spool::default(), BTreeMap::<Vec<u8>, Range<u64>>::new());
+    let (mut spool, mut ranges) = (Spool::default(), SortedMap::<Vec<u8>, Range<u64>>::new());
     let mut links = OutputLinks::default();
 
     while let Some(entry) = reader.next().await? {

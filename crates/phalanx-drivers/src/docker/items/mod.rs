@@ -5,7 +5,6 @@ mod files;
 mod tar;
 mod wrapper;
 
-use std::collections::BTreeMap;
 use std::future::pending;
 use std::path::Path;
 use std::pin::pin;
@@ -18,6 +17,7 @@ use bollard::query_parameters::StartContainerOptions;
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{
     BatchId, Cause, ItemEnd, ItemFailure, ItemRun, Launcher, STOP_GRACE, StopListener,
 };
@@ -48,7 +48,7 @@ const MEMORY_BYTES_MIN: u64 = 6 << 20;
 #[derive(Debug)]
 pub(super) struct ContainerLauncher {
     shared: Arc<Shared>,
-    batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
+    batches: Mutex<SortedMap<BatchId, Arc<Batch>>>,
     cache: Arc<Cache>,
     /// The directory for input and output that do not fit in memory.
     spools: Arc<Path>,
@@ -88,7 +88,7 @@ impl ContainerLauncher {
         Self { shared, cache, batches: Mutex::default(), spools: std::env::temp_dir().into() }
     }
 
-    fn batches(&self) -> MutexGuard<'_, BTreeMap<BatchId, Arc<Batch>>> {
+    fn batches(&self) -> MutexGuard<'_, SortedMap<BatchId, Arc<Batch>>> {
         lock(&self.batches)
     }
 

@@ -1,10 +1,12 @@
 //! The policy that limits what callers may do with a worker's Docker daemon. Everything is denied by default.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
+
+use phalanx_base::sorted::SortedMap;
 
 use super::error::DockerError;
 use super::limits::Limits;
@@ -63,7 +65,7 @@ pub struct Policy {
     networks: BTreeSet<String>,
     ports: Option<(IpAddr, RangeInclusive<u16>)>,
     directories: Vec<(PathBuf, Access)>,
-    volumes: BTreeMap<String, Access>,
+    volumes: SortedMap<String, Access>,
     may_exec: bool,
     may_be_privileged: bool,
     pub(super) kept_max: u32,
@@ -129,7 +131,7 @@ impl Policy {
             networks: BTreeSet::from([NO_NETWORK.to_owned()]),
             ports: None,
             directories: Vec::new(),
-            volumes: BTreeMap::new(),
+            volumes: SortedMap::new(),
             may_exec: false,
             may_be_privileged: false,
             kept_max: 0,

@@ -3,8 +3,7 @@
 //! The files of a manifest are concatenated into one *content stream*, so a single offset describes the
 //! progress of a copy.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use serde::{Deserialize, Serialize};
 
 use super::error::FilesError;
@@ -152,7 +151,7 @@ impl Manifest {
             Some(top) if top.path.is_empty() => {}
             _ => return Err(refuse("it does not start with the top-level entry")),
         }
-        let (mut directories, mut files) = (BTreeSet::new(), BTreeSet::new());
+        let (mut directories, mut files) = (SortedSet::new(), SortedSet::new());
         let (mut ends, mut end) = (Vec::with_capacity(entries.len()), 0_u64);
         for entry in &entries {
             let path = RelativePath::parse(entry.plain_path())?;

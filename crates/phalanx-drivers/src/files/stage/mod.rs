@@ -5,11 +5,11 @@
 //! renamed into place. An interrupted copy is found by a name derived from its manifest, hashed again,
 //! compared with the source, and resumed.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::PermissionsExt;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::items::file_name_key;
 
 use super::dir::{Dir, FileKind, mode_of};
@@ -352,7 +352,7 @@ fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
             directories.push((directory.changed_at()?, name.text, directory));
         }
     }
-    directories.sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
+    directories.shared_sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let surplus = (directories.len() + 1).saturating_sub(PARTIALS_MAX);
     for (_, name, directory) in directories.into_iter().take(surplus) {
         let Ok(lock) = directory.lock_file(LOCK) else { continue };
@@ -397,7 +397,7 @@ impl Stage {
     fn check_names(&self) -> Result<(), FilesError> {
         let ignores_case = self.dir.find(&LOCK.to_uppercase())? != FileKind::Missing;
 
-        let mut paths = BTreeMap::new();
+        let mut paths = SortedMap::new();
         for entry in self.manifest.entries().iter().filter(|entry| entry.skip_error().is_none()) {
             let path = entry.plain_path();
             let first = *paths.entry(file_name_key(path.as_bytes(), ignores_case)).or_insert(path);

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use phalanx_base::sorted::SharedSort;
+
 use super::{BLOCK_BYTES, Cache, Index, Key, Lease};
 use crate::items::{blocking, lock, wall_clock};
 
@@ -59,7 +61,7 @@ impl Index {
                 candidates.push((is_used, entry.bytes <= space.total / 10, entry.used, entry.bytes, key));
             }
         }
-        candidates.sort_unstable();
+        candidates.shared_sort();
         let mut victims = Vec::new();
         for (is_used, _, used, size, key) in candidates {
             let is_excess =

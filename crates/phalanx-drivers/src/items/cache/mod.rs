@@ -5,7 +5,6 @@
 
 mod eviction;
 
-use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -13,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, Weak};
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::items::ChunkHash;
 use rustix::fs::{AtFlags, linkat, renameat, unlinkat};
 use rustix::process::{getegid, geteuid};
@@ -85,9 +85,9 @@ struct Entry {
 
 #[derive(Debug, Default)]
 struct Index {
-    entries: BTreeMap<Key, Entry>,
+    entries: SortedMap<Key, Entry>,
     /// The blobs that have a [`Claim`]. Each channel closes with its claim.
-    claimed: BTreeMap<Key, watch::Receiver<()>>,
+    claimed: SortedMap<Key, watch::Receiver<()>>,
     generation: u64,
     /// The bytes that were added since the last eviction.
     added: u64,
@@ -195,7 +195,7 @@ impl Cache {
         let range = Key::new(user, REPORTED_BYTES_MIN + 1, [0; 32])..Key::new(user, u64::MAX, [0; 32]);
         let mut blobs: Vec<_> =
             lock(&self.index).entries.range(range).map(|(key, it)| (it.used, *key)).collect();
-        blobs.sort_unstable();
+        blobs.shared_sort();
         blobs.iter().rev().map(|(_, key)| (key.len, key.hash)).collect()
     }
 

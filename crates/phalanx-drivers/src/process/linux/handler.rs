@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use phalanx_jobs::internal::Admission;
 use phalanx_jobs::items::Launcher;
 use phalanx_jobs::wire::{Instance, OnDisconnect, TaskId};
@@ -135,6 +136,14 @@ impl Programs {
             .await
     }
 
+    fn run_or_resume<'a>(
+        &'a self,
+        cx: &'a Arc<TaskContext<Process>>,
+        run: Run,
+    ) -> BoxFuture<'a, Result<Finished, ProcessError>> {
+        if cx.is_kept() { Box::pin(self.resume(cx, run)) } else { Box::pin(self.run(cx, run)) }
+    }
+
     async fn resume(&self, cx: &Arc<TaskContext<Process>>, run: Run) -> Result<Finished, ProcessError> {
         // A kept program is already running, even if the current policy would not allow starting it.
         let _permit = self.free.try_acquire();
@@ -218,7 +227,7 @@ impl JobHandler<Process> for Programs {
     async fn task(&self, cx: TaskContext<Process>, run: Run) -> Result<Finished, ProcessError> {
         let cx = Arc::new(cx);
         cx.note_program(run.words()).await;
-        let ended = if cx.is_kept() { self.resume(&cx, run).await } else { self.run(&cx, run).await };
+        let ended = self.run_or_resume(&cx, run).await;
         explained(&cx, ended, end_reason).await
     }
 

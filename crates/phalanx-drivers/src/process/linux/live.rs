@@ -1,11 +1,12 @@
 //! The worker's in-memory state of tasks: log progress, and anything that could not be written to disk.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use phalanx_base::sorted::SortedMap;
 use tokio::sync::watch;
 
 use super::protocol::Ended;
@@ -117,7 +118,7 @@ impl LiveTask {
 /// The tasks of this worker process, keyed by directory name.
 #[derive(Debug, Default)]
 pub(super) struct Tasks {
-    running: BTreeMap<String, Arc<LiveTask>>,
+    running: SortedMap<String, Arc<LiveTask>>,
     retention: Retention,
     remembered: VecDeque<(String, Arc<LiveTask>)>,
 }

@@ -5,11 +5,11 @@
 //! survives all of that: a huge soft limit on file locks, derived from the path of the task's directory.
 //! Linux has not enforced `RLIMIT_LOCKS` since 2.4.25, and shows it in `/proc/PID/limits`.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
+use phalanx_base::sorted::SortedSet;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit};
 
 /// The maximum number of `/proc` scans, which bounds the work against a fork bomb. A killed process cannot
@@ -38,11 +38,11 @@ pub(super) fn mark(directory: &Path) {
 /// Kills every process of the tasks that have these directories. A process is recognized by an inherited
 /// marker that is derived from its task's directory. Blocks while it reads `/proc`.
 pub(super) fn kill<'a>(directories: impl IntoIterator<Item = &'a Path>) {
-    let marks: BTreeSet<u64> = directories.into_iter().map(mark_of).collect();
+    let marks: SortedSet<u64> = directories.into_iter().map(mark_of).collect();
     if marks.is_empty() {
         return;
     }
-    let mut killed = BTreeSet::new();
+    let mut killed = SortedSet::new();
     for _ in 0..SCANS_MAX {
         let before = killed.len();
         let entries = fs::read_dir("/proc").into_iter().flatten().flatten();

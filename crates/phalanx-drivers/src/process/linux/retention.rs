@@ -11,6 +11,8 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use phalanx_base::sorted::SortedSet;
+
 use super::task_dir::{all, end_time, is_locked};
 
 /// The maximum number of directories evicted when the disk is too full to create a new one. If that does not
@@ -60,7 +62,7 @@ pub(super) struct Retention {
     changed: Option<SystemTime>,
     /// The directories whose task was running or supervised at the last check.
     in_use: BTreeSet<String>,
-    ended: BTreeSet<Ended>,
+    ended: SortedSet<Ended>,
     ended_bytes: u64,
 }
 

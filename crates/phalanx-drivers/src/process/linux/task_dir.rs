@@ -6,6 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::wire::TaskId;
 
 use super::protocol::{Ended, decode};
@@ -52,7 +53,7 @@ pub(super) fn all(root: &Path) -> io::Result<Vec<(String, PathBuf)>> {
             directories.push((name.to_owned(), entry.path()));
         }
     }
-    directories.sort();
+    directories.shared_sort();
     Ok(directories)
 }
 

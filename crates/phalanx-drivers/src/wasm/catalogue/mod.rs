@@ -5,6 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_base::sorted::SortedMap;
+
 use super::error::WasmError;
 
 /// The number of default versions that a module's rollback history holds, including the current one. To
@@ -27,13 +29,13 @@ pub(super) struct Bounds {
 pub(super) struct Catalogue<T> {
     bounds: Bounds,
     bytes: u64,
-    modules: BTreeMap<String, Module<T>>,
+    modules: SortedMap<String, Module<T>>,
 }
 
 /// A module's versions and its history of default versions.
 #[derive(Debug, Clone)]
 pub(super) struct Module<T> {
-    pub(super) versions: BTreeMap<String, Version<T>>,
+    pub(super) versions: SortedMap<String, Version<T>>,
     pub(super) defaults: Vec<String>,
 }
 
@@ -46,7 +48,7 @@ pub(super) struct Version<T> {
 
 impl<T> Catalogue<T> {
     pub(super) fn new(bounds: Bounds) -> Self {
-        Self { bounds, bytes: 0, modules: BTreeMap::new() }
+        Self { bounds, bytes: 0, modules: SortedMap::new() }
     }
 
     pub(super) fn modules(&self) -> impl Iterator<Item = (&String, &Module<T>)> {
@@ -102,7 +104,7 @@ impl<T> Catalogue<T> {
         let entry = self
             .modules
             .entry(module.to_owned())
-            .or_insert_with(|| Module { versions: BTreeMap::new(), defaults: vec![version.to_owned()] });
+            .or_insert_with(|| Module { versions: SortedMap::new(), defaults: vec![version.to_owned()] });
         entry.versions.insert(version.to_owned(), Version { bytes, value });
         Ok(())
     }

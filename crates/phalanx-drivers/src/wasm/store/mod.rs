@@ -3,9 +3,10 @@
 //! Changes are serialized and may wait for the disk. A call that starts during a change sees the previous
 //! state.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use phalanx_base::sorted::SortedMap;
 
 use super::catalogue::{Bounds, Catalogue};
 use super::class::{Announced, Entry, ModuleInfo, VersionInfo};
@@ -31,7 +32,7 @@ pub(super) struct Store {
 struct State {
     catalogue: Catalogue<Arc<Compiled>>,
     /// Each module's key-value data, created on first use and removed with the module.
-    data: BTreeMap<String, Arc<Data>>,
+    data: SortedMap<String, Arc<Data>>,
 }
 
 impl Store {
@@ -54,7 +55,7 @@ impl Store {
             }
             catalogue.restore(directory.defaults());
         }
-        let state = Mutex::new(State { catalogue, data: BTreeMap::new() });
+        let state = Mutex::new(State { catalogue, data: SortedMap::new() });
         Ok(Self { directory, changing: Mutex::new(()), state })
     }
 

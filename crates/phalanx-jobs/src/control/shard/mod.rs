@@ -3,12 +3,13 @@
 mod moves;
 mod timers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent};
 
 use self::moves::Moves;
@@ -118,8 +119,8 @@ pub enum Forgotten {
 pub struct ShardCore {
     config: Config,
     owners: Arc<dyn Owners>,
-    proxies: BTreeMap<NodeId, Proxy>,
-    links: BTreeMap<LinkNumber, NodeId>,
+    proxies: SortedMap<NodeId, Proxy>,
+    links: SortedMap<LinkNumber, NodeId>,
     timers: Timers,
     moves: Moves,
     /// The progress of the drain, if this node is leaving.
@@ -137,8 +138,8 @@ impl ShardCore {
             moves: Moves::new(config.settle, shards),
             config,
             owners,
-            proxies: BTreeMap::new(),
-            links: BTreeMap::new(),
+            proxies: SortedMap::new(),
+            links: SortedMap::new(),
             timers: Timers::default(),
             draining: None,
             losses: Losses::default(),

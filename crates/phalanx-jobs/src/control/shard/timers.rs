@@ -1,9 +1,9 @@
 //! The timers of a shard's proxies.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 /// The granularity of heartbeat checks. Batching the checks of thousands of sessions keeps the node's thread
 /// from waking hundreds of times per second.
@@ -15,8 +15,8 @@ const SESSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// ever moved earlier, and a proxy that is woken needlessly sets a new one.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
-    order: BTreeSet<(Instant, NodeId)>,
-    by_worker: BTreeMap<NodeId, Instant>,
+    order: SortedSet<(Instant, NodeId)>,
+    by_worker: SortedMap<NodeId, Instant>,
     /// The reference time for heartbeat checks, which run at multiples of `SESSION_CHECK_INTERVAL` after it.
     checks_since: Option<Instant>,
 }

@@ -1,11 +1,11 @@
 //! Finds the control node that hosts a worker: first in the cache, then through the directory and placement,
 //! and finally by querying all control nodes.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::{timeout, timeout_at};
@@ -148,7 +148,7 @@ const LOCATIONS_MAX: usize = 65_536;
 
 /// A cache of each worker's last known host and generation.
 #[derive(Debug, Default)]
-pub(super) struct Locations(BTreeMap<NodeId, (NodeId, Generation)>);
+pub(super) struct Locations(SortedMap<NodeId, (NodeId, Generation)>);
 
 impl Locations {
     pub(super) fn find(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {

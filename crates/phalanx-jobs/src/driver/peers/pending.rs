@@ -1,8 +1,8 @@
 //! This node's pending requests to other control nodes, with the callers that wait for them.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, planted};
 use tokio::sync::oneshot;
 
@@ -30,8 +30,8 @@ pub(super) struct PendingRequests {
     calls: CallMap<ForwardedCall>,
     /// The earliest timeout of any forwarded call.
     earliest: EarliestDeadline,
-    located: BTreeMap<(LinkNumber, NodeId), Vec<oneshot::Sender<Hosting>>>,
-    listed: BTreeMap<(LinkNumber, u64), oneshot::Sender<ListReply>>,
+    located: SortedMap<(LinkNumber, NodeId), Vec<oneshot::Sender<Hosting>>>,
+    listed: SortedMap<(LinkNumber, u64), oneshot::Sender<ListReply>>,
 }
 
 // Each `register_…` method returns whether the request may be sent.

@@ -1,8 +1,8 @@
 //! The table of links to other control nodes. A direct link always takes precedence over a relayed one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Lane, NodeId};
 
 use super::input::Review;
@@ -12,12 +12,12 @@ use crate::session::LinkNumber;
 
 #[derive(Default)]
 pub(super) struct Routes {
-    pub(super) direct: BTreeMap<NodeId, LinkNumber>,
+    pub(super) direct: SortedMap<NodeId, LinkNumber>,
     /// Relayed links that this node has opened, and sends requests on.
-    pub(super) outgoing: BTreeMap<NodeId, LinkNumber>,
+    pub(super) outgoing: SortedMap<NodeId, LinkNumber>,
     /// The relayed links that other nodes have opened. This node uses them to respond to those nodes'
     /// requests.
-    pub(super) incoming: BTreeMap<NodeId, LinkNumber>,
+    pub(super) incoming: SortedMap<NodeId, LinkNumber>,
 }
 
 impl Routes {

@@ -4,13 +4,14 @@
 //! thousand workers needs only one async task. A peer that does not read fills only its own queue and loses
 //! its link, without delaying other peers.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use phalanx_base::Lane;
+use phalanx_base::sorted::SortedMap;
 use tokio::task::yield_now;
 
 use crate::carrier::{Carrier, CarrierLost, FrameSink, FrameSource, Stream};
@@ -83,14 +84,14 @@ impl LaneState {
 
 struct Link {
     carrier: Arc<dyn Carrier>,
-    lanes: BTreeMap<Lane, LaneState>,
+    lanes: SortedMap<Lane, LaneState>,
 }
 
 /// The streams of a set of links. `opening` is the first frame of each stream that this side opens. If it is
 /// `None`, this side only accepts streams.
 pub(crate) struct Streams {
     opening: Option<Opening>,
-    links: BTreeMap<LinkNumber, Link>,
+    links: SortedMap<LinkNumber, Link>,
     /// The most recently assigned stream number.
     last: u64,
     work: FuturesUnordered<BoxFuture<'static, Done>>,
@@ -105,7 +106,7 @@ impl Streams {
     pub(crate) fn new(opening: Option<Opening>) -> Self {
         Self {
             opening,
-            links: BTreeMap::new(),
+            links: SortedMap::new(),
             last: 0,
             work: FuturesUnordered::new(),
             buffered: VecDeque::new(),
@@ -114,7 +115,7 @@ impl Streams {
     }
 
     pub(crate) fn add_link(&mut self, carrier: Arc<dyn Carrier>) {
-        self.links.entry(carrier.id()).or_insert_with(|| Link { carrier, lanes: BTreeMap::new() });
+        self.links.entry(carrier.id()).or_insert_with(|| Link { carrier, lanes: SortedMap::new() });
     }
 
     pub(crate) fn carrier(&self, link: LinkNumber) -> Option<&Arc<dyn Carrier>> {

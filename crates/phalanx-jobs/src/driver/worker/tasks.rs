@@ -1,6 +1,6 @@
 //! The driver's side of a worker's running tasks: their input queues, and the ways to start and end them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use async_channel::Sender;
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeStatus, Spawn};
 
 use super::WorkerTransfer;
@@ -48,7 +49,7 @@ struct TaskSlot {
 
 /// All running tasks of a worker, and the shared resources needed to start new ones.
 pub(super) struct RunningTasks {
-    slots: BTreeMap<TaskId, TaskSlot>,
+    slots: SortedMap<TaskId, TaskSlot>,
     pub(super) spans: Spans,
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
@@ -67,7 +68,7 @@ impl RunningTasks {
     ) -> Self {
         let pinned_inputs = PinnedInputs::new(jobs, &spawn, &answers);
         let artifacts = jobs.artifacts.clone();
-        Self { slots: BTreeMap::new(), artifacts, spans, answers, spawn, pinned_inputs, lease: None }
+        Self { slots: SortedMap::new(), artifacts, spans, answers, spawn, pinned_inputs, lease: None }
     }
 
     /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the tasks that survived

@@ -16,6 +16,7 @@ mod target;
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Address, NodeId, planted};
 
 use self::reachability::Reachability;
@@ -368,7 +369,7 @@ impl Finder {
         let failed =
             |target: &Target| self.failed.iter().rposition(|address| target.addresses.contains(address));
         // The sort is stable, so targets that have not failed keep their order and come first.
-        self.queue.make_contiguous().sort_by_key(failed);
+        self.queue.make_contiguous().shared_sort_by_key(failed);
     }
 
     fn fraction(&mut self) -> f64 {

@@ -3,12 +3,13 @@
 //! Output that reveals a change to the QoS 2 state or to the subscriptions is *parked* until the record has
 //! that change. Progress through QoS 1 messages is saved lazily, because repeating them is allowed.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{Delivery, Exchange, Filter, Now, Qos, RetainedPlace, SubscriberId, Subscription};
 
 use super::Parting;
@@ -53,7 +54,7 @@ pub(in crate::clients) struct DurableState {
     /// The last message that has left `queue`.
     cursor: Position,
     /// The positions of the logged messages in flight, by packet ID. Acknowledged ones may remain.
-    pub(super) sent: BTreeMap<u16, Position>,
+    pub(super) sent: SortedMap<u16, Position>,
     /// The number of changes that must be committed before the client learns of them, and how many have been.
     version: u64,
     saved: u64,
@@ -62,7 +63,7 @@ pub(in crate::clients) struct DurableState {
     /// Whether the client's last QoS 2 message is already in the log, and goes only to the exchange.
     pub(super) is_republishing: bool,
     /// The received packet IDs whose messages a dead node has logged, but may not have forwarded.
-    pub(super) unrouted: BTreeSet<u16>,
+    pub(super) unrouted: SortedSet<u16>,
     pub(super) filter_bytes: usize,
     /// Whether the records of all sessions have used up their space.
     is_out_of_space: bool,

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Boot;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Filter, Message, Now};
 use serde::{Deserialize, Serialize};
 
@@ -65,13 +66,13 @@ struct Chunk {
 pub(super) struct GroupQueue {
     pub(super) progress: Progress,
     pub(super) revision: Option<u64>,
-    pub(super) reports: BTreeMap<String, Report>,
+    pub(super) reports: SortedMap<String, Report>,
     pub(super) messages: BTreeMap<Position, Message>,
     /// The chunks by their last positions, and those positions by key.
-    chunks: BTreeMap<Position, Chunk>,
-    ends: BTreeMap<String, Position>,
+    chunks: SortedMap<Position, Chunk>,
+    ends: SortedMap<String, Position>,
     /// The stored expiry times of the messages from a backlog, until they are compared with the wall clock.
-    expiries: BTreeMap<Position, u64>,
+    expiries: SortedMap<Position, u64>,
     /// The stored size of all chunks.
     pub(super) bytes: usize,
 }

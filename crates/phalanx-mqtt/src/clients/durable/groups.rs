@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use phalanx_base::Boot;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Filter, Message, Now};
 
 use super::group_queue::{GROUPS, GroupQueue, Outcome, PROGRESS, REPORTS, Report};
@@ -36,7 +37,7 @@ struct Group {
     name: Filter,
     queue: GroupQueue,
     /// This process's assignments by ticket, except those that wait for a member.
-    assignments: BTreeMap<u64, Assignment>,
+    assignments: SortedMap<u64, Assignment>,
     blocked_since: Option<Instant>,
 }
 
@@ -45,14 +46,14 @@ struct Group {
 pub(super) struct GroupWrite {
     /// The revision that the progress must have, if it is among the changes.
     pub(super) revision: Option<u64>,
-    pub(super) changes: BTreeMap<String, Option<Bytes>>,
+    pub(super) changes: SortedMap<String, Option<Bytes>>,
     /// The group's name, and the number of messages that are dropped from its full queue.
     pub(super) dropped: Option<(Filter, usize)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Groups {
-    by_id: BTreeMap<Arc<str>, Group>,
+    by_id: SortedMap<Arc<str>, Group>,
     pub(super) schedule: Schedule,
     /// The stored size of the messages of all groups.
     pub(super) bytes: usize,
@@ -66,7 +67,7 @@ impl Groups {
         self.by_id.entry(id).or_insert_with(|| Group {
             name: name.clone(),
             queue: GroupQueue::default(),
-            assignments: BTreeMap::new(),
+            assignments: SortedMap::new(),
             blocked_since: None,
         });
     }
@@ -113,7 +114,7 @@ impl Group {
         self.assignments.retain(|ticket, _| tickets.is_some_and(|tickets| tickets.contains_key(ticket)));
         let waiting =
             tickets.into_iter().flatten().filter(|(ticket, _)| !self.assignments.contains_key(*ticket));
-        let waiting: BTreeMap<_, _> = waiting.map(|(ticket, position)| (*position, *ticket)).collect();
+        let waiting: SortedMap<_, _> = waiting.map(|(ticket, position)| (*position, *ticket)).collect();
         let mut blocked_since = self.blocked_since.take().unwrap_or(now.at);
         let is_deserted = exchange.local_members(&self.name).0 == 0;
         for (position, ticket) in waiting {
@@ -177,7 +178,7 @@ impl Durable {
     pub(in crate::clients) fn take_back(&mut self, name: &Filter, message: &Arc<Message>) -> bool {
         let Some(group) = self.groups.touch(name) else { return false };
         let is_same = |_: &u64, it: &mut Assignment| matches!(it, Assignment::Sent(sent) if sent.as_ptr() == Arc::as_ptr(message));
-        group.assignments.extract_if(.., is_same).next().is_some()
+        group.assignments.extract_if(is_same).next().is_some()
     }
 
     /// Serves a group's local members, and returns the write that the group needs from this node.

@@ -1,14 +1,14 @@
 //! A node's copy of all durable sessions. Queues are not stored: every node derives them from the session
 //! records and the log.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::mem;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 use std::time::Instant;
 
 use phalanx_base::Boot;
+use phalanx_base::sorted::{Entry, SharedSort, SortedMap, SortedSet};
 use phalanx_topics::{Filter, FilterIndex, Now, SubscriberId, TopicName};
 
 use super::StoredEntry;
@@ -76,11 +76,11 @@ pub(super) struct Applied {
     /// The sessions whose records have changed or were deleted.
     pub(super) changed: Vec<Arc<str>>,
     /// The sessions with new messages whose clients may be connected to this process.
-    pub(super) fed: BTreeSet<Arc<str>>,
+    pub(super) fed: SortedSet<Arc<str>>,
     /// The messages that were dropped from full queues.
     pub(super) dropped: Vec<(Arc<str>, Position)>,
     /// The share groups that have gained their first durable member or lost their last one.
-    pub(super) groups: BTreeSet<Filter>,
+    pub(super) groups: SortedSet<Filter>,
     /// Whether the queues must be rebuilt because the changes are out of log order. That can happen when two forks of
     /// the cluster state merge.
     is_reordered: bool,
@@ -89,22 +89,22 @@ pub(super) struct Applied {
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) me: Boot,
-    sessions: BTreeMap<SubscriberId, Session>,
-    slots: BTreeMap<Arc<str>, SubscriberId>,
+    sessions: SortedMap<SubscriberId, Session>,
+    slots: SortedMap<Arc<str>, SubscriberId>,
     last_slot: u64,
     /// The revisions of the records that cannot be decoded. A client that connects replaces its record.
-    unreadable: BTreeMap<Arc<str>, u64>,
+    unreadable: SortedMap<Arc<str>, u64>,
     index: FilterIndex,
     /// The filters of local subscriptions that are not committed yet, oldest first. They are in `index` under
     /// slots without a session.
     pub(super) expected: VecDeque<(SubscriberId, Filter)>,
     /// The number of durable members of each share group.
-    pub(super) groups: BTreeMap<Filter, usize>,
+    pub(super) groups: SortedMap<Filter, usize>,
     pub(super) log: Log,
     /// The last position that this node has seen.
     pub(super) head: Position,
     /// The topics whose last retained message in the log is a new will, each with its `Logged::will_of`.
-    pub(super) last_wills: BTreeMap<TopicName, (u64, u64)>,
+    pub(super) last_wills: SortedMap<TopicName, (u64, u64)>,
     /// The stored size of all records.
     pub(super) bytes: usize,
     /// Whether sessions or messages wait for [`apply_stored_times`](Self::apply_stored_times).
@@ -115,17 +115,17 @@ impl Ledger {
     pub(super) fn new(me: Boot, key: [u8; 16]) -> Self {
         Self {
             me,
-            sessions: BTreeMap::new(),
-            slots: BTreeMap::new(),
+            sessions: SortedMap::new(),
+            slots: SortedMap::new(),
             last_slot: 0,
-            unreadable: BTreeMap::new(),
+            unreadable: SortedMap::new(),
             index: FilterIndex::new(key),
             expected: VecDeque::new(),
-            groups: BTreeMap::new(),
+            groups: SortedMap::new(),
             log: Log::default(),
             head: Position::default(),
             has_backlog: false,
-            last_wills: BTreeMap::new(),
+            last_wills: SortedMap::new(),
             bytes: 0,
         }
     }
@@ -221,7 +221,7 @@ impl Ledger {
                 self.log.update(now, number, stored, is_backlog, &mut added);
             }
         }
-        added.sort_unstable();
+        added.shared_sort();
         if applied.is_reordered || added.first().is_some_and(|first| *first < self.head) {
             for session in self.sessions.values_mut() {
                 while session.pop(&mut self.log).is_some() {}
@@ -354,10 +354,10 @@ impl Ledger {
 
 /// Updates the member counts of the share groups after a session's record has changed.
 fn count_members(
-    groups: &mut BTreeMap<Filter, usize>,
+    groups: &mut SortedMap<Filter, usize>,
     old: &Record,
     new: &Record,
-    changed: &mut BTreeSet<Filter>,
+    changed: &mut SortedSet<Filter>,
 ) {
     let shared = |record: &Record| -> Vec<Filter> {
         record.subscriptions.keys().filter(|filter| filter.shared().is_some()).cloned().collect()

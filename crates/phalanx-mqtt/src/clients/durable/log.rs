@@ -1,11 +1,10 @@
 //! A node's copy of the message log, with the number of sessions that still need each message.
 
-use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
 use phalanx_topics::{Message, Now, TopicName};
 
 use super::record::{Position, StoredChunk, StoredMessage, decode, encode};
@@ -45,16 +44,16 @@ pub(super) enum Trim {
 
 #[derive(Debug, Default)]
 pub(super) struct Log {
-    messages: BTreeMap<Position, Logged>,
-    chunks: BTreeMap<u64, Chunk>,
+    messages: SortedMap<Position, Logged>,
+    chunks: SortedMap<u64, Chunk>,
     /// The number of queues and in-flight windows that refer to each position.
-    pins: BTreeMap<Position, u32>,
+    pins: SortedMap<Position, u32>,
     /// The chunks that may contain unneeded messages.
-    pub(super) candidates: BTreeSet<u64>,
+    pub(super) candidates: SortedSet<u64>,
     /// The stored size of all chunks.
     pub(super) bytes: usize,
     /// The size of the messages on each topic.
-    topics: BTreeMap<TopicName, usize>,
+    topics: SortedMap<TopicName, usize>,
 }
 
 impl Log {
@@ -80,7 +79,7 @@ impl Log {
         is_backlog: bool,
         added: &mut Vec<Position>,
     ) {
-        let mut known = BTreeMap::new();
+        let mut known = SortedMap::new();
         if let Some(old) = self.chunks.remove(&number) {
             self.bytes -= old.bytes;
             known.extend(old.positions.iter().filter_map(|position| self.messages.remove_entry(position)));

@@ -18,12 +18,13 @@ mod share;
 mod steps;
 mod takeover;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Boot, planted};
 use phalanx_topics::{Exchange, Now, Qos, Receipt, SubscriberId, Subscription};
 
@@ -113,29 +114,29 @@ pub(super) struct Durable {
     live: Vec<Boot>,
     has_majority: bool,
     /// When this node first saw that a process with connected clients is gone.
-    absent_since: BTreeMap<Boot, Instant>,
-    connecting: BTreeMap<Arc<str>, Connecting>,
+    absent_since: SortedMap<Boot, Instant>,
+    connecting: SortedMap<Arc<str>, Connecting>,
     /// The deadlines of `connecting` in order, each with its epoch. Some may be outdated.
     connect_deadlines: VecDeque<(Instant, Arc<str>, u64)>,
     /// The resumed sessions whose CONNACK waits until the other nodes have their routes.
-    announcing: BTreeMap<Receipt, SubscriberId>,
-    parting: BTreeMap<Arc<str>, Parting>,
+    announcing: SortedMap<Receipt, SubscriberId>,
+    parting: SortedMap<Arc<str>, Parting>,
     /// The sessions that an operator has ended, until their records are deleted.
-    ending: BTreeMap<Arc<str>, Owner>,
+    ending: SortedMap<Arc<str>, Owner>,
     /// The sessions whose wills have been published, until their records show that.
-    fired: BTreeMap<Arc<str>, Owner>,
+    fired: SortedMap<Arc<str>, Owner>,
     schedule: Schedule,
     appends: VecDeque<Append>,
     append_bytes: usize,
     /// The epochs and packet IDs of the QoS 2 messages in `appends`. A record gets such an ID only with the
     /// message, or a resent message would be discarded as a duplicate of one that was never logged.
-    unlogged: BTreeSet<(u64, u16)>,
+    unlogged: SortedSet<(u64, u16)>,
     trim_at: Option<Instant>,
     round: Option<Round>,
     /// The number of transactions that this node has planned.
     turn: u64,
     /// The committed steps that wait for the other live nodes to apply them, by revision.
-    replicating: BTreeMap<u64, Vec<(Arc<str>, Action)>>,
+    replicating: SortedMap<u64, Vec<(Arc<str>, Action)>>,
     /// The number of transactions in a row that have failed.
     failures: u32,
     retry_at: Option<Instant>,
@@ -222,21 +223,21 @@ impl Clients {
             groups: groups::Groups::default(),
             live: Vec::new(),
             has_majority: false,
-            absent_since: BTreeMap::new(),
-            connecting: BTreeMap::new(),
+            absent_since: SortedMap::new(),
+            connecting: SortedMap::new(),
             connect_deadlines: VecDeque::new(),
-            announcing: BTreeMap::new(),
-            parting: BTreeMap::new(),
-            ending: BTreeMap::new(),
-            fired: BTreeMap::new(),
+            announcing: SortedMap::new(),
+            parting: SortedMap::new(),
+            ending: SortedMap::new(),
+            fired: SortedMap::new(),
             schedule: Schedule::default(),
             appends: VecDeque::new(),
             append_bytes: 0,
-            unlogged: BTreeSet::new(),
+            unlogged: SortedSet::new(),
             trim_at: None,
             round: None,
             turn: 0,
-            replicating: BTreeMap::new(),
+            replicating: SortedMap::new(),
             failures: 0,
             retry_at: None,
             over_quota: None,
@@ -322,7 +323,7 @@ impl Clients {
     pub(super) fn update_durable_peers(&mut self, now: Now, live: &[Boot], has_majority: bool) {
         let Some(durable) = self.durable.as_deref_mut() else { return };
         durable.live = live.to_vec();
-        durable.live.sort();
+        durable.live.shared_sort();
         durable.has_majority = has_majority;
         durable.absent_since.retain(|boot, _| has_majority && !live.contains(boot));
         durable.review(now);
@@ -415,7 +416,7 @@ impl Clients {
     pub(super) fn list_durable(&self, after: Option<&str>, max: usize, page: &mut Vec<ClientInfo>) {
         page.iter_mut().for_each(|info| self.complete_info(info));
         page.extend(self.offline_sessions(after).take(max).map(|it| self.offline_info(it)));
-        page.sort_by(|one, other| one.id.cmp(&other.id));
+        page.shared_sort_by(|one, other| one.id.cmp(&other.id));
         page.truncate(max);
     }
 

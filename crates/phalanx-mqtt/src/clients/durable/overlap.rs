@@ -4,10 +4,11 @@
 //! In the second, a message is delivered once it has come both ways. The client thus never has a message that
 //! the exchange has yet to bring, and the session can return to memory at any time without a duplicate.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Delivery, Message, Now};
 
 use super::record::Position;
@@ -35,7 +36,7 @@ pub(super) struct Overlap {
     /// When the session's record was first committed.
     pub(super) stored_at: Option<Instant>,
     /// By hash of the contents, the number of delivered messages that the log has not brought.
-    delivered: BTreeMap<u64, usize>,
+    delivered: SortedMap<u64, usize>,
     /// The undelivered messages that the exchange has brought in the second phase.
     pub(super) withheld: VecDeque<Delivery>,
     withheld_bytes: usize,

@@ -1,10 +1,10 @@
 //! Group commit: a node has one transaction in flight, and everything that arises meanwhile forms the next.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::planted;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{
     Delivery, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, SubscriberId, WillTag,
 };
@@ -63,7 +63,7 @@ pub(super) struct Append {
 /// The contents of a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    steps: BTreeMap<Arc<str>, Step>,
+    steps: SortedMap<Arc<str>, Step>,
     appends: Vec<Append>,
     trims: Vec<(u64, Trim)>,
     groups: Vec<(Arc<str>, GroupWrite)>,
@@ -170,7 +170,7 @@ impl Durable {
 
     /// Adds one chunk for the sessions, and one for each share group.
     fn encode_appends(&mut self, now: Now, appends: &[Append], write: &mut StateWrite) {
-        let mut chunks = BTreeMap::<Option<&Filter>, Vec<StoredMessage>>::new();
+        let mut chunks = SortedMap::<Option<&Filter>, Vec<StoredMessage>>::new();
         for Append { message, group, from, will_of, .. } in appends {
             if group.is_some() || !self.knows_subscriptions(now) || self.ledger.matches(&message.topic) {
                 self.last_serial += 1;
@@ -402,7 +402,7 @@ impl Clients {
     }
 
     fn add_appends(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
-        let mut groups = std::collections::BTreeSet::new();
+        let mut groups = SortedSet::new();
         while round.steps.len() < 2 * KEYS_MAX
             && let Some(append) = self.durable.as_mut().and_then(|durable| durable.appends.pop_front())
         {

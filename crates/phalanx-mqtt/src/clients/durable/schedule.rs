@@ -1,16 +1,18 @@
 //! The sessions whose records may need a write, in the order in which a node examines them.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
+
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 #[derive(Debug, Default)]
 pub(super) struct Schedule {
     /// The sessions for which a client waits. They come before all timers.
     urgent: VecDeque<Arc<str>>,
-    is_urgent: BTreeSet<Arc<str>>,
-    timers: BTreeSet<(Instant, Arc<str>)>,
-    due_at: BTreeMap<Arc<str>, Instant>,
+    is_urgent: SortedSet<Arc<str>>,
+    timers: SortedSet<(Instant, Arc<str>)>,
+    due_at: SortedMap<Arc<str>, Instant>,
 }
 
 impl Schedule {

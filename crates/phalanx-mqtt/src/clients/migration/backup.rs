@@ -4,9 +4,10 @@
 //! has been dead for the grace period, the backup nodes publish its clients' wills and restore their
 //! sessions, which then queue new messages.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
@@ -29,13 +30,13 @@ const FETCHED_MAX: usize = 256;
 pub(in crate::clients) struct Backups {
     /// The session updates that are waiting to be sent, by backup node. A backup node keeps a copy of the
     /// sessions of this node's MQTT clients.
-    pub(super) updates: BTreeMap<NodeId, MirrorUpdates>,
+    pub(super) updates: SortedMap<NodeId, MirrorUpdates>,
     /// The backup copies of MQTT sessions that other nodes hold, by client ID. Each copy comes with the node
     /// that holds the session.
-    mirrors: BTreeMap<String, (Boot, Vec<Item>)>,
+    mirrors: SortedMap<String, (Boot, Vec<Item>)>,
     /// The dead control nodes, each with the time at which this node restores their MQTT sessions from its
     /// backups.
-    lost: BTreeMap<Boot, Instant>,
+    lost: SortedMap<Boot, Instant>,
 }
 
 /// Chooses a client's backup node by rendezvous hashing, so that the choice changes only when nodes join or
@@ -72,7 +73,7 @@ impl Item {
 impl Clients {
     /// Reassigns the backup node of each MQTT session after a membership change. If this node has a majority,
     /// also starts a grace period for each dead node whose sessions it backs up.
-    pub(super) fn reassign_backups(&mut self, now: Now, before: &BTreeMap<Boot, bool>, has_majority: bool) {
+    pub(super) fn reassign_backups(&mut self, now: Now, before: &SortedMap<Boot, bool>, has_majority: bool) {
         let all: Vec<SubscriberId> = self.registry.after(None).map(|client| client.subscriber).collect();
         // A node that has restarted has lost its mirrors.
         let stayed = self.migrations.peers.keys().filter(|boot| before.contains_key(boot));
@@ -97,7 +98,7 @@ impl Clients {
         let (peers, backups) = (&self.migrations.peers, &mut self.migrations.backups);
         backups.lost.retain(|boot, _| has_majority && !peers.contains_key(boot));
         if has_majority {
-            let holders: BTreeSet<&Boot> = backups.mirrors.values().map(|(holder, _)| holder).collect();
+            let holders: SortedSet<&Boot> = backups.mirrors.values().map(|(holder, _)| holder).collect();
             for holder in holders.into_iter().filter(|holder| !peers.contains_key(holder)) {
                 backups.lost.entry(holder.clone()).or_insert(now.at + GRACE);
             }
@@ -184,7 +185,7 @@ impl Clients {
         };
         while let Some(boot) = due(&self.migrations.backups) {
             self.migrations.backups.lost.remove(&boot);
-            let lost = self.migrations.backups.mirrors.extract_if(.., |_, (holder, _)| *holder == boot);
+            let lost = self.migrations.backups.mirrors.extract_if(|_, (holder, _)| *holder == boot);
             for (client, (_, items)) in lost.collect::<Vec<_>>() {
                 if self.registry.find(&client).is_some() || self.arrival_mut(&client).is_some() {
                     continue;
@@ -232,8 +233,8 @@ const MIRROR_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pending and in-flight mirror updates for one backup node.
 #[derive(Debug, Default)]
 pub(super) struct MirrorUpdates {
-    changed: BTreeSet<SubscriberId>,
-    gone: BTreeSet<String>,
+    changed: SortedSet<SubscriberId>,
+    gone: SortedSet<String>,
     /// The number of requests in flight.
     in_flight: usize,
     /// The session states that were sent in the requests in flight. They count as backed up once those

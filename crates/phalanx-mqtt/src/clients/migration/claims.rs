@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
@@ -258,7 +259,7 @@ impl Clients {
     /// Continues a migration once all nodes have responded to its claim.
     fn finish_claim(&mut self, now: Now, exchange: &mut Exchange, number: u64) {
         let Some(arrival) = self.migrations.arrivals.get_mut(&number) else { return };
-        arrival.holders.sort();
+        arrival.holders.shared_sort();
         let (client, backup) = (arrival.claim.client.clone(), arrival.backup.take());
         let may_have_missed =
             arrival.is_redirected && arrival.pending.is_some() && !arrival.unreachable.is_empty();

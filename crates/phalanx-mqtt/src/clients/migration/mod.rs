@@ -14,10 +14,11 @@ mod pages;
 mod transfer;
 mod wire;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Answer, Exchange, Now, SubscriberId};
 
@@ -56,19 +57,19 @@ pub(super) struct Migrations {
     /// This node's name and generation, and whether it had a majority, as of the last membership update.
     seen: Option<(Boot, bool)>,
     /// The other live control nodes, and whether each supports migration. Versions before 0.1.5 do not.
-    peers: BTreeMap<Boot, bool>,
+    peers: SortedMap<Boot, bool>,
     /// The nodes that are no longer alive, each with the time at which that was noticed.
-    gone: BTreeMap<Boot, Instant>,
-    arrivals: BTreeMap<u64, InboundMigration>,
-    by_client: BTreeMap<String, u64>,
-    outbound: BTreeMap<MigrationId, SubscriberId>,
+    gone: SortedMap<Boot, Instant>,
+    arrivals: SortedMap<u64, InboundMigration>,
+    by_client: SortedMap<String, u64>,
+    outbound: SortedMap<MigrationId, SubscriberId>,
     /// The outbound migrations for which a mark (a cut-over point in a node's message stream) has arrived.
-    marked: BTreeSet<MigrationId>,
+    marked: SortedSet<MigrationId>,
     /// The inbound migrations that can advance to their next step.
-    ready: BTreeSet<u64>,
+    ready: SortedSet<u64>,
     last_id: u64,
     pub(super) backups: Backups,
-    in_flight: BTreeMap<u64, PendingRequest>,
+    in_flight: SortedMap<u64, PendingRequest>,
     requests: VecDeque<ClientQuestion>,
     pub(super) replies: VecDeque<(u64, Bytes)>,
     /// The node whose messages are being delivered, or `None` for this node.
@@ -113,7 +114,7 @@ impl Migrations {
         self.peers.keys().chain(&self.me).map(|boot| &boot.node)
     }
 
-    fn remember_gone(&mut self, now: Now, before: &BTreeMap<Boot, bool>) {
+    fn remember_gone(&mut self, now: Now, before: &SortedMap<Boot, bool>) {
         for boot in before.keys().filter(|boot| !self.peers.contains_key(boot)) {
             self.gone.insert(boot.clone(), now.at);
         }

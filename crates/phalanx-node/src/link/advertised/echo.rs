@@ -3,10 +3,10 @@
 //! Two nodes behind different NAT routers can have the same private address. Each drops the address when it sees that
 //! the other advertises it. If one node drops it before the other has looked, the other would keep it forever.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use tokio::time::Instant;
 
 /// How long a peer may keep a shared address before the echo. An echo is shorter, so it never causes another.
@@ -17,7 +17,7 @@ const LENGTH: Duration = Duration::from_secs(4);
 
 /// The addresses that this node has dropped but a peer still advertises, and since when.
 #[derive(Debug, Default)]
-pub(super) struct Echoes(BTreeMap<SocketAddr, Instant>);
+pub(super) struct Echoes(SortedMap<SocketAddr, Instant>);
 
 impl Echoes {
     /// Replaces the list of such addresses, and returns those to advertise now.

@@ -1,7 +1,8 @@
 //! Queries the kernel for this machine's addresses, without sending any packets.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+
+use phalanx_base::sorted::{SharedSort, SortedSet};
 
 /// Addresses from the documentation ranges (RFC 5737, RFC 3849), for finding the default route. Connecting a
 /// UDP socket only selects a route.
@@ -14,7 +15,7 @@ const PORT: u16 = 9;
 /// A snapshot of the addresses at which this machine can be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Machine {
-    own: BTreeSet<IpAddr>,
+    own: SortedSet<IpAddr>,
     /// The default address of each IP family: the source address of the default route, or else the first one.
     pub(super) defaults: Vec<IpAddr>,
 }
@@ -87,7 +88,7 @@ fn interfaces() -> Vec<IpAddr> {
         })
         .filter(|(_, ip)| is_advertisable(ip))
         .collect();
-    found.sort_by_key(|(is_unplugged, _)| *is_unplugged);
+    found.shared_sort_by_key(|(is_unplugged, _)| *is_unplugged);
     found.into_iter().map(|(_, ip)| ip).collect()
 }
 

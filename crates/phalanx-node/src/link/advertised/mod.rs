@@ -13,11 +13,11 @@ mod problems;
 mod reporter;
 mod selector;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Address, AddressList, NodeId, Role};
 use phalanx_membership::driver::MembershipHandle;
 use phalanx_membership::{ClusterView, Liveness};
@@ -123,8 +123,8 @@ pub fn reachable_ip(listen: IpAddr, links: &SharedLinks) -> IpAddr {
 }
 
 /// Collects what each link to another machine reveals about this node's address.
-fn observations(links: &[Link], machine: &mut Machine) -> BTreeMap<NodeId, Observation> {
-    let mut observations = BTreeMap::new();
+fn observations(links: &[Link], machine: &mut Machine) -> SortedMap<NodeId, Observation> {
+    let mut observations = SortedMap::new();
     for link in links {
         if let Some(remote) = link.remote().filter(|remote| !machine.has(remote.ip())) {
             let observation = Observation {
@@ -155,7 +155,7 @@ fn seen_at(link: &Link) -> Option<Seen> {
 }
 
 /// Returns the socket addresses that the other live control nodes advertise.
-fn addresses_of_others(view: &ClusterView) -> BTreeSet<SocketAddr> {
+fn addresses_of_others(view: &ClusterView) -> SortedSet<SocketAddr> {
     let addresses_of_others = view.roster.entries().iter().filter(|entry| entry.node != view.local.node);
     let alive = addresses_of_others.filter(|entry| view.is_alive(&entry.node));
     alive.flat_map(|entry| entry.addresses.iter().filter_map(Address::socket_addr)).collect()
@@ -163,7 +163,7 @@ fn addresses_of_others(view: &ClusterView) -> BTreeSet<SocketAddr> {
 
 /// Returns the live control nodes with their addresses and their location relative to this node.
 fn members(view: &ClusterView, links: &[Link], machine: &Machine) -> Vec<Advertisement> {
-    let linked: BTreeMap<&NodeId, SocketAddr> =
+    let linked: SortedMap<&NodeId, SocketAddr> =
         links.iter().filter_map(|link| Some((&link.peer().boot.node, link.remote()?))).collect();
     let locality = |node: &NodeId| {
         match linked.get(node) {

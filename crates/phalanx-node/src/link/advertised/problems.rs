@@ -1,7 +1,6 @@
 //! Finds advertised addresses at which the other control nodes cannot reach a node.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Address, AddressList, Host, NodeId};
 
 /// The maximum number of node names in one message.
@@ -40,8 +39,8 @@ pub(super) enum AddressProblem {
 }
 
 /// Returns the problems with the addresses of `members`, each with a message for operators.
-pub(super) fn find(members: &[Advertisement]) -> BTreeMap<AddressProblem, String> {
-    let mut found = BTreeMap::new();
+pub(super) fn find(members: &[Advertisement]) -> SortedMap<AddressProblem, String> {
+    let mut found = SortedMap::new();
     for advertisement in members {
         if let (Some(first), Some(remote)) =
             (advertisement.addresses.iter().next(), remote_peer(advertisement, members))
@@ -72,14 +71,14 @@ fn remote_peer<'a>(advertisement: &Advertisement, members: &'a [Advertisement]) 
 
 /// Finds the nodes that advertise only addresses that other nodes advertise too. Returns a problem and its
 /// message for the first address of each such node.
-fn shared(members: &[Advertisement]) -> BTreeMap<AddressProblem, String> {
-    let mut advertisers: BTreeMap<(&Host, u16), BTreeSet<&NodeId>> = BTreeMap::new();
+fn shared(members: &[Advertisement]) -> SortedMap<AddressProblem, String> {
+    let mut advertisers: SortedMap<(&Host, u16), SortedSet<&NodeId>> = SortedMap::new();
     for advertisement in members {
         for address in advertisement.addresses.iter().filter(|address| !is_loopback(address)) {
             advertisers.entry((address.host(), address.port())).or_default().insert(&advertisement.node);
         }
     }
-    let mut found = BTreeMap::new();
+    let mut found = SortedMap::new();
     for advertisement in members {
         let endpoints = || advertisement.addresses.iter().map(|address| (address.host(), address.port()));
         let Some((host, port)) = endpoints().next() else { continue };
@@ -99,7 +98,7 @@ fn shared(members: &[Advertisement]) -> BTreeMap<AddressProblem, String> {
     found
 }
 
-fn listed(nodes: &BTreeSet<&NodeId>) -> String {
+fn listed(nodes: &SortedSet<&NodeId>) -> String {
     let mut names: Vec<String> = nodes.iter().take(NAMES_MAX).map(ToString::to_string).collect();
     if let Some(more @ 1..) = nodes.len().checked_sub(NAMES_MAX) {
         names.push(format!("{more} more"));

@@ -1,9 +1,9 @@
 //! Reports persistent [address problems](super::problems) to operators, in the log and as notices.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use tokio::time::Instant;
 
 use super::problems::AddressProblem;
@@ -22,18 +22,18 @@ pub(super) struct ProblemReporter {
     notices: NoticeRegistry,
     wall_clock: Arc<dyn WallClock>,
     /// When each current problem was first seen.
-    since: BTreeMap<AddressProblem, Instant>,
+    since: SortedMap<AddressProblem, Instant>,
     /// The message of each reported problem, and when it was first reported, in Unix milliseconds.
-    reported: BTreeMap<AddressProblem, (String, u64)>,
+    reported: SortedMap<AddressProblem, (String, u64)>,
 }
 
 impl ProblemReporter {
     pub(super) fn new(notices: NoticeRegistry, wall_clock: Arc<dyn WallClock>) -> Self {
-        Self { notices, wall_clock, since: BTreeMap::new(), reported: BTreeMap::new() }
+        Self { notices, wall_clock, since: SortedMap::new(), reported: SortedMap::new() }
     }
 
     /// Updates the notices from the current problems, each of which comes with its message.
-    pub(super) fn update(&mut self, found: BTreeMap<AddressProblem, String>) {
+    pub(super) fn update(&mut self, found: SortedMap<AddressProblem, String>) {
         let now = Instant::now();
         self.since.retain(|problem, _| found.contains_key(problem));
         let before = std::mem::take(&mut self.reported);
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(reported(), ["a is wrong", "b is wrong"]);
         reporter.update([problem("b")].into());
         assert_eq!(reported(), ["b is wrong"]);
-        reporter.update(BTreeMap::new());
+        reporter.update(SortedMap::new());
         assert!(reported().is_empty());
         reporter.update([problem("b")].into());
         assert!(reported().is_empty(), "the delay restarts when a problem recurs");

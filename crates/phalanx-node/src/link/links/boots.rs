@@ -1,9 +1,9 @@
 //! Remembers the latest boot (one run of a node's process) of each peer that has had a link, and decides
 //! which generations are plausible.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId, Role};
 
 use crate::runtime::environment::WallClock;
@@ -26,7 +26,7 @@ pub fn is_implausible(generation: Generation, unix_ms: u64) -> bool {
 /// The latest known process generation of each peer. It is tracked separately for each role in which the peer
 /// has authenticated.
 pub(super) struct Boots {
-    known: BTreeMap<(NodeId, Role), Generation>,
+    known: SortedMap<(NodeId, Role), Generation>,
     /// This node's start time, taken from its generation. It is a lower bound for the current time, even if
     /// the clock is set back.
     started_unix_ms: u64,
@@ -38,7 +38,7 @@ pub(super) struct Boots {
 
 impl Boots {
     pub(super) fn new(started_unix_ms: u64, wall_clock: Arc<dyn WallClock>) -> Self {
-        Self { known: BTreeMap::new(), started_unix_ms, wall_clock, time_ahead_ms: 0 }
+        Self { known: SortedMap::new(), started_unix_ms, wall_clock, time_ahead_ms: 0 }
     }
 
     pub(super) fn set_time_ahead(&mut self, time_ahead_ms: i64) {

@@ -1,9 +1,9 @@
 //! Rules for boots that claim the same name: how long the holder is probed, and how long a refused boot stays
 //! blocked. Does no I/O.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_transport::{Introduction, Link};
 use tokio::time::Instant;
@@ -68,7 +68,7 @@ pub(super) fn probe_timeout(newcomer: Claim<'_>, holder: Claim<'_>) -> Option<Du
 /// The node processes that were refused because their name was already in use. Each stays blocked until the
 /// stored time, even if the node that holds the name disconnects.
 #[derive(Default)]
-pub(super) struct BlockedBoots(BTreeMap<NodeId, (Generation, Instant)>);
+pub(super) struct BlockedBoots(SortedMap<NodeId, (Generation, Instant)>);
 
 impl BlockedBoots {
     /// Returns whether the peer's process is temporarily blocked after being refused in a name conflict. The

@@ -1,11 +1,11 @@
 //! The table of a node's links, one per peer. It decides which of two links to a peer is kept, and whether a
 //! connecting peer may use its name.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId, Role, TransportKind};
 use phalanx_transport::{Introduction, Link, Peer};
 use tokio::time::Instant;
@@ -17,7 +17,7 @@ use crate::runtime::environment::WallClock;
 /// A node's links, at most one per peer.
 pub struct LinkTable {
     me: NodeId,
-    links: BTreeMap<NodeId, Link>,
+    links: SortedMap<NodeId, Link>,
     boots: Boots,
     pub(super) blocked: BlockedBoots,
 }
@@ -33,7 +33,7 @@ impl LinkTable {
     pub(crate) fn new(me: Boot, wall_clock: Arc<dyn WallClock>) -> Self {
         let Boot { node: me, generation } = me;
         let boots = Boots::new(generation.unix_ms(), wall_clock);
-        Self { me, links: BTreeMap::new(), boots, blocked: BlockedBoots::default() }
+        Self { me, links: SortedMap::new(), boots, blocked: BlockedBoots::default() }
     }
 
     /// Sets how many milliseconds this node's clock is behind the clocks of most control nodes.

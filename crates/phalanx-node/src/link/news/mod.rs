@@ -8,10 +8,10 @@
 
 mod relay;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Lane, NodeId, Role};
 use phalanx_jobs::wire::{Kind, NEWS_BYTES_MAX, NEWS_NAME_BYTES_MAX, News as Content, Opening, Published};
 use phalanx_jobs::{Carrier, LinkNumber, Stream};
@@ -65,7 +65,7 @@ struct Inner {
 struct State {
     relay: Relay,
     /// The queue of outgoing news for each link.
-    waiting: BTreeMap<LinkNumber, mpsc::Sender<Bytes>>,
+    waiting: SortedMap<LinkNumber, mpsc::Sender<Bytes>>,
 }
 
 impl News {
@@ -79,7 +79,7 @@ impl News {
         name_conflicts: NameConflicts,
     ) -> (Self, mpsc::Receiver<NodeId>) {
         let (forget, forget_requests) = mpsc::channel(WAITING_MAX);
-        let state = Mutex::new(State { relay: Relay::new(me, role), waiting: BTreeMap::new() });
+        let state = Mutex::new(State { relay: Relay::new(me, role), waiting: SortedMap::new() });
         (Self(Arc::new(Inner { events, links, name_conflicts, state, forget })), forget_requests)
     }
 

@@ -1,7 +1,6 @@
 //! Detects duplicate news, and picks the links to relay it over. Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
-
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Role};
 use phalanx_jobs::LinkNumber;
 use phalanx_jobs::wire::{News, Published};
@@ -19,7 +18,7 @@ pub(super) struct Relay {
     me: Boot,
     /// Whether this node forwards broadcast messages to its peers. Only control nodes do.
     relays: bool,
-    peers: BTreeMap<LinkNumber, Role>,
+    peers: SortedMap<LinkNumber, Role>,
     seen: Seen,
     /// The sequence number of the last broadcast message that this node published.
     number: u64,
@@ -28,7 +27,7 @@ pub(super) struct Relay {
 impl Relay {
     pub(super) fn new(me: Boot, role: Role) -> Self {
         let relays = role == Role::Control;
-        Self { me, relays, peers: BTreeMap::new(), seen: Seen::default(), number: 0 }
+        Self { me, relays, peers: SortedMap::new(), seen: Seen::default(), number: 0 }
     }
 
     pub(super) fn handle_link_up(&mut self, link: LinkNumber, role: Role) {
@@ -73,7 +72,7 @@ impl Relay {
 /// The news broadcasts received so far, for detecting duplicates. This holds the sequence numbers of each
 /// originating process, because a node that has lost its disk may return with a lower generation.
 #[derive(Default)]
-struct Seen(BTreeMap<Boot, BTreeSet<u64>>);
+struct Seen(SortedMap<Boot, SortedSet<u64>>);
 
 impl Seen {
     /// Records the sequence number of a broadcast from `origin`, and returns whether the broadcast is new. A

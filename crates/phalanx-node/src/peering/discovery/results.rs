@@ -1,9 +1,9 @@
 //! Merges the results and errors of a node's discovery strategies.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
 
 use phalanx_base::TransportKind;
+use phalanx_base::sorted::{Entry, SortedMap};
 use phalanx_discovery::{Attempt, Candidates, Discover, DynDiscover};
 use tokio::sync::mpsc;
 
@@ -20,7 +20,7 @@ pub(super) struct LookupResult {
 /// The merged results of all discovery strategies.
 pub(crate) struct DiscoveryResults {
     lookups: mpsc::Receiver<LookupResult>,
-    sets: BTreeMap<usize, Candidates>,
+    sets: SortedMap<usize, Candidates>,
     /// The merged dial targets of all strategies. Rebuilt only when a strategy's candidates change.
     targets: Vec<DialTarget>,
     /// Whether a lookup has returned unchanged results since the last
@@ -28,7 +28,7 @@ pub(crate) struct DiscoveryResults {
     is_confirmed: bool,
     views: Vec<StrategyView>,
     /// The host names that each strategy could not resolve, with the reasons.
-    unresolved: BTreeMap<usize, BTreeMap<String, String>>,
+    unresolved: SortedMap<usize, BTreeMap<String, String>>,
 }
 
 impl DiscoveryResults {
@@ -36,7 +36,7 @@ impl DiscoveryResults {
     pub(super) fn new(strategies: &[DynDiscover], lookups: mpsc::Receiver<LookupResult>) -> Self {
         let view = |strategy: &DynDiscover| StrategyView { name: strategy.name(), ..StrategyView::default() };
         let views = strategies.iter().map(view).collect();
-        let (sets, targets, unresolved) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
+        let (sets, targets, unresolved) = (SortedMap::new(), Vec::new(), SortedMap::new());
         Self { lookups, sets, targets, is_confirmed: false, views, unresolved }
     }
 
@@ -122,7 +122,7 @@ impl DiscoveryResults {
 fn merge<S: Ord + Copy>(
     found: impl Iterator<Item = (S, Option<TransportKind>)>,
 ) -> Vec<(S, Option<TransportKind>)> {
-    let (mut all, mut numbers) = (Vec::new(), BTreeMap::new());
+    let (mut all, mut numbers) = (Vec::new(), SortedMap::new());
     for (socket, transport) in found {
         match numbers.entry(socket) {
             Entry::Vacant(number) => {

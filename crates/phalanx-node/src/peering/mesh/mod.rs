@@ -14,12 +14,12 @@ mod sockets;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Address, NodeId, TransportKind, planted};
 use phalanx_discovery::Resolver;
 use phalanx_membership::{ClusterView, Liveness};
@@ -48,7 +48,7 @@ pub(crate) struct Mesh {
     view: watch::Receiver<Arc<ClusterView>>,
     sockets: Sockets,
     /// The address of each control node's most recent link.
-    linked_at: BTreeMap<NodeId, DialTarget>,
+    linked_at: SortedMap<NodeId, DialTarget>,
     lost_workers: mpsc::Receiver<LostWorker>,
     resolve_at: Instant,
     check_at: Instant,
@@ -82,7 +82,7 @@ impl Mesh {
             discovered,
             view,
             sockets: Sockets::default(),
-            linked_at: BTreeMap::new(),
+            linked_at: SortedMap::new(),
             lost_workers,
             resolve_at: now,
             check_at: now,
@@ -202,7 +202,7 @@ impl Mesh {
     /// expected.
     fn reasons(&self) -> Reasons {
         let (me, view) = (&self.node.boot.node, self.view.borrow());
-        let listed: BTreeSet<DialTarget> = self.discovered.targets().iter().copied().collect();
+        let listed: SortedSet<DialTarget> = self.discovered.targets().iter().copied().collect();
         let is_gone = |node: &NodeId| {
             node == me || view.member(node).is_some_and(|member| member.liveness == Liveness::Left)
         };

@@ -1,10 +1,11 @@
 //! A control node's table of the sockets at which other nodes may be, and the schedule for dialling them.
 //! Does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::LOST_PROXY_KEPT;
 use phalanx_transport::DialError;
 use tokio::time::Instant;
@@ -58,7 +59,7 @@ struct Socket {
 
 /// The sockets at which other nodes may be, with their dial state.
 #[derive(Default)]
-pub(super) struct Sockets(BTreeMap<DialTarget, Socket>);
+pub(super) struct Sockets(SortedMap<DialTarget, Socket>);
 
 /// The expected node and the last dial error of a socket.
 pub(super) struct DialStatus<'a> {
@@ -72,7 +73,7 @@ impl Sockets {
     /// Applies the current list from discovery. Sockets that are no longer listed expire after
     /// [`UNLISTED_TTL`].
     pub(super) fn handle_listed(&mut self, now: Instant, listed: &[DialTarget]) {
-        let present: BTreeSet<&DialTarget> = listed.iter().collect();
+        let present: SortedSet<&DialTarget> = listed.iter().collect();
         for (target, known) in &mut self.0 {
             if known.until.is_none() && !known.is_member && !present.contains(target) {
                 known.until = Some(now + UNLISTED_TTL);
@@ -150,7 +151,7 @@ impl Sockets {
         // Dial the longest-waiting address first, so that a node's dead addresses cannot starve its good one.
         // Dial control nodes before lost workers, so that a large number of lost workers cannot keep the
         // control nodes from reconnecting.
-        waiting.sort_by_key(|(_, known)| (known.is_worker, known.due_at));
+        waiting.shared_sort_by_key(|(_, known)| (known.is_worker, known.due_at));
         let mut due = Vec::new();
         for (target, known) in waiting {
             let is_skipped =
@@ -202,7 +203,7 @@ impl Sockets {
     /// the addresses of known members and those in `listed`, which discovery found.
     pub(super) fn expected(
         &self,
-        listed: &BTreeSet<DialTarget>,
+        listed: &SortedSet<DialTarget>,
     ) -> impl Iterator<Item = (&DialTarget, DialStatus<'_>)> {
         let expected =
             self.0.iter().filter(move |(target, known)| known.is_member || listed.contains(target));

@@ -11,9 +11,10 @@ mod state_disk;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
+
+use phalanx_base::sorted::SortedMap;
 
 pub(crate) use budget::{follow_disk, quota_floor};
 pub use file::{FileStore, FileStoreError};
@@ -74,7 +75,7 @@ pub trait Store: Send + Sync + 'static {
 
 /// An in-memory [`Store`]. Its values are lost when the process exits.
 #[derive(Debug, Default)]
-pub struct MemoryStore(Mutex<BTreeMap<String, Vec<u8>>>);
+pub struct MemoryStore(Mutex<SortedMap<String, Vec<u8>>>);
 
 impl Store for MemoryStore {
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, StoreError> {

@@ -1,11 +1,11 @@
 //! The storage for a control node's replica of the cluster state: a file next to a [`FileStore`](super::FileStore), or
 //! the named values of any other store.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::{fmt, io};
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::internal::Disk;
 use redb::StorageBackend;
 use redb::backends::FileBackend;
@@ -120,7 +120,7 @@ pub(super) struct Blocks {
 }
 
 struct Unsynced {
-    blocks: BTreeMap<u64, Vec<u8>>,
+    blocks: SortedMap<u64, Vec<u8>>,
     length: u64,
     stored_length: u64,
 }
@@ -134,7 +134,7 @@ impl Blocks {
         Ok(Self {
             store,
             name,
-            unsynced: Mutex::new(Unsynced { blocks: BTreeMap::new(), length, stored_length: length }),
+            unsynced: Mutex::new(Unsynced { blocks: SortedMap::new(), length, stored_length: length }),
         })
     }
 

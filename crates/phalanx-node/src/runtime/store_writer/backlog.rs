@@ -1,10 +1,10 @@
 //! Tracks the values that are not stored yet and schedules their retries, without doing any I/O.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::planted;
+use phalanx_base::sorted::SortedMap;
 
 /// The backoff after the first failed write. It doubles with each further failure.
 const RETRY_BACKOFF: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ pub(super) const RETRY_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The values that are not stored yet. Only the newest value is kept for each name.
 #[derive(Default)]
 pub(super) struct Backlog {
-    waiting: BTreeMap<&'static str, PendingValue>,
+    waiting: SortedMap<&'static str, PendingValue>,
     is_writing: bool,
     is_backing_off: bool,
     /// The number of backoffs since the last successful write.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SharedSort;
 use phalanx_transport::{Certificate, CertificateKind, Permissions, SignedCertificate};
 use serde::{Deserialize, Serialize};
 
@@ -279,7 +280,9 @@ impl Certificates {
     #[must_use]
     pub fn credentials(&self) -> Vec<CredentialStatus> {
         let mut all: Vec<_> = self.issued().map(|(id, issued)| self.status(id, issued)).collect();
-        all.sort_by(|one, other| (&one.name, one.issued_unix_ms).cmp(&(&other.name, other.issued_unix_ms)));
+        all.shared_sort_by(|one, other| {
+            (&one.name, one.issued_unix_ms).cmp(&(&other.name, other.issued_unix_ms))
+        });
         all
     }
 

@@ -5,7 +5,7 @@
 //! either node in between does no harm. Either the invitation is still valid, or the worker presents a
 //! certificate that has no record yet and the record is written then.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{CallOptions, ControlService, WorkerHandle};
 use phalanx_transport::{Certificate, CertificateKind};
 use tokio::time::{Instant, sleep};
@@ -45,13 +46,13 @@ pub(crate) struct Issuer {
     service: ControlService,
     in_flight: BTreeSet<NodeId>,
     /// The workers for which issuing failed, with the time of the next retry.
-    failed: BTreeMap<NodeId, Instant>,
+    failed: SortedMap<NodeId, Instant>,
     work: FuturesUnordered<BoxFuture<'static, (NodeId, Result<(), String>)>>,
 }
 
 impl Issuer {
     pub(crate) fn new(certificates: Certificates, service: ControlService) -> Self {
-        let (in_flight, failed, work) = (BTreeSet::new(), BTreeMap::new(), FuturesUnordered::new());
+        let (in_flight, failed, work) = (BTreeSet::new(), SortedMap::new(), FuturesUnordered::new());
         Self { certificates, service, in_flight, failed, work }
     }
 

@@ -1,11 +1,12 @@
 //! The local copy of the certificate records and revocations, used to check each new link. It also tracks open
 //! links, so that revoking a certificate closes them at once.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, Role};
 use phalanx_metadata::Entry;
 use phalanx_transport::{Certificate, CertificateKind, CloseReason, Credential, Link};
@@ -57,12 +58,12 @@ pub struct CertificateRegistry {
 #[derive(Default)]
 struct State {
     /// The certificate records, with the revocations applied.
-    records: BTreeMap<String, Record>,
+    records: SortedMap<String, Record>,
     revocations: Revocations,
     /// The keys of the revocations that the gossiped table has.
-    gossiped: BTreeSet<String>,
+    gossiped: SortedSet<String>,
     /// The admitted links, by link ID.
-    links: BTreeMap<u64, AdmittedLink>,
+    links: SortedMap<u64, AdmittedLink>,
     horizon: PruneHorizon,
 }
 
@@ -275,7 +276,7 @@ impl CertificateRegistry {
         self.state().revocations.apply(name, record)
     }
 
-    pub(super) fn revocation_keys(&self) -> BTreeSet<String> {
+    pub(super) fn revocation_keys(&self) -> SortedSet<String> {
         self.state().revocations.0.clone()
     }
 
@@ -316,7 +317,7 @@ impl CertificateRegistry {
         revoked.filter_map(|(name, _)| NodeId::new(name).ok()).collect()
     }
 
-    pub(super) fn records(&self) -> BTreeMap<String, Record> {
+    pub(super) fn records(&self) -> SortedMap<String, Record> {
         self.state().records.clone()
     }
 

@@ -3,10 +3,10 @@
 //! A revocation is a key of its own that is never changed or removed. So no renewal, merge, restore or clock
 //! jump can undo it, and two copies of the set merge by their union.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedSet;
 use phalanx_metadata::{Key, Rule};
 use tokio::time::sleep;
 
@@ -32,7 +32,7 @@ pub(super) fn key_of_name(name: &str, since_unix_ms: u64) -> String {
 
 /// The keys of all known revocations.
 #[derive(Default)]
-pub(super) struct Revocations(pub(super) BTreeSet<String>);
+pub(super) struct Revocations(pub(super) SortedSet<String>);
 
 impl Revocations {
     /// Returns the time of the latest revocation of `name`.

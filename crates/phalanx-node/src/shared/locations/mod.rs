@@ -4,13 +4,14 @@
 //! and fencing token, so the latest one wins regardless of arrival order. A move therefore costs only one
 //! write, because the new host's record supersedes the former host's.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Fence, Generation, NodeId, Role};
 use phalanx_jobs::{ControlService, Directory, LOST_PROXY_KEPT};
 use phalanx_metadata::{Entry, Key, Order, Rule};
@@ -78,10 +79,10 @@ impl From<Entry<'_>> for Location {
 /// The control node that hosts each worker, and the number of workers that each control node hosts.
 #[derive(Default)]
 struct Hosts {
-    by_worker: BTreeMap<NodeId, Location>,
-    counts: BTreeMap<Boot, usize>,
+    by_worker: SortedMap<NodeId, Location>,
+    counts: SortedMap<Boot, usize>,
     /// When each host that still has workers last lost one to another host.
-    departures: BTreeMap<Boot, Instant>,
+    departures: SortedMap<Boot, Instant>,
 }
 
 impl Hosts {
@@ -126,9 +127,9 @@ pub struct Locations {
     /// A notifier for each worker for which a call is waiting until the worker moves to another control node.
     /// `Notify` wakes the waiters in arrival order, whereas tokio's `watch` would wake them in arbitrary
     /// order.
-    waited_for: Mutex<BTreeMap<NodeId, Arc<Notify>>>,
+    waited_for: Mutex<SortedMap<NodeId, Arc<Notify>>>,
     /// The addresses that [`next_awaited`](Self::next_awaited) has yet to return.
-    awaited: Mutex<BTreeSet<SocketAddr>>,
+    awaited: Mutex<SortedSet<SocketAddr>>,
     awaited_added: Notify,
 }
 
@@ -138,17 +139,17 @@ pub struct Locations {
 const WAITED_FOR_MAX: usize = 65_536;
 
 impl Locations {
-    fn waited_for(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<Notify>>> {
+    fn waited_for(&self) -> MutexGuard<'_, SortedMap<NodeId, Arc<Notify>>> {
         self.waited_for.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn awaited(&self) -> MutexGuard<'_, BTreeSet<SocketAddr>> {
+    fn awaited(&self) -> MutexGuard<'_, SortedSet<SocketAddr>> {
         self.awaited.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Waits until calls start to wait for workers, and returns the addresses of those workers. A call
     /// reports its worker again before each retry.
-    pub(crate) async fn next_awaited(&self) -> BTreeSet<SocketAddr> {
+    pub(crate) async fn next_awaited(&self) -> SortedSet<SocketAddr> {
         self.awaited_added.notified().await;
         std::mem::take(&mut *self.awaited())
     }

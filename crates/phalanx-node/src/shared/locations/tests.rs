@@ -64,14 +64,14 @@ async fn calls_waiting_for_a_worker_resume_in_arrival_order() {
 
 struct Cluster {
     secret: Secret,
-    controls: BTreeMap<String, Arc<Running>>,
+    controls: SortedMap<String, Arc<Running>>,
     worker: Arc<Running>,
 }
 
 impl Cluster {
     async fn start(count: usize) -> Self {
         let secret = secret();
-        let mut controls: BTreeMap<String, Arc<Running>> = BTreeMap::new();
+        let mut controls: SortedMap<String, Arc<Running>> = SortedMap::new();
         for number in 0..count {
             let (name, peers) = (format!("c{number}"), addresses(&controls));
             controls.insert(name.clone(), control(&secret, &name, peers, count).await);
@@ -136,7 +136,7 @@ impl Cluster {
     }
 }
 
-fn addresses(controls: &BTreeMap<String, Arc<Running>>) -> Vec<std::net::SocketAddr> {
+fn addresses(controls: &SortedMap<String, Arc<Running>>) -> Vec<std::net::SocketAddr> {
     controls.values().map(|control| control.endpoint.local_addr()).collect()
 }
 

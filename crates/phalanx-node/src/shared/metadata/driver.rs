@@ -1,10 +1,10 @@
 //! The I/O driver of the metadata core. It feeds the core with peer messages, writes and time, sends its
 //! output, and persists the state that must survive a full cluster restart.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::LinkNumber;
 use phalanx_membership::ClusterView;
@@ -78,7 +78,7 @@ impl PendingMetadata {
             changed,
             sync_state,
             tables,
-            peers: BTreeMap::new(),
+            peers: SortedMap::new(),
             wall_clock,
             store_writer,
             store_at: None,
@@ -98,7 +98,7 @@ pub(crate) struct MetadataDriver {
     changed: watch::Sender<u64>,
     sync_state: watch::Sender<SyncState>,
     tables: Tables,
-    peers: BTreeMap<NodeId, (LinkNumber, mpsc::Sender<Bytes>)>,
+    peers: SortedMap<NodeId, (LinkNumber, mpsc::Sender<Bytes>)>,
     wall_clock: Arc<dyn WallClock>,
     store_writer: StoreWriter,
     store_at: Option<Instant>,

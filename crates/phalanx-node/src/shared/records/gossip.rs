@@ -1,9 +1,9 @@
 //! Reads the records that 0.1.12 and earlier kept in the gossiped metadata, until they are imported.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_metadata::{Entry, Key};
 
 use super::Records;
@@ -23,7 +23,7 @@ impl Mirror for GossipMirror {
     }
 
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>) {
-        let mut gone: BTreeMap<_, _> = self.local.list(self.table, "").into_iter().collect();
+        let mut gone: SortedMap<_, _> = self.local.list(self.table, "").into_iter().collect();
         for entry in entries {
             if gone.remove(entry.key.name()).is_none_or(|known| known.value != *entry.value) {
                 self.changed(entry.key.name(), Some(entry));
@@ -46,7 +46,7 @@ impl Records {
             rows.extend(table.map(|table| (table.key(key.name()), unix_ms, value)));
         }
         let live = rows.iter().filter(|(_, _, value)| value.is_some());
-        let live: BTreeSet<String> = live.map(|(key, ..)| key.clone()).collect();
+        let live: SortedSet<String> = live.map(|(key, ..)| key.clone()).collect();
         // A child counts only while it and its parent exist.
         rows.retain(|(key, _, value)| {
             key.split_once('\0').is_none_or(|(parent, _)| value.is_some() && live.contains(parent))

@@ -1,10 +1,10 @@
 //! A control node's in-memory copy of the records, which follows whichever backend is in use.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 
 use bytes::Bytes;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_consensus::StateEntry;
 use tokio::sync::watch;
 
@@ -39,7 +39,7 @@ type Change = (String, String, Option<Record>);
 
 /// Records by the names of their tables, and their own. No table is empty.
 #[derive(Default)]
-struct Tables(BTreeMap<String, BTreeMap<String, Record>>);
+struct Tables(SortedMap<String, SortedMap<String, Record>>);
 
 impl Tables {
     fn get(&self, table: &str, name: &str) -> Option<&Record> {
@@ -60,7 +60,7 @@ impl Tables {
     /// Returns the changes that turn these tables into `other`.
     fn changes_to(&self, other: &Self) -> Vec<Change> {
         let tables = self.0.iter().chain(&other.0);
-        let names: BTreeSet<_> =
+        let names: SortedSet<_> =
             tables.flat_map(|(table, rows)| rows.keys().map(move |name| (table, name))).collect();
         let changed =
             names.into_iter().filter(|(table, name)| self.get(table, name) != other.get(table, name));

@@ -1,9 +1,8 @@
 //! Operations that list tokens and invitations, and revoke credentials.
 
-use std::collections::BTreeSet;
-
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, CredentialState, CredentialStatus, NodeId};
+use phalanx_base::sorted::SortedSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -202,7 +201,7 @@ fn recorded(control: &Control) -> Vec<Held> {
 /// Returns the valid credentials that `names` have issued, and those that their admins have issued in turn.
 fn issued_by(control: &Control, names: &[NodeId]) -> Vec<Held> {
     let (mut rest, mut found) = (recorded(control), Vec::new());
-    let mut issuers: BTreeSet<_> = names.iter().map(ToString::to_string).collect();
+    let mut issuers: SortedSet<_> = names.iter().map(ToString::to_string).collect();
     while !issuers.is_empty() {
         let is_issued = |held: &Held| held.what.issuer.as_ref().is_some_and(|it| issuers.contains(it));
         let (next, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(is_issued);

@@ -1,7 +1,6 @@
 //! Derives the values and the file names of a batch's items from its form, and checks that output names are unique.
 
-use std::collections::BTreeMap;
-
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{Items, ReadsTick, Spec, TICK_VARIABLE, Temporary};
 use phalanx_jobs::items::{Command, Feed, ItemLayout, Piece, Transform, Word};
 
@@ -127,7 +126,7 @@ pub fn check_names(spec: &Spec, pages: &[Items], label: impl Fn(u64) -> String) 
         let (one, other, path) = (label(one), label(other), String::from_utf8_lossy(path));
         refuse(format!("{one} and {other} would both write {path:?}: {remedy}"))
     };
-    let (layout, words, mut owners) = (spec.layout(), output_words(spec), BTreeMap::new());
+    let (layout, words, mut owners) = (spec.layout(), output_words(spec), SortedMap::new());
     let items = pages.iter().flat_map(|page| {
         let count = if let Items::Range { .. } = page { RANGE_SAMPLE } else { page.count() };
         (0..count).map_while(|offset| page.get(offset))

@@ -2,9 +2,8 @@
 //!
 //! Results are recorded in any order. So the list is read in windows, each of which is one pass over the pages.
 
-use std::collections::BTreeMap;
-
 use phalanx::{BatchErrorKind, Batches};
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{Filter, ItemResult, Request, RunningItem, Status};
 use phalanx_jobs::items::Content;
 use schemars::JsonSchema;
@@ -153,7 +152,7 @@ pub struct ItemLister {
     next: u64,
     end: u64,
     /// The items of the window that have attempts, and the state of the others.
-    window: BTreeMap<u64, ItemRow>,
+    window: SortedMap<u64, ItemRow>,
     idle_state: &'static str,
     is_complete: bool,
 }
@@ -186,7 +185,7 @@ impl ItemLister {
             Err(error) if error.kind() == BatchErrorKind::Denied => false,
             response => response.map(|_| matches!(&*batch.spec.class.name, "process" | "docker"))?,
         };
-        let window = BTreeMap::new();
+        let window = SortedMap::new();
         Ok(Self {
             batch,
             batches,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx::Batches;
 use phalanx::OperatorRole::Logs;
+use phalanx_base::sorted::SharedSort;
 use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Status};
 use phalanx_jobs::items::{BatchId, ChunkStore, Content, Item};
 use schemars::JsonSchema;
@@ -339,7 +340,7 @@ impl ApiOperation for GetBatchTimeline {
                 let end_ms = result.started_ms.saturating_add(result.duration_us / 1_000);
                 (end_ms, AttemptView { step: step.clone(), ..result.into() })
             }));
-            attempts.sort_by_key(|(end_ms, _)| *end_ms);
+            attempts.shared_sort_by_key(|(end_ms, _)| *end_ms);
             attempts.drain(..attempts.len().saturating_sub(limit));
         }
         Ok(attempts.into_iter().map(|(_, attempt)| attempt).chain(running.into_iter().take(limit)).collect())

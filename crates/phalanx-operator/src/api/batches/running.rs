@@ -1,12 +1,12 @@
 //! Operations on the running items of a batch: reading their output, and cancelling them.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx::OperatorRole::{Logs, Run};
 use phalanx::{BatchError, BatchErrorKind, Batches, NodeId};
+use phalanx_base::sorted::SortedSet;
 use phalanx_batch::internal::{ItemResult, Request, Response, RunningItem, RunningItems, Status};
 use phalanx_jobs::items::{BatchId, STOP_GRACE};
 use schemars::JsonSchema;
@@ -86,7 +86,7 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
     for part in parts(batch).iter().filter(|part| part.spec.lease.is_none() && part.activity.is_some()) {
         let mut running = running_items(&batches, part.id, ALL_ITEMS).await?.items;
         running.retain(|item| is_selected(&item.index));
-        for worker in BTreeSet::from_iter(running.iter().filter(|it| it.live.is_none()).map(|it| &it.worker))
+        for worker in SortedSet::from_iter(running.iter().filter(|it| it.live.is_none()).map(|it| &it.worker))
         {
             cx.warn(format!(
                 "items may still run on worker {worker}, which does not respond or is too old to confirm"
@@ -99,8 +99,9 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
     }
     let response = batches.call(request).await?;
     let exited = async {
-        let runs = BTreeSet::from_iter(awaited.iter().filter_map(|(_, it)| Some((&it.worker, it.live?.run))));
-        for worker in BTreeSet::from_iter(runs.iter().map(|(worker, _)| *worker)) {
+        let runs =
+            SortedSet::from_iter(awaited.iter().filter_map(|(_, it)| Some((&it.worker, it.live?.run))));
+        for worker in SortedSet::from_iter(runs.iter().map(|(worker, _)| *worker)) {
             while let Ok(Response::WorkerItems(Some(left))) =
                 batches.call(Request::WorkerItems(worker.clone())).await
                 && left.iter().any(|(.., live)| runs.contains(&(worker, live.run)))
@@ -122,7 +123,7 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
 }
 
 pub(super) fn item_indexes(batch: &Status, numbers: &[u64]) -> Result<Vec<u64>, ApiError> {
-    BTreeSet::from_iter(numbers).into_iter().map(|number| item_index(batch, *number)).collect()
+    SortedSet::from_iter(numbers).into_iter().map(|number| item_index(batch, *number)).collect()
 }
 
 /// Cancel single items of a batch, which then count as failed. Running ones are stopped.

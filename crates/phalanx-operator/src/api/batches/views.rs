@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::TryStreamExt;
 use phalanx::BatchState;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_batch::internal::{
     FailureGroup, ItemResult, KillWhenLost, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
 };
@@ -204,7 +205,7 @@ pub struct WarningView {
 impl WarningView {
     fn new(WarningGroup { first, count, examples }: WarningGroup, spec: &Spec) -> Self {
         let mut items: Vec<u64> = examples.iter().map(|index| index + 1).collect();
-        items.sort_unstable();
+        items.shared_sort();
         let numbers = items.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
         let more = if count > items.len() as u64 { " and others" } else { "" };
         let step = spec.step.as_ref().map(|step| format!(" of step {}", step.name)).unwrap_or_default();
@@ -292,7 +293,7 @@ impl BatchView {
         let computed = self.succeeded.saturating_sub(self.cached);
         let limit = STRAGGLER_SECONDS.max(STRAGGLER_FACTOR * self.busy_seconds / computed as f64);
         attempts.retain(|it| computed > 0 && it.seconds > limit);
-        attempts.sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
+        attempts.shared_sort_by(|a, b| b.seconds.total_cmp(&a.seconds));
         attempts.truncate(STRAGGLERS_MAX);
         self.stragglers = (is_known || !attempts.is_empty()).then_some(attempts);
     }
@@ -379,7 +380,7 @@ impl BatchView {
 
 /// Returns the batches and steps that have items left but neither run nor finish any, by name. The wait
 /// for resources counts only if no batch runs items, because then it may not end by itself.
-pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> BTreeMap<String, BatchView> {
+pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> SortedMap<String, BatchView> {
     let is_busy = |batch: &BatchView| batch.running.is_some_and(|running| running > 0);
     let is_any_busy = batches.iter().any(is_busy);
     let is_starved =

@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, MetricFamily, NodeId, NodeMetrics};
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::BatchId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -85,48 +87,50 @@ impl FindingView {
 
 /// Collects diagnostic facts from the connected node, and through it from the other nodes. Facts that an
 /// older node cannot provide are omitted.
-pub async fn gather(cx: &Context) -> Result<Facts, ApiError> {
-    let (cx, mut facts) = (cx.detached(), Facts::default());
-    let status = cx.status().await?;
-    if let Part::Control(_) = &status.part {
-        let controls = BTreeSet::from_iter(live_controls(status.clone()));
-        let nodes = cx.nodes().await?.nodes;
-        collect_metrics(&mut facts, &cx.calls().await?, &controls, &nodes).await;
-        facts.unisolated =
-            nodes.iter().filter(|it| lacks_isolation(it)).map(|it| it.node.to_string()).collect();
-        // A call to the connected node passes through its owner, and so fails if the links are too slow.
-        if facts.silent.contains(&status.node.node) {
-            let own = query(&cx, GetStateMetrics {}).await.and_then(|it| serde_json::from_value(it).ok());
-            facts.metrics.extend(own.map(|own| (status.node.node.clone(), own)));
+pub fn gather(cx: &Context) -> BoxFuture<'_, Result<Facts, ApiError>> {
+    Box::pin(async move {
+        let (cx, mut facts) = (cx.detached(), Facts::default());
+        let status = cx.status().await?;
+        if let Part::Control(_) = &status.part {
+            let controls = BTreeSet::from_iter(live_controls(status.clone()));
+            let nodes = cx.nodes().await?.nodes;
+            collect_metrics(&mut facts, &cx.calls().await?, &controls, &nodes).await;
+            facts.unisolated =
+                nodes.iter().filter(|it| lacks_isolation(it)).map(|it| it.node.to_string()).collect();
+            // A call to the connected node passes through its owner, and so fails if the links are too slow.
+            if facts.silent.contains(&status.node.node) {
+                let own = query(&cx, GetStateMetrics {}).await.and_then(|it| serde_json::from_value(it).ok());
+                facts.metrics.extend(own.map(|own| (status.node.node.clone(), own)));
+            }
+            // A diagnosis must not wait for a quorum.
+            let jobs = cx.invoke(ListJobs { stale: true, ..ListJobs::default() }).await?;
+            facts.users.extend(jobs.iter().filter_map(|job| job.ownership.owner.clone()));
+            facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
+            let view = cx.invoke(GetStatus {}).await?;
+            facts.is_on_gossip = view.gossip_backend;
+            if let Some(state) = view.cluster_state.clone()
+                && check_state(&cx, state, &mut facts).await
+            {
+                facts.unchecked = check_batches(&cx, &mut facts).await.err().or(facts.unchecked);
+            }
+            let has_all_jobs =
+                |it: ClusterStateView| it.rivals.is_empty() && it.forked.is_empty() && it.blocked.is_none();
+            // With gossiped records or a rival group, another control node may have jobs that this one lacks.
+            if !view.gossip_backend && view.cluster_state.is_some_and(has_all_jobs) {
+                facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
+            }
+            if facts.mqtt_log_usage().is_some()
+                && let Some(list) = query(&cx, ListMqttClients::default()).await
+            {
+                let durable = list.clients.into_iter().filter(|it| it.session.durable == Some(true));
+                facts.mqtt_queues = durable.map(|it| (it.client, it.session.queued_bytes)).collect();
+            }
+            facts.missing = cx.missing().await?;
         }
-        // A diagnosis must not wait for a quorum.
-        let jobs = cx.invoke(ListJobs { stale: true, ..ListJobs::default() }).await?;
-        facts.users.extend(jobs.iter().filter_map(|job| job.ownership.owner.clone()));
-        facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
-        let view = cx.invoke(GetStatus {}).await?;
-        facts.is_on_gossip = view.gossip_backend;
-        if let Some(state) = view.cluster_state.clone()
-            && check_state(&cx, state, &mut facts).await
-        {
-            facts.unchecked = check_batches(&cx, &mut facts).await.err().or(facts.unchecked);
-        }
-        let has_all_jobs =
-            |it: ClusterStateView| it.rivals.is_empty() && it.forked.is_empty() && it.blocked.is_none();
-        // With gossiped records or a rival group, another control node may have jobs that this one lacks.
-        if !view.gossip_backend && view.cluster_state.is_some_and(has_all_jobs) {
-            facts.orphaned_tasks = orphaned_tasks(&cx, &facts, &nodes).await?;
-        }
-        if facts.mqtt_log_usage().is_some()
-            && let Some(list) = query(&cx, ListMqttClients::default()).await
-        {
-            let durable = list.clients.into_iter().filter(|it| it.session.durable == Some(true));
-            facts.mqtt_queues = durable.map(|it| (it.client, it.session.queued_bytes)).collect();
-        }
-        facts.missing = cx.missing().await?;
-    }
-    facts.status = Some(status);
-    facts.notices = cx.notices().await?;
-    Ok(facts)
+        facts.status = Some(status);
+        facts.notices = cx.notices().await?;
+        Ok(facts)
+    })
 }
 
 fn lacks_isolation(node: &Node) -> bool {
@@ -192,7 +196,7 @@ async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static s
 
 /// Adds the problems that `batch describe` shows for the files of the newest batches.
 async fn check_files(cx: &Context, mut batches: Vec<BatchView>, facts: &mut Facts) {
-    batches.sort_by(|a, b| b.created.cmp(&a.created));
+    batches.shared_sort_by(|a, b| b.created.cmp(&a.created));
     let mut queries = Vec::new();
     for BatchView { id, name, .. } in batches.into_iter().take(BATCHES_MAX) {
         let Ok(id) = u64::from_str_radix(&id, 16).map(BatchId) else { continue };

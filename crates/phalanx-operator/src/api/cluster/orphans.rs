@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::{StreamExt, stream};
 use phalanx::{Jobs, NodeId};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use crate::api::jobs::ListJobs;
 use crate::api::{Context, Notice};
@@ -41,7 +42,7 @@ pub(super) async fn orphaned_tasks(
 }
 
 /// Returns the names of all jobs, or `None` if the node's copy may be stale.
-async fn current_jobs(cx: &Context) -> Result<Option<BTreeSet<String>>, ApiError> {
+async fn current_jobs(cx: &Context) -> Result<Option<SortedSet<String>>, ApiError> {
     let is_stale = Arc::new(AtomicBool::new(false));
     let flag = is_stale.clone();
     let cx = cx.clone().with_notices(move |notice| {
@@ -56,13 +57,13 @@ async fn current_jobs(cx: &Context) -> Result<Option<BTreeSet<String>>, ApiError
 async fn tasks_outside(
     calls: &Calls,
     workers: BTreeSet<NodeId>,
-    jobs: &BTreeSet<String>,
-) -> BTreeMap<(NodeId, String), String> {
+    jobs: &SortedSet<String>,
+) -> SortedMap<(NodeId, String), String> {
     let queries = stream::iter(workers).map(|node| {
         let worker = asked(calls, &node);
         async move { (node, worker.tasks().await.unwrap_or_default()) }
     });
-    let (mut responses, mut found) = (queries.buffer_unordered(ASKED_AT_ONCE_MAX), BTreeMap::new());
+    let (mut responses, mut found) = (queries.buffer_unordered(ASKED_AT_ONCE_MAX), SortedMap::new());
     while let Some((node, tasks)) = responses.next().await {
         for task in tasks {
             let instance = task.instance.filter(|instance| Jobs::is_supervised(instance, &node));

@@ -1,9 +1,8 @@
 //! The operations that verify replicas, and recover a set after nodes have lost their disks.
 
-use std::collections::BTreeSet;
-
 use phalanx::OperatorRole::Run;
 use phalanx::{JobClass, NodeId};
+use phalanx_base::sorted::SortedSet;
 use phalanx_data::{Copies, SetName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -129,7 +128,7 @@ impl ApiOperation for ListOrphanedSets {
         let stores_data = |class: &String| class.split('/').next() == Some(Copies::NAME);
         let missing = cx.missing().await?.into_iter();
         let missing = missing.filter(|worker| worker.classes.iter().any(stores_data)).map(|it| it.node);
-        let silent: BTreeSet<String> = silent.into_iter().chain(missing).map(|it| it.to_string()).collect();
+        let silent: SortedSet<String> = silent.into_iter().chain(missing).map(|it| it.to_string()).collect();
         let silent = Vec::from_iter(silent);
         if !silent.is_empty() {
             cx.warn(format!(

@@ -1,10 +1,10 @@
 //! The operations on entire sets.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Run;
 use phalanx::{JobClass, Metric, NodeId, Selector, SetChangeError};
+use phalanx_base::sorted::SortedSet;
 use phalanx_data::{Copies, Policy, SetName};
 use phalanx_placement::LabelPath;
 use schemars::JsonSchema;
@@ -212,7 +212,7 @@ async fn wait_for_move(
         let shards = calls.data_set_status(set).await?;
         let remaining =
             shards.iter().filter(|shard| shard.copies.iter().any(|replica| replica.worker == *worker));
-        let remaining: BTreeSet<u8> = remaining.map(|shard| shard.part.number()).collect();
+        let remaining: SortedSet<u8> = remaining.map(|shard| shard.part.number()).collect();
         if remaining.is_empty() {
             return Ok(());
         }

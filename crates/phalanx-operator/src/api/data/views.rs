@@ -1,8 +1,7 @@
 //! The JSON views of objects and sets. Keys may be added, but existing ones never change.
 
-use std::collections::BTreeMap;
-
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_data::{Entry, Kept, OrphanedSet, Policy, SetHealth, SetName, ShardHealth, What};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -164,7 +163,7 @@ pub struct WorkerReplicas {
 }
 
 fn worker_totals(shards: &[ShardHealth]) -> Vec<WorkerReplicas> {
-    let mut workers: BTreeMap<&NodeId, WorkerReplicas> = BTreeMap::new();
+    let mut workers: SortedMap<&NodeId, WorkerReplicas> = SortedMap::new();
     for shard in shards {
         let sum = shard.size().sum;
         for replica in &shard.replicas {

@@ -117,7 +117,7 @@ async fn serve(
         .with_body(envelope.body.clone())
         .with_notices(move |notice| drop(sender.try_send(notice)));
     let mut running = std::pin::pin!(async {
-        (entry.invoke)(cx, serde_json::from_str(&envelope.parameters).map_err(ApiError::usage)?).await
+        entry.invoke(cx, serde_json::from_str(&envelope.parameters).map_err(ApiError::usage)?).await
     });
     let result = loop {
         tokio::select! {

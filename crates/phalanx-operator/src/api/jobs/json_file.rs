@@ -1,7 +1,6 @@
 //! Reads a job file or batch file that is written in JSON, with the keys of the TOML format.
 
-use std::collections::BTreeSet;
-
+use phalanx_base::sorted::SortedSet;
 use serde_json::Value;
 
 /// Returns whether a file is JSON. No TOML document starts with a brace.
@@ -19,7 +18,7 @@ pub(super) fn json_table(text: &str) -> Result<toml::Table, (usize, String)> {
         let problem = message.split(" at line ").next().unwrap_or_default();
         (error.line().max(1), format!("invalid JSON at column {}: {problem}", error.column()))
     })?;
-    let (keys, mut seen) = (keys(text), BTreeSet::new());
+    let (keys, mut seen) = (keys(text), SortedSet::new());
     if let Some(key) = keys.iter().find(|key| !seen.insert((key.parent, &key.name))) {
         return Err((key.line, format!("{}: duplicate key", key.name)));
     }

@@ -9,11 +9,11 @@ mod toml_file;
 mod views;
 mod wait;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use phalanx::{CallOptions, InstanceName, JobChangeError, JobName, JobSpec, Jobs, UpdateState};
+use phalanx_base::sorted::SortedMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -189,7 +189,7 @@ impl ApiOperation for DescribeJob {
 
 /// Queries the workers for the run times and the health of the live instances. Omits an instance whose worker does
 /// not respond.
-async fn task_states(calls: &Calls, job: &JobDetails) -> BTreeMap<InstanceName, (u64, Option<bool>)> {
+async fn task_states(calls: &Calls, job: &JobDetails) -> SortedMap<InstanceName, (u64, Option<bool>)> {
     let live = job.instances.iter().filter(|record| record.state.is_live());
     let queries = live.take(QUERIES_MAX).map(|record| async {
         let (place, task) = record.place.as_ref().zip(Jobs::task(record))?;

@@ -1,9 +1,9 @@
 //! Decides when the tasks of a job have been healthy for long enough to end a `--wait`.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx::Tag;
+use phalanx_base::sorted::SortedSet;
 use tokio::time::Instant;
 
 /// The age at which a poll no longer shows that the job is healthy.
@@ -12,7 +12,7 @@ const POLL_AGE_MAX: Duration = Duration::from_secs(3);
 /// The result of one poll of a job.
 pub(super) struct Sample {
     /// The running attempts, or `None` unless the job runs as specified and passes its health checks.
-    pub(super) ready: Option<BTreeSet<Tag>>,
+    pub(super) ready: Option<SortedSet<Tag>>,
     pub(super) fails_check: bool,
     /// The sum of the instances' failure counts.
     pub(super) failures: u64,
@@ -23,7 +23,7 @@ pub(super) struct Sample {
 #[derive(Default)]
 pub(super) struct Stability {
     /// The attempts that were ready at the last poll, and when they will have been so for `healthy-after`.
-    watched: Option<(BTreeSet<Tag>, Instant)>,
+    watched: Option<(SortedSet<Tag>, Instant)>,
     /// The time of the last poll, if its attempts were also ready at the poll before. A program that fails
     /// immediately also runs for a moment, so one poll is never enough.
     confirmed_at: Option<Instant>,

@@ -1,6 +1,7 @@
 //! Parses hand-written TOML files. An error has its line number, and a hint if an editor has substituted
 //! characters.
 
+use phalanx_base::sorted::SharedSort;
 use toml::de::DeTable;
 
 use super::json_file::{is_json, json_table, key_line, keys};
@@ -43,7 +44,7 @@ pub(in crate::api) fn locate_errors(source: &str, text: &str, errors: &[String])
         Some(text.get(..offset)?.matches('\n').count() + 1)
     };
     let mut located: Vec<_> = errors.iter().take(ERRORS_MAX).map(|error| (line_of(error), error)).collect();
-    located.sort_by_key(|(line, _)| line.unwrap_or(usize::MAX));
+    located.shared_sort_by_key(|(line, _)| line.unwrap_or(usize::MAX));
     let lines = located.into_iter().map(|(line, error)| match line {
         Some(line) => format!("{source}:{line}: {error}"),
         None => format!("{source}: {error}"),

@@ -1,6 +1,5 @@
 //! Polls a job until it is running, has ended, or has been removed, and reports its progress.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::ready;
@@ -8,6 +7,7 @@ use futures_util::{StreamExt, stream};
 use phalanx::{
     CallOptions, Count, InstanceRecord, InstanceState, JobName, JobSpec, JobState, Jobs, NodeId, RestartWhen,
 };
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
@@ -85,7 +85,7 @@ async fn until_applied(cx: &Context, applied: &JobSpec, limit: Duration) -> Resu
 
 /// Summarizes a job's instances by state, such as "2 running, 1 pending".
 fn state_counts(details: &JobDetails) -> String {
-    let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
+    let mut counts: SortedMap<InstanceState, usize> = SortedMap::new();
     details.instances.iter().for_each(|record| *counts.entry(record.state).or_default() += 1);
     let counts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
     if counts.is_empty() { "no instances".to_owned() } else { counts.join(", ") }
@@ -126,7 +126,7 @@ async fn shortest_run_time(cx: &Context, details: &JobDetails) -> Duration {
         let options = CallOptions { deadline: HEALTH_TIMEOUT, ..CallOptions::default() };
         Some(calls.worker(&place.node).with(options).task_details(&task).await.ok()??.running_ms)
     });
-    let times: BTreeSet<_> =
+    let times: SortedSet<_> =
         stream::iter(Vec::from_iter(queries)).buffer_unordered(ASKED_AT_ONCE_MAX).collect().await;
     Duration::from_millis(times.first().copied().flatten().unwrap_or(0))
 }

@@ -1,9 +1,8 @@
 //! Parsers for mosquitto's password files and ACL files. Errors name the line, and never quote a password.
 
-use std::collections::BTreeMap;
-
 use phalanx::MqttAccount;
 use phalanx_base::saved_text;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_mqtt::{Action, Rule, Who};
 
 use crate::forms::ApiError;
@@ -28,7 +27,7 @@ fn check(mut errors: Vec<(usize, String)>, is_empty: bool) -> Result<(), ApiErro
     if errors.is_empty() {
         return if is_empty { Err(ApiError::usage("the file has nothing to import")) } else { Ok(()) };
     }
-    errors.sort();
+    errors.shared_sort();
     let mut lines = vec!["nothing was imported:".to_owned()];
     lines.extend(errors.iter().take(ERRORS_MAX).map(|(number, error)| format!("line {number}: {error}")));
     lines.extend((errors.len() > ERRORS_MAX).then(|| format!("and {} more", errors.len() - ERRORS_MAX)));
@@ -37,7 +36,7 @@ fn check(mut errors: Vec<(usize, String)>, is_empty: bool) -> Result<(), ApiErro
 
 /// Parses a password file into user names and hashes.
 pub(super) fn parse_passwords(file: &[u8]) -> Result<Vec<(String, String)>, ApiError> {
-    let mut accounts = BTreeMap::new();
+    let mut accounts = SortedMap::new();
     let errors = parse_lines(file, &mut |number, line| {
         let (user, hash) = line.split_once(':').ok_or("expected USER:HASH, as mosquitto_passwd writes it")?;
         let (user, hash) = (user.trim(), hash.trim());
@@ -53,7 +52,7 @@ pub(super) fn parse_passwords(file: &[u8]) -> Result<Vec<(String, String)>, ApiE
 
 /// Parses an ACL file into distinct rules, with the denials first.
 pub(super) fn parse_acl(file: &[u8]) -> Result<Vec<Rule>, ApiError> {
-    let (mut user, mut lines) = (None, BTreeMap::new());
+    let (mut user, mut lines) = (None, SortedMap::new());
     let mut errors = parse_lines(file, &mut |number, line| {
         let rule = match split_word(line) {
             ("user", "") => return Err("the user name is missing".to_owned()),
@@ -86,7 +85,7 @@ pub(super) fn parse_acl(file: &[u8]) -> Result<Vec<Rule>, ApiError> {
     }
     check(errors, lines.is_empty())?;
     let mut rules: Vec<Rule> = lines.into_keys().collect();
-    rules.sort_by_key(|rule| !rule.is_denial());
+    rules.shared_sort_by_key(|rule| !rule.is_denial());
     Ok(rules)
 }
 

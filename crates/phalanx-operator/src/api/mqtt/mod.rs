@@ -5,6 +5,7 @@ mod files;
 
 use phalanx::NodeId;
 use phalanx::OperatorRole::Admin;
+use phalanx_base::sorted::SharedSort;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -124,7 +125,7 @@ impl ApiOperation for ListMqttClients {
         let responses = responses.skip_unsupported(|text| cx.warn(text))?;
         let silent = responses.unreachable(cx).await?;
         let mut clients: Vec<_> = responses.received.into_iter().flat_map(|(_, clients)| clients).collect();
-        clients.sort_by(|one, other| one.session.node.cmp(&other.session.node));
+        clients.shared_sort_by(|one, other| one.session.node.cmp(&other.session.node));
         let has_more = sort_and_limit(&mut clients, self.limit, |view| &view.client);
         let next = clients.last().filter(|_| has_more).map(|last| last.client.clone());
         cx.notify(Notice::Page { total: None, next });

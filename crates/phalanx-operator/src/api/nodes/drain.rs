@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::OptionFuture;
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, JobSpec, NodeId, Permissions, SystemWallClock, WallClock, WorkerHandle};
@@ -191,23 +192,27 @@ async fn run_recorded(
 }
 
 /// Resumes the recorded drains whose control node has restarted or is gone, until the future is dropped.
-pub async fn resume_drains(door: Door) {
-    let Operated::Control(control) = door.node() else { return };
-    let cx = door.context(&Visitor::new("drain", Permissions::new(Admin)));
-    loop {
-        sleep(CHECK_INTERVAL).await;
-        for (worker, record) in control.worker_drains().list() {
-            let (Some(runner), Some(host)) = (&record.runner, control.location_of(&worker)) else { continue };
-            let is_orphaned = host == *control.id() && !control.cluster().borrow().is_alive(runner);
-            let key = (worker, false);
-            if (is_orphaned || runner == control.id())
-                && !cx.state.drains.is_running(&key)
-                && let Err(error) = resume(&cx, control, &key, runner).await
-            {
-                tracing::debug!(worker = %key.0, %error, "cannot resume a drain; will retry");
+pub fn resume_drains(door: Door) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Operated::Control(control) = door.node() else { return };
+        let cx = door.context(&Visitor::new("drain", Permissions::new(Admin)));
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            for (worker, record) in control.worker_drains().list() {
+                let (Some(runner), Some(host)) = (&record.runner, control.location_of(&worker)) else {
+                    continue;
+                };
+                let is_orphaned = host == *control.id() && !control.cluster().borrow().is_alive(runner);
+                let key = (worker, false);
+                if (is_orphaned || runner == control.id())
+                    && !cx.state.drains.is_running(&key)
+                    && let Err(error) = resume(&cx, control, &key, runner).await
+                {
+                    tracing::debug!(worker = %key.0, %error, "cannot resume a drain; will retry");
+                }
             }
         }
-    }
+    })
 }
 
 /// Takes over a drain if `former` is still its runner.

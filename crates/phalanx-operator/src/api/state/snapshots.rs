@@ -1,11 +1,11 @@
 //! Operations that save the cluster state as a snapshot file and restore it, and the clients that drive them.
 
-use std::collections::BTreeSet;
 use std::io::{self, Read, Seek, Write};
 
 use phalanx::Control;
 use phalanx::OperatorRole::Admin;
 use phalanx_base::hex;
+use phalanx_base::sorted::SortedSet;
 use phalanx_batch::internal::FileHolder;
 use phalanx_consensus::internal::{
     RestoreRules, SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo,
@@ -190,7 +190,7 @@ impl ApiOperation for RestoreSnapshot {
                 Ok(Some(FileHolder { id, name, .. })) => format!("{name} (ID {id})"),
                 _ => entry.key[prefix.len()..].to_owned(),
             });
-            let names = Vec::from_iter(BTreeSet::from_iter(names));
+            let names = Vec::from_iter(SortedSet::from_iter(names));
             if !names.is_empty() {
                 cx.warn(format!(
                     "kept each existing {noun} that is not in the snapshot; remove those that you do not need: {}",
@@ -203,7 +203,7 @@ impl ApiOperation for RestoreSnapshot {
 }
 
 /// Returns the names of the schedules in the local replica, or none if it cannot be read.
-async fn schedule_names(control: &Control) -> BTreeSet<String> {
+async fn schedule_names(control: &Control) -> SortedSet<String> {
     let entries = control.consensus().local_entries(SCHEDULES.to_owned()).await.unwrap_or_default();
     entries.iter().map(|entry| entry.key[SCHEDULES.len()..].to_owned()).collect()
 }

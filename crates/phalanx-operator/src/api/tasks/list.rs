@@ -2,6 +2,7 @@
 
 use futures_util::StreamExt;
 use phalanx::{Labels, NodeId, Selector, TaskId};
+use phalanx_base::sorted::SharedSort;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -81,8 +82,8 @@ impl ApiOperation for ListTasks {
                 Err(error) => failed.push((worker, error.to_string())),
             }
         }
-        rows.sort_by(|one, other| (&one.0, &one.1.task).cmp(&(&other.0, &other.1.task)));
-        failed.sort();
+        rows.shared_sort_by(|one, other| (&one.0, &one.1.task).cmp(&(&other.0, &other.1.task)));
+        failed.shared_sort();
         let has_more = rows.len() > limit;
         // If the page has the whole list, count its rows, because workers report their counts a few seconds late.
         let total = match has_more || after.is_some() {
@@ -106,7 +107,7 @@ impl ApiOperation for ListTasks {
         let errors = failed.iter().map(|(node, error)| format!("{node}: {error}")).collect();
         let mut silent: Vec<_> =
             failed.iter().map(|(node, _)| node.to_string()).chain(disconnected).collect();
-        silent.sort();
+        silent.shared_sort();
         silent.dedup();
         Ok(TaskList { tasks, silent, errors })
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx::{Metric, NodeId, Resources, Selector};
+use phalanx_base::sorted::SharedSort;
 use phalanx_data::object_of;
 use phalanx_placement::{Class, Explanation, Verdict};
 use schemars::JsonSchema;
@@ -160,7 +161,9 @@ impl PlacementExplanation {
         let mut workers: Vec<_> = verdicts.collect();
         let place = |worker: &WorkerVerdict| worker.place.unwrap_or(usize::MAX);
         let score = |worker: &WorkerVerdict| worker.score.unwrap_or(f64::NEG_INFINITY);
-        workers.sort_by(|one, other| place(one).cmp(&place(other)).then(score(other).total_cmp(&score(one))));
+        workers.shared_sort_by(|one, other| {
+            place(one).cmp(&place(other)).then(score(other).total_cmp(&score(one)))
+        });
         Self {
             chosen: choice.map(|choice| choice.best().to_string()),
             never: explanation.decision.as_ref().err().map(ToString::to_string),

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use phalanx::NodeId;
+use phalanx_base::sorted::SharedSort;
 
 use crate::api::Context;
 use crate::forms::{ApiError, Code};
@@ -82,7 +83,7 @@ impl<T> Responses<T> {
         let down = down_controls(&cx.status().await?);
         let down = down.iter().filter(|down| self.received.iter().all(|(node, _)| node != *down));
         let mut nodes: Vec<String> = down.map(NodeId::to_string).chain(self.silent()).collect();
-        nodes.sort();
+        nodes.shared_sort();
         nodes.dedup();
         Ok(nodes)
     }
@@ -113,7 +114,7 @@ pub(crate) fn sort_and_limit<T, K: Ord + ?Sized>(
     limit: Option<usize>,
     key: fn(&T) -> &K,
 ) -> bool {
-    rows.sort_by(|one, other| key(one).cmp(key(other)));
+    rows.shared_sort_by(|one, other| key(one).cmp(key(other)));
     let Some(last) = limit.and_then(|limit| rows.get(limit.saturating_sub(1))) else { return false };
     let (kept, all) = (rows.partition_point(|row| key(row) <= key(last)), rows.len());
     rows.truncate(kept);

@@ -10,6 +10,7 @@ use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, try_unfold};
 use phalanx::NodeId;
 use phalanx::OperatorRole::Run;
+use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Filter, Qos, TOPIC_BYTES_MAX, TopicName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -81,7 +82,7 @@ impl TopicList {
     /// Groups the subscriptions of all nodes by filter.
     #[must_use]
     pub fn new(reports: Vec<(NodeId, NodeTopics)>, silent: Vec<String>) -> Self {
-        let (mut filters, mut nodes) = (BTreeMap::<Filter, Vec<NodeSubscribers>>::new(), Vec::new());
+        let (mut filters, mut nodes) = (SortedMap::<Filter, Vec<NodeSubscribers>>::new(), Vec::new());
         for (node, topics) in reports {
             for (filter, subscribers) in topics.filters {
                 filters

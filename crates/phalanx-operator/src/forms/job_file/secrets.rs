@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use phalanx::JobSpec;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::internal::SecretRef;
 
 use super::section::Section;
@@ -19,7 +20,7 @@ pub(super) fn read(section: &mut Section) -> Vec<SecretRef> {
         section.add_error("secrets", error);
     }
     // The order of the keys must not change the task.
-    references.sort_by(|a, b| a.variable().cmp(b.variable()));
+    references.shared_sort_by(|a, b| a.variable().cmp(b.variable()));
     references
 }
 

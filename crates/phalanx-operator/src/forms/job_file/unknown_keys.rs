@@ -1,6 +1,8 @@
 //! Advice for the unknown keys of job files and batch files, including the usual keys of Nomad, Compose and
 //! Kubernetes.
 
+use phalanx_base::sorted::SharedSort;
+
 use crate::forms::likely_meant;
 use crate::forms::suggestion::plain_letters;
 
@@ -120,7 +122,7 @@ pub(super) fn advice(key: &str, table: &str, known: &[&str], synonyms: Synonyms)
         }
         (None, None, None) => {
             let mut known = known.to_vec();
-            known.sort_unstable();
+            known.shared_sort();
             known.dedup();
             format!("use one of {}", known.join(", "))
         }

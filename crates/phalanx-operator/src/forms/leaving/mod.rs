@@ -13,6 +13,7 @@ use phalanx::{
     Boot, CallOptions, EndedTask, Instance, JobName, JobSpec, NodeId, NodeStatus, OperationError, Reason,
     StopProgress, TaskId, TaskInfo, WorkerHandle,
 };
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::WorkerChange;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -50,7 +51,7 @@ pub struct Leaving {
     worker: WorkerHandle,
     kind: DrainKind,
     /// Every task seen on the worker, with the job instance that it belongs to.
-    seen: BTreeMap<TaskId, Option<Instance>>,
+    seen: SortedMap<TaskId, Option<Instance>>,
     /// Whether the worker was seen with batch items and without tasks.
     had_only_items: bool,
 }
@@ -80,7 +81,7 @@ impl Leaving {
         let options = CallOptions { idempotent: true, patience: RETRY_TIMEOUT, ..CallOptions::default() };
         let calls = cx.calls().await?;
         let worker = calls.worker(node).with(options);
-        let (kind, seen) = (DrainKind::UntilRestart, BTreeMap::new());
+        let (kind, seen) = (DrainKind::UntilRestart, SortedMap::new());
         let mut watch = Self { cx, calls, worker, kind, seen, had_only_items: false };
         watch.record_tasks().await?;
         Ok(watch)
@@ -300,7 +301,7 @@ impl Leaving {
     }
 
     /// Stops these tasks, each with its grace period, and waits until they have ended.
-    async fn stop_each(&mut self, tasks: BTreeMap<TaskId, Duration>) -> Result<(), ApiError> {
+    async fn stop_each(&mut self, tasks: SortedMap<TaskId, Duration>) -> Result<(), ApiError> {
         for (task, grace) in &tasks {
             match self.worker.stop_task(task, *grace).await {
                 Err(error) if error.reason() != Some(&Reason::NoSuchTask) => return Err(error.into()),
@@ -415,7 +416,7 @@ async fn exit_statuses(worker: &WorkerHandle) -> Result<BTreeMap<TaskId, Ending>
 async fn moved(
     cx: &Context,
     node: &NodeId,
-    seen: &BTreeMap<TaskId, Option<Instance>>,
+    seen: &SortedMap<TaskId, Option<Instance>>,
 ) -> BTreeMap<TaskId, NodeId> {
     let jobs = remaining_tasks::jobs_of(cx, seen.values().flatten()).await.unwrap_or_default();
     let moved = seen.iter().filter_map(|(task, instance)| {

@@ -1,11 +1,10 @@
 //! Explains why tasks have not moved off a draining worker.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use phalanx::{
     Count, Instance, InstanceName, InstanceRecord, InstanceState, JobName, JobSpec, NodeId, Requirements,
     RestartWhen, TaskId, TaskInfo,
 };
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use serde_json::{Value, json};
 
 use crate::JobDetails;
@@ -47,9 +46,9 @@ impl Staying {
 pub(super) async fn jobs_of(
     cx: &Context,
     instances: impl Iterator<Item = &Instance>,
-) -> Result<BTreeMap<JobName, JobDetails>, ApiError> {
-    let names: BTreeSet<JobName> = instances.filter_map(|instance| instance.job().parse().ok()).collect();
-    let mut jobs = BTreeMap::new();
+) -> Result<SortedMap<JobName, JobDetails>, ApiError> {
+    let names: SortedSet<JobName> = instances.filter_map(|instance| instance.job().parse().ok()).collect();
+    let mut jobs = SortedMap::new();
     for name in names {
         jobs.extend(cx.find_job(&name).await?.map(|job| (name, job)));
     }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use phalanx::{NodeId, TaskId};
+use phalanx_base::sorted::SortedMap;
 use serde_json::{Value, json};
 
 use crate::forms::{Ending, shown};
@@ -36,7 +37,7 @@ impl Account {
     /// Returns a one-line summary with the number of tasks in each final state.
     #[must_use]
     pub fn words(&self) -> String {
-        let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+        let mut counts: SortedMap<&str, usize> = SortedMap::new();
         self.tasks.iter().for_each(|outcome| *counts.entry(outcome.state).or_default() += 1);
         let counts: Vec<String> = counts.iter().map(|(state, count)| format!("{count} {state}")).collect();
         let moved = match self.moved.len() {

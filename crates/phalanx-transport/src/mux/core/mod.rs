@@ -7,11 +7,12 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::Lane;
+use phalanx_base::sorted::SortedMap;
 use tokio::time::Instant;
 
 use self::lanes::Lanes;
@@ -78,7 +79,7 @@ enum Flush {
 #[derive(Debug)]
 pub(crate) struct Core {
     config: CoreConfig,
-    streams: BTreeMap<u64, Stream>,
+    streams: SortedMap<u64, Stream>,
     next_ours: u64,
     next_theirs: u64,
     open_ours: u16,
@@ -109,7 +110,7 @@ impl Core {
         };
         Self {
             config,
-            streams: BTreeMap::new(),
+            streams: SortedMap::new(),
             next_ours,
             next_theirs,
             open_ours: 0,

@@ -1,10 +1,10 @@
 //! Explains what a batch is doing, and why its items wait.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
 use phalanx_base::NodeId;
 use phalanx_base::fields::Fields;
+use phalanx_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -173,7 +173,7 @@ impl Batch {
     }
 
     fn worker_reasons(&self, now: Instant, may_replace: bool) -> Vec<String> {
-        let mut groups: BTreeMap<String, Vec<&str>> = BTreeMap::new();
+        let mut groups: SortedMap<String, Vec<&str>> = SortedMap::new();
         for (worker, post) in &self.posts {
             let reason = if post.is_silent && (!post.held.is_empty() || self.awaited.contains(worker)) {
                 match may_replace {

@@ -3,6 +3,7 @@
 //! Long items end in waves, between which the rate of results decays. So the estimate instead lets each running item
 //! reach the mean run time, and gives the waiting items to the slots in the order in which these become free.
 
+use phalanx_base::sorted::SharedSort;
 use tokio::time::Instant;
 
 use super::{Batch, Post};
@@ -49,7 +50,7 @@ impl RunTimes {
             return None;
         }
         let mut free_in: Vec<f64> = ages.iter().map(|age| (mean - age).max(0.0)).collect();
-        free_in.sort_unstable_by(f64::total_cmp);
+        free_in.shared_sort_by(f64::total_cmp);
         let seconds = slots.checked_sub(1).map(|last| {
             let last = last.saturating_add(waiting);
             (free_in[(last % slots) as usize] + (last / slots) as f64 * mean).ceil() as u64

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::Cause;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -65,7 +66,12 @@ impl Interruptions {
 
 impl Batch {
     /// Records that a worker's stop has interrupted `items`, which have run since the given times.
-    pub(super) fn note_interruption(&mut self, now: Now, worker: &NodeId, mut items: BTreeMap<u64, Instant>) {
+    pub(super) fn note_interruption(
+        &mut self,
+        now: Now,
+        worker: &NodeId,
+        mut items: SortedMap<u64, Instant>,
+    ) {
         items.retain(|index, _| !self.journal.live.done.contains(*index));
         for (&index, &since) in &items {
             let Interruptions { items: known, postponed } = &mut self.journal.interruptions;
@@ -137,7 +143,7 @@ impl Batch {
 
 impl Post {
     /// Returns the held items within `bounds`, each with its start. An item that was never reported has just started.
-    pub(super) fn starts(&self, now: Instant, bounds: Range<u64>) -> BTreeMap<u64, Instant> {
+    pub(super) fn starts(&self, now: Instant, bounds: Range<u64>) -> SortedMap<u64, Instant> {
         let start = |index| (index, self.running_since.get(&index).copied().unwrap_or(now));
         self.held.within(bounds).flatten().map(start).collect()
     }

@@ -21,9 +21,10 @@ mod reuse;
 mod tickets;
 mod unfit;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, planted};
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::BatchId;
@@ -84,7 +85,7 @@ pub(super) struct Batch {
     outlasted: Ranges,
     run_times: RunTimes,
     local: local_worker::LocalWorker,
-    posts: BTreeMap<NodeId, Post>,
+    posts: SortedMap<NodeId, Post>,
     /// The number of items that workers hold.
     held: u64,
     /// The workers that may hold grants of earlier schedulers, and have not reported.
@@ -119,12 +120,12 @@ pub(super) struct Batch {
     /// The unfit workers that no result has named yet.
     unannounced: BTreeSet<NodeId>,
     /// The workers on which each item that awaits a retry has failed. The checkpoint has only the last one.
-    failed_on: BTreeMap<u64, Vec<NodeId>>,
-    raises: BTreeMap<u64, retries::Raise>,
+    failed_on: SortedMap<u64, Vec<NodeId>>,
+    raises: SortedMap<u64, retries::Raise>,
     /// The workers that run items which they do not hold.
     rivals: BTreeSet<NodeId>,
     /// Until when each worker leaves items to others that may have their inputs.
-    deferred: BTreeMap<NodeId, Instant>,
+    deferred: SortedMap<NodeId, Instant>,
 }
 
 impl Batch {
@@ -185,9 +186,9 @@ impl Batch {
             surplus: BTreeSet::new(),
             healthy: BTreeSet::new(),
             unannounced: BTreeSet::new(),
-            failed_on: BTreeMap::new(),
+            failed_on: SortedMap::new(),
             rivals: BTreeSet::new(),
-            deferred: BTreeMap::new(),
+            deferred: SortedMap::new(),
         }
     }
 

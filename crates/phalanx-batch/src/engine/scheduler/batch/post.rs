@@ -1,8 +1,9 @@
 //! The scheduler's record of each worker of a batch.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use phalanx_base::Generation;
+use phalanx_base::sorted::SortedMap;
 use tokio::time::Instant;
 
 use super::health::Outcomes;
@@ -50,9 +51,9 @@ pub(super) struct Post {
     pub(super) active: Ranges,
     pub(super) running: Ranges,
     /// When each running item was first reported.
-    pub(super) running_since: BTreeMap<u64, Instant>,
+    pub(super) running_since: SortedMap<u64, Instant>,
     /// The tickets that the worker has or is about to get, by their MACs.
-    pub(super) tickets: BTreeMap<[u8; 16], (Ticket, Verdict)>,
+    pub(super) tickets: SortedMap<[u8; 16], (Ticket, Verdict)>,
     /// The items of void tickets. Orders stop items by index, so the worker gets no grant while it has any.
     pub(super) discarded: Ranges,
     pub(super) has_unsent: bool,

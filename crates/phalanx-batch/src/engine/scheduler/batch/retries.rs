@@ -3,10 +3,11 @@
 //! After an out-of-memory kill, an item asks for twice its memory. It gets less if no worker has that much at the time
 //! of the grant, so it never waits for a larger worker.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{Cause, ItemEnd, WarningKind};
 use tokio::time::Instant;
 
@@ -34,8 +35,8 @@ pub(super) struct Raise {
 
 /// Returns an empty pool and the raises for a new scheduler. The checkpoint has neither the times nor the causes of
 /// failures, so each delay restarts, and each failure counts as a lack of memory.
-pub(super) fn resume(now: Instant, spec: &Spec, tally: &Tally) -> (Pool, BTreeMap<u64, Raise>) {
-    let (policy, mut pool, mut raises) = (spec.retry_policy(), Pool::default(), BTreeMap::new());
+pub(super) fn resume(now: Instant, spec: &Spec, tally: &Tally) -> (Pool, SortedMap<u64, Raise>) {
+    let (policy, mut pool, mut raises) = (spec.retry_policy(), Pool::default(), SortedMap::new());
     for (index, retry) in tally.retries.iter().filter(|(_, retry)| retry.attempts > retry.losses) {
         let mut raise = Raise { memory: memory_of(&spec.needs), ..Raise::default() };
         while raise.count < retry.attempts - retry.losses && raise.memory < policy.max_memory {

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use phalanx::NodeId;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 
 use crate::config::ProvisionLimits as Limits;
 pub(super) use queue::Status;
@@ -56,9 +57,9 @@ pub(super) struct Traits {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Snapshot {
     /// The provisioned workers that are connected.
-    pub(super) workers: BTreeMap<NodeId, WorkerSnapshot>,
+    pub(super) workers: SortedMap<NodeId, WorkerSnapshot>,
     /// The provisioned workers that the cluster lists as missing, and whether each may hold replicas.
-    pub(super) missing: BTreeMap<NodeId, bool>,
+    pub(super) missing: SortedMap<NodeId, bool>,
     /// The machines that are recorded in the cluster state. Those that 0.1.12 started are not.
     pub(super) recorded: BTreeSet<NodeId>,
     /// The number of job instances that are waiting for a worker.
@@ -72,7 +73,7 @@ pub(super) struct Snapshot {
     /// Whether the scheduler of a batch has not responded.
     pub(super) has_unknown_demand: bool,
     /// The provider's latest report. The status of all other machines is unknown.
-    pub(super) status: BTreeMap<NodeId, Status>,
+    pub(super) status: SortedMap<NodeId, Status>,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
 }
@@ -111,7 +112,7 @@ pub(super) struct Plan {
     traits: Traits,
     /// Since when it is certain that nothing waits for a worker.
     unneeded_since: Option<Instant>,
-    machines: BTreeMap<NodeId, Machine>,
+    machines: SortedMap<NodeId, Machine>,
     start_backoff: Backoff,
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
@@ -119,9 +120,9 @@ pub(super) struct Plan {
     unplaceable: usize,
     /// Since when each batch has had waiting items, or `None` if more workers would not help it. A time in the
     /// future postpones the batch.
-    batches: BTreeMap<String, Option<Instant>>,
+    batches: SortedMap<String, Option<Instant>>,
     /// The last postponement of each batch that has left a new temporary worker unused.
-    postponements: BTreeMap<String, Duration>,
+    postponements: SortedMap<String, Duration>,
 }
 
 impl Plan {
@@ -136,7 +137,7 @@ impl Plan {
             start_error: None,
             unplaceable: 0,
             batches,
-            postponements: BTreeMap::new(),
+            postponements: SortedMap::new(),
         }
     }
 
@@ -451,7 +452,7 @@ impl Plan {
             (it.idle_since().is_some_and(is_expired) || is_futile(it)) && it.backoff.is_over(now)
         };
         let mut due: Vec<_> = self.machines.iter_mut().filter(|(_, machine)| is_due(machine)).collect();
-        due.sort_by_key(|(_, machine)| machine.idle_since());
+        due.shared_sort_by_key(|(_, machine)| machine.idle_since());
         due.into_iter().take(count).map(drain).collect()
     }
 }

@@ -5,7 +5,7 @@
 
 mod shape;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::DirBuilderExt;
@@ -14,6 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use phalanx::{Login, NodeId};
+use phalanx_base::sorted::SortedMap;
 use zeroize::Zeroizing;
 
 use super::plan::Status;
@@ -98,7 +99,7 @@ impl Slurm {
         &mut self,
         workers: &BTreeSet<NodeId>,
         tokens: &Tokens,
-    ) -> Result<BTreeMap<String, Status>, Failure> {
+    ) -> Result<SortedMap<String, Status>, Failure> {
         if let Err(error) = self.renew_token(tokens).await {
             tracing::warn!(%error, "pending Slurm jobs may be unable to join");
         }
@@ -106,7 +107,7 @@ impl Slurm {
         let mut squeue = command("squeue");
         squeue.args([&own_jobs(), &names, "--all", "--states=all", "--noheader", "--format=%j %i %T %r"]);
         let output = program::run(squeue, "").await?;
-        let mut jobs: BTreeMap<_, _> = output.complete_stdout()?.lines().filter_map(parse_job).collect();
+        let mut jobs: SortedMap<_, _> = output.complete_stdout()?.lines().filter_map(parse_job).collect();
         for worker in workers {
             let log = self.log_file(worker);
             // The job is cancelled and replaced, unless Slurm refuses the new options. A suspended job has a log.

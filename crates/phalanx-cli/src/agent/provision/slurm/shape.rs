@@ -2,10 +2,10 @@
 //!
 //! `sbatch --verbose` prints the options in a normal form, so this module needs no parser for their syntax.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use phalanx::Resources;
+use phalanx_base::sorted::SortedMap;
 
 use crate::agent::provision::program;
 use crate::config::SlurmOptions;
@@ -56,7 +56,7 @@ impl Shape {
 
     fn parse(output: &str, partition_limits: &str) -> Result<Self, String> {
         let lines = output.lines().filter_map(|line| line.strip_prefix("sbatch: ")?.split_once(" : "));
-        let options: BTreeMap<_, _> = lines.map(|(name, value)| (name.trim(), value.trim())).collect();
+        let options: SortedMap<_, _> = lines.map(|(name, value)| (name.trim(), value.trim())).collect();
         if let Some(name) = RESERVED.iter().find(|name| options.contains_key(*name)) {
             return Err(format!(
                 "remove --{name}, because Phalanx submits and tracks one job for each worker"

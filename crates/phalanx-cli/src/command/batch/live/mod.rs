@@ -4,12 +4,13 @@
 
 mod printed_attempts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx::NodeId;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{ItemResult, LiveAttempt, Request, Response, RunningItem};
 use phalanx_jobs::items::{BatchId, LIVE_BYTES_MAX, STOP_GRACE};
 use phalanx_operator::api::batches::{items, running_items, stopped_attempts};
@@ -56,7 +57,7 @@ pub(super) struct LiveReader<'a> {
     progress: &'a Progress,
     /// Whether unfinished lines are printed too, because no other item's output can come between.
     pub(super) is_unbuffered: bool,
-    followed: BTreeMap<Key, Followed>,
+    followed: SortedMap<Key, Followed>,
     attempts: PrintedAttempts,
     /// The notes about delayed output that were printed.
     reported: BTreeSet<String>,
@@ -67,7 +68,7 @@ pub(super) struct LiveReader<'a> {
 
 impl<'a> LiveReader<'a> {
     pub(super) fn new(connection: &'a Connection, id: BatchId, progress: &'a Progress) -> Self {
-        let (followed, reported, next_poll) = (BTreeMap::new(), BTreeSet::new(), Instant::now());
+        let (followed, reported, next_poll) = (SortedMap::new(), BTreeSet::new(), Instant::now());
         Self {
             connection,
             id,
@@ -152,7 +153,7 @@ impl<'a> LiveReader<'a> {
             );
         }
         // The workers keep answering while the batch has no scheduler.
-        let mut due: BTreeSet<Key> = self.followed.keys().filter(|_| !running.is_known).cloned().collect();
+        let mut due: SortedSet<Key> = self.followed.keys().filter(|_| !running.is_known).cloned().collect();
         for RunningItem { index, worker, live, .. } in running.items {
             if live.is_none() {
                 self.note_delay(format!("worker {worker} does not respond, or is too old"));

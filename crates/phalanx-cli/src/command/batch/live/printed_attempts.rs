@@ -1,8 +1,7 @@
 //! Finds the attempts whose output was printed while they ran, but did not become their item's result.
 
-use std::collections::BTreeMap;
-
 use phalanx::NodeId;
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::LiveAttempt;
 
 pub(super) struct PrintedAttempt {
@@ -21,7 +20,7 @@ impl PrintedAttempt {
 #[derive(Default)]
 pub(super) struct PrintedAttempts {
     /// The attempts that may still become a result, by the index of their item.
-    undecided: BTreeMap<u64, Vec<PrintedAttempt>>,
+    undecided: SortedMap<u64, Vec<PrintedAttempt>>,
     discarded: Vec<PrintedAttempt>,
 }
 

@@ -2,7 +2,6 @@
 
 mod source;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::pin::pin;
@@ -12,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, ready};
 use phalanx::{BatchError, Batches};
+use phalanx_base::sorted::SortedSet;
 use phalanx_batch::internal::{ArtifactRequest, HASHES_MAX, Request, Response};
 use phalanx_jobs::items::artifact::{Artifact, SEPARATOR, Tree};
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter};
@@ -93,7 +93,7 @@ fn hash(source: Source, tree: &mut Tree) -> Result<LocalArtifact, String> {
 
 /// A store that keeps only the hashes of its chunks.
 #[derive(Default)]
-struct Recorder(Mutex<BTreeSet<ChunkHash>>);
+struct Recorder(Mutex<SortedSet<ChunkHash>>);
 
 impl ChunkStore for Recorder {
     fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
@@ -119,8 +119,8 @@ impl Remote {
         self.batches.call(Request::Artifact { class: self.class.clone(), hash: self.hash, request }).await
     }
 
-    async fn missing(&self, chunks: &[ChunkHash]) -> Result<BTreeSet<ChunkHash>, BatchError> {
-        let mut missing = BTreeSet::new();
+    async fn missing(&self, chunks: &[ChunkHash]) -> Result<SortedSet<ChunkHash>, BatchError> {
+        let mut missing = SortedSet::new();
         for page in chunks.chunks(HASHES_MAX) {
             match self.call(ArtifactRequest::Missing(page.to_vec())).await? {
                 Response::Hashes(hashes) => missing.extend(hashes),
@@ -134,7 +134,7 @@ impl Remote {
 /// A store that sends each missing chunk once, and keeps the error of a failed request.
 struct Uploader {
     remote: Remote,
-    missing: Mutex<BTreeSet<ChunkHash>>,
+    missing: Mutex<SortedSet<ChunkHash>>,
     error: std::sync::OnceLock<BatchError>,
 }
 

@@ -6,6 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Component, Path, PathBuf};
 
 use flate2::bufread::MultiGzDecoder;
+use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::CHUNK_BYTES;
 use phalanx_jobs::items::artifact::{BYTES_MAX, ENTRIES_MAX, Entry, EntryKind, Tree, trailer};
 use tar::{Archive, EntryType};
@@ -173,7 +174,7 @@ impl Packer<'_, '_> {
         let names =
             fs::read_dir(local).map_err(named)?.take(ENTRIES_MAX + 2).map(|entry| Ok(entry?.file_name()));
         let mut names = names.collect::<io::Result<Vec<_>>>()?;
-        names.sort();
+        names.shared_sort();
         for name in names {
             let child = local.join(&name);
             if self.job_file != Some(&child) {

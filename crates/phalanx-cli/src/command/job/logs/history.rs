@@ -1,9 +1,8 @@
 //! Finds the logs of attempts that have ended. An instance's record names only its current task, so the
 //! earlier tasks are looked up on the workers.
 
-use std::collections::BTreeMap;
-
 use phalanx::{Attempt, EndedAttempt, EndedTask, InstanceName, InstanceRecord, InstanceState, Jobs, NodeId};
+use phalanx_base::sorted::SortedMap;
 use phalanx_operator::forms::asked;
 use phalanx_operator::{Calls, JobDetails};
 
@@ -25,9 +24,9 @@ fn runs(record: &InstanceRecord) -> impl DoubleEndedIterator<Item = &EndedAttemp
 #[derive(Default)]
 pub(super) struct History {
     /// For each job instance, the latest attempt whose log has been shown or skipped.
-    seen: BTreeMap<InstanceName, Attempt>,
+    seen: SortedMap<InstanceName, Attempt>,
     /// The ended tasks of each worker that was queried since the job was last polled, or the query's error.
-    ended: BTreeMap<NodeId, Result<Vec<EndedTask>, String>>,
+    ended: SortedMap<NodeId, Result<Vec<EndedTask>, String>>,
 }
 
 impl History {

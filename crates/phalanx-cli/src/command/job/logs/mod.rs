@@ -4,11 +4,12 @@ mod history;
 mod lines;
 mod tail;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
 use phalanx::{InstanceRecord, JobName, Jobs, NodeId, TaskId, WorkerHandle};
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_operator::forms::{TaskLogEvent, Why, add, shown};
 use phalanx_operator::{AskError, Calls, Client, FailureKind, JobDetails};
 use serde_json::json;
@@ -71,7 +72,7 @@ impl Logs {
             job: self.job.clone(),
             format: self.format.output,
             raw: self.raw,
-            lines: BTreeMap::new(),
+            lines: SortedMap::new(),
             unreadable: BTreeSet::new(),
         };
         let mut tails = Tails::new(kind, self.follow);
@@ -158,7 +159,7 @@ struct Tails {
     should_follow: bool,
     /// For each current task, the offset at which reading its log resumes. The offset is `None` while the log
     /// is being read, and after the log has ended.
-    offsets: BTreeMap<(NodeId, TaskId), Option<u64>>,
+    offsets: SortedMap<(NodeId, TaskId), Option<u64>>,
     readers: JoinSet<Tail>,
     sender: mpsc::Sender<LogEntry>,
     receiver: mpsc::Receiver<LogEntry>,
@@ -167,13 +168,13 @@ struct Tails {
 impl Tails {
     fn new(kind: Kind, should_follow: bool) -> Self {
         let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
-        Self { kind, should_follow, offsets: BTreeMap::new(), readers: JoinSet::new(), sender, receiver }
+        Self { kind, should_follow, offsets: SortedMap::new(), readers: JoinSet::new(), sender, receiver }
     }
 
     /// Starts a reader for each current task whose log is neither being read nor finished.
     fn refresh(&mut self, details: &JobDetails, worker: impl Fn(&NodeId) -> WorkerHandle) {
         let task = |record: &InstanceRecord| Some((record.place.as_ref()?.node.clone(), Jobs::task(record)?));
-        let present: BTreeSet<_> = details.instances.iter().filter_map(task).collect();
+        let present: SortedSet<_> = details.instances.iter().filter_map(task).collect();
         self.offsets.retain(|key, _| present.contains(key));
         for (record, (node, task)) in
             details.instances.iter().filter_map(|instance| Some((instance, task(instance)?)))
@@ -217,7 +218,7 @@ struct Printer {
     format: Format,
     raw: RawArguments,
     /// The incomplete last line of each task, with the name of the task's instance.
-    lines: BTreeMap<(NodeId, TaskId), (String, Lines)>,
+    lines: SortedMap<(NodeId, TaskId), (String, Lines)>,
     /// The instances with a log that could not be read. Each is reported once.
     unreadable: BTreeSet<String>,
 }

@@ -1,12 +1,12 @@
 //! Finds the user who has filled a worker's disk, so that the items of other users run again instead of failing.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::{fmt, fs, io};
 
+use phalanx_base::sorted::SortedMap;
 use rustix::fs::{FallocateFlags, fallocate};
 
 use super::{HOMES, home};
@@ -89,7 +89,7 @@ impl DiskAccounts {
 
     fn largest_with(&self, root: &Path, homes: Option<fs::ReadDir>) -> Option<LargestUser> {
         // A home directory identifies its user, but its name may be a hash.
-        let mut users = BTreeMap::<PathBuf, (String, Vec<(u64, PathBuf)>)>::new();
+        let mut users = SortedMap::<PathBuf, (String, Vec<(u64, PathBuf)>)>::new();
         for entry in homes.into_iter().flatten().flatten() {
             let sizes = vec![(measure(&entry.path(), &SharedPaths::default()), entry.path())];
             users.insert(entry.path(), (entry.file_name().to_string_lossy().into_owned(), sizes));

@@ -3,7 +3,6 @@
 //! A Landlock rule allows a whole tree, and none denies. To leave out a hidden path, the rules name the other entries of
 //! each directory above it. Those directories cannot be listed, and their later entries are out of reach.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -13,6 +12,7 @@ use landlock::{
     ABI, Access, AccessFs, BitFlags, CompatLevel, Compatible, PathBeneath, Ruleset, RulesetAttr,
     RulesetCreated, RulesetCreatedAttr, Scope, make_bitflags,
 };
+use phalanx_base::sorted::SortedSet;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
@@ -135,9 +135,9 @@ impl Rules<'_> {
         let hidden: Vec<_> =
             self.hidden.iter().map(PathBuf::as_path).filter(|it| it.starts_with(&top)).collect();
         let above = hidden.iter().copied().chain([self.root]).flat_map(Path::ancestors);
-        let excluded: BTreeSet<_> = above.filter(|path| path.starts_with(&top)).collect();
+        let excluded: SortedSet<_> = above.filter(|path| path.starts_with(&top)).collect();
         // A rule belongs to an inode, which a bind mount or a hard link may give a second name.
-        let inodes: BTreeSet<_> = excluded.iter().flat_map(fs::metadata).map(|it| inode(&it)).collect();
+        let inodes: SortedSet<_> = excluded.iter().flat_map(fs::metadata).map(|it| inode(&it)).collect();
         let mut add = |path: &Path| -> io::Result<()> {
             let opened =
                 rustix::fs::open(path, OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());

@@ -2,12 +2,12 @@
 //!
 //! A shell does not wait for `>(gzip > file)`, so the result may be incomplete when the program exits.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedSet;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process_group, wait};
 use serde::{Deserialize, Serialize};
@@ -48,7 +48,7 @@ impl Background {
     pub(super) fn terminate(&self, program: &Tree) {
         self.is_terminated.store(true, Ordering::SeqCst);
         let pids = descendants("self").into_iter().filter_map(|pid| Pid::from_raw(pid.try_into().ok()?));
-        let mut seen = BTreeSet::from([getpgrp().as_raw_nonzero()]);
+        let mut seen = SortedSet::from([getpgrp().as_raw_nonzero()]);
         for group in pids.filter_map(|pid| getpgid(Some(pid)).ok()) {
             if seen.insert(group.as_raw_nonzero()) {
                 let _ = kill_process_group(group, Signal::TERM);

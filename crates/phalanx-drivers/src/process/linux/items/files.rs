@@ -1,6 +1,5 @@
 //! Copies uploads and inputs into a slot's directory, and collects the files below `out/`.
 
-use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -9,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry};
 
 use super::directory::{Directory, Owner, as_path};
@@ -70,7 +70,7 @@ pub(super) async fn restore_uploads(
 ) -> Result<(), ItemFailure> {
     let (directory, uploads) = (site.directory.clone(), template.known_uploads());
     let find_missing = move || {
-        let (mut present, input) = (BTreeSet::new(), TreeEntry::Directory("in".into()));
+        let (mut present, input) = (SortedSet::new(), TreeEntry::Directory("in".into()));
         directory.walk(&mut |_, path, _| Ok(present.insert(path.as_os_str().as_bytes().to_vec())))?;
         Ok(uploads.iter().chain([&input]).filter(|it| !present.contains(&**it.path())).cloned().collect())
     };
@@ -121,7 +121,7 @@ pub(super) async fn leftover(site: &Site, template: &Template) -> Option<String>
     let (directory, uploads) = (site.directory.clone(), template.known_uploads());
     let shared = site.shared_paths();
     let search = move || {
-        let (mut found, uploads) = (None, uploads.iter().map(|it| &**it.path()).collect::<BTreeSet<_>>());
+        let (mut found, uploads) = (None, uploads.iter().map(|it| &**it.path()).collect::<SortedSet<_>>());
         directory.walk(&mut |_, path, metadata| {
             let bytes = path.as_os_str().as_bytes();
             if shared.cover(path) {

@@ -27,6 +27,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use phalanx_base::Resources;
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, WarningKind,
 };
@@ -61,7 +62,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) struct ProcessLauncher {
     policy: Arc<Policy>,
     pub(super) cache: Arc<Cache>,
-    batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
+    batches: Mutex<SortedMap<BatchId, Arc<Batch>>>,
 }
 
 impl std::fmt::Debug for ProcessLauncher {

@@ -19,6 +19,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use phalanx_base::sorted::SortedMap;
 use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::io::dup;
 use rustix::process::{Pid, getpid, set_child_subreaper};
@@ -128,7 +129,7 @@ pub(super) struct Remains {
 }
 
 /// A running program, and the fingerprints of its input files at the start.
-type Program = (Arc<Tree>, BTreeMap<PathBuf, Fingerprint>);
+type Program = (Arc<Tree>, SortedMap<PathBuf, Fingerprint>);
 
 /// The slot's directory, and the entries with which each item starts.
 struct Workspace {
@@ -140,7 +141,7 @@ struct Workspace {
     temporary: Option<Directory>,
     mode: u32,
     shared: SharedPaths,
-    staged: Mutex<BTreeMap<OsString, Fingerprint>>,
+    staged: Mutex<SortedMap<OsString, Fingerprint>>,
 }
 
 impl Workspace {
@@ -211,7 +212,7 @@ impl Workspace {
             && self.directory.0.metadata().is_ok_and(|it| it.mode() == self.mode)
     }
 
-    fn inputs(&self, spawn: &Spawn) -> BTreeMap<PathBuf, Fingerprint> {
+    fn inputs(&self, spawn: &Spawn) -> SortedMap<PathBuf, Fingerprint> {
         let entry = |path: &Vec<u8>| {
             let path = as_path(path);
             Some((path.to_owned(), fingerprint(&self.directory.entry(path).symlink_metadata().ok()?)))
@@ -220,7 +221,7 @@ impl Workspace {
     }
 
     /// Looks for the files that a program has written. Also returns whether the directory needs no reset.
-    fn survey(&self, inputs: &BTreeMap<PathBuf, Fingerprint>) -> (Remains, bool) {
+    fn survey(&self, inputs: &SortedMap<PathBuf, Fingerprint>) -> (Remains, bool) {
         // A new mode or a hard link leaves the inode, the size and the modification time as they were.
         let content =
             |(inode, _, times): &Fingerprint| (*inode, times.map(|[size, at, nanos, ..]| [size, at, nanos]));

@@ -4,6 +4,8 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
+use phalanx_base::sorted::SharedSort;
+
 use super::{HEADER_BYTES, first_offset, parse_header, segment_name};
 use crate::process::class::{Chunk, Gap, LogState, Page, Stream};
 
@@ -51,7 +53,7 @@ fn list_segments(directory: &Path) -> io::Result<Vec<u64>> {
     for entry in fs::read_dir(directory)? {
         firsts.extend(entry?.file_name().to_str().and_then(first_offset));
     }
-    firsts.sort_unstable();
+    firsts.shared_sort();
     Ok(firsts)
 }
 

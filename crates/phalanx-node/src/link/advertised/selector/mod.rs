@@ -16,9 +16,9 @@
 //! that a node with two routes does not flap between them.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Address, AddressList, NodeId};
 use tokio::time::Instant;
 
@@ -40,27 +40,27 @@ pub(super) struct AddressSelector {
     advertised: Vec<SocketAddr>,
     /// For each other control node, the address at which it last saw this node, and whether that address
     /// belonged to this machine at the time.
-    observations: BTreeMap<NodeId, (Observation, bool)>,
+    observations: SortedMap<NodeId, (Observation, bool)>,
     /// The addresses that another control node has also advertised. They are remembered even after that node
     /// stops advertising them. Otherwise, two nodes that drop a shared address at the same time would both
     /// advertise it again.
-    shared: BTreeSet<SocketAddr>,
+    shared: SortedSet<SocketAddr>,
     echoes: Echoes,
     /// The shared addresses that follow `advertised` for the moment.
     echoed: Vec<SocketAddr>,
     /// For each local address, the number of workers on other machines that reach this node through it. An
     /// address stays in the map when its count drops to zero, because the workers may return.
-    workers: BTreeMap<IpAddr, usize>,
+    workers: SortedMap<IpAddr, usize>,
     /// The local addresses at which workers on this machine reach the node.
-    used_here: BTreeSet<IpAddr>,
+    used_here: SortedSet<IpAddr>,
 }
 
 impl AddressSelector {
     /// Creates a selector for a node without links. It advertises the machine's default addresses, or the
     /// loopback address if there are none.
     pub(super) fn new(port: u16, machine: &Machine) -> Self {
-        let (observations, shared) = (BTreeMap::new(), BTreeSet::new());
-        let (workers, used_here) = (BTreeMap::new(), BTreeSet::new());
+        let (observations, shared) = (SortedMap::new(), SortedSet::new());
+        let (workers, used_here) = (SortedMap::new(), SortedSet::new());
         let mut selector = Self {
             port,
             advertised: Vec::new(),
@@ -71,7 +71,7 @@ impl AddressSelector {
             workers,
             used_here,
         };
-        if !selector.update(machine, BTreeMap::new(), &BTreeSet::new(), |_| false) {
+        if !selector.update(machine, SortedMap::new(), &SortedSet::new(), |_| false) {
             selector.advertised.push(SocketAddr::new(Ipv4Addr::LOCALHOST.into(), port));
         }
         selector
@@ -108,8 +108,8 @@ impl AddressSelector {
     pub(super) fn update(
         &mut self,
         machine: &Machine,
-        observations: BTreeMap<NodeId, Observation>,
-        others: &BTreeSet<SocketAddr>,
+        observations: SortedMap<NodeId, Observation>,
+        others: &SortedSet<SocketAddr>,
         is_member: impl Fn(&NodeId) -> bool,
     ) -> bool {
         self.observations.retain(|node, _| is_member(node));
@@ -131,14 +131,14 @@ impl AddressSelector {
     }
 
     /// Starts and ends [echoes](super::echo). Call this after each update. Returns whether the addresses changed.
-    pub(super) fn echo(&mut self, now: Instant, machine: &Machine, others: &BTreeSet<SocketAddr>) -> bool {
+    pub(super) fn echo(&mut self, now: Instant, machine: &Machine, others: &SortedSet<SocketAddr>) -> bool {
         let is_dropped = |it: &SocketAddr| machine.has(it.ip()) && !self.advertised.contains(it);
         let echoed = self.echoes.update(now, self.shared.intersection(others).copied().filter(is_dropped));
         std::mem::replace(&mut self.echoed, echoed) != self.echoed
     }
 
     /// Ranks the candidate addresses, and returns the best ones in order.
-    fn best(&mut self, machine: &Machine, others: &BTreeSet<SocketAddr>) -> Vec<SocketAddr> {
+    fn best(&mut self, machine: &Machine, others: &SortedSet<SocketAddr>) -> Vec<SocketAddr> {
         let reasons = |(observation, was_own): &(Observation, bool)| {
             observation.candidates(self.port, machine, *was_own)
         };
@@ -146,7 +146,7 @@ impl AddressSelector {
         let has_evidence = |wanted| reasons.iter().any(|(reason, _)| *reason == wanted);
         let (is_confirmed, is_translated) =
             (has_evidence(Evidence::Confirmed), has_evidence(Evidence::Translated));
-        let mut found: BTreeMap<SocketAddr, (Evidence, usize)> = BTreeMap::new();
+        let mut found: SortedMap<SocketAddr, (Evidence, usize)> = SortedMap::new();
         for (reason, address) in reasons.iter().copied() {
             let reason = match reason {
                 Evidence::Reached | Evidence::Translated if is_confirmed => continue,
@@ -185,7 +185,7 @@ impl AddressSelector {
             (reason, Reverse(*workers.unwrap_or(&peers)), position(&address), address)
         };
         let mut best: Vec<_> = found.into_iter().map(rank).collect();
-        best.sort();
+        best.shared_sort();
         if best.first().is_some_and(|(reason, ..)| *reason != Some(Evidence::Shared)) {
             best.retain(|(reason, ..)| *reason != Some(Evidence::Shared));
         }

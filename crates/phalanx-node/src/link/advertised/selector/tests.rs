@@ -20,8 +20,8 @@ fn machine(own: &[&str]) -> Machine {
 struct Fixture {
     selector: AddressSelector,
     machine: Machine,
-    observations: BTreeMap<NodeId, Observation>,
-    others: BTreeSet<SocketAddr>,
+    observations: SortedMap<NodeId, Observation>,
+    others: SortedSet<SocketAddr>,
     links: u64,
 }
 
@@ -29,7 +29,7 @@ impl Fixture {
     fn new(own: &[&str]) -> Self {
         let machine = machine(own);
         let selector = AddressSelector::new(PORT, &machine);
-        Self { selector, machine, observations: BTreeMap::new(), others: BTreeSet::new(), links: 0 }
+        Self { selector, machine, observations: SortedMap::new(), others: SortedSet::new(), links: 0 }
     }
 
     /// Adds a link to `peer`. `source` is the local IP address from which the machine sends to that peer.

@@ -3,7 +3,6 @@
 //! An attempt requests its item through the batch's scheduler. The client sends it over a direct connection. Failing
 //! that, it starts a task of this class with the request's token, and sends the item to that task in one transfer.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::sync::Mutex;
@@ -11,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::TaskContext;
 use phalanx_jobs::items::{Cause, InputRequest, ItemFailure, ItemRun};
 use rustix::fs::{FallocateFlags, fallocate};
@@ -38,7 +38,7 @@ type Delivery = BoxStream<'static, Option<Bytes>>;
 
 /// The attempts that wait for their items, by token.
 #[derive(Default)]
-pub(super) struct Deliveries(Mutex<BTreeMap<u128, mpsc::Sender<Delivery>>>);
+pub(super) struct Deliveries(Mutex<SortedMap<u128, mpsc::Sender<Delivery>>>);
 
 /// Returns the size of an item that its client has kept.
 pub(super) fn held_len(run: &ItemRun) -> Option<u64> {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::items::{BatchId, Cause, Command, Content, Item, ItemEnd, ItemFailure, ItemRun};
 use tokio::time::Instant;
 
@@ -117,7 +118,7 @@ impl Entry {
 pub(in crate::process) struct Environments {
     pub(super) uv: String,
     bytes_max: u64,
-    entries: Mutex<BTreeMap<PathBuf, Arc<Entry>>>,
+    entries: Mutex<SortedMap<PathBuf, Arc<Entry>>>,
 }
 
 impl Environments {
@@ -254,7 +255,9 @@ impl Environments {
         // Environments link to the interpreters that uv has downloaded.
         let mut names: Vec<_> =
             names.filter(|it| !it.ends_with(STAMP) && !it.starts_with("python")).collect();
-        names.sort_by_cached_key(|it| base.entry(it).with_extension(STAMP).metadata().ok()?.modified().ok());
+        names.shared_sort_by_cached_key(|it| {
+            base.entry(it).with_extension(STAMP).metadata().ok()?.modified().ok()
+        });
         for name in names {
             let entry = self.entry(directory(policy).join(name));
             let Ok(_guard) = entry.failure.try_lock() else { continue };

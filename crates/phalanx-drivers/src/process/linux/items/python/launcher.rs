@@ -1,6 +1,6 @@
 //! The pool of warm interpreters, which outlive the batch that started them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{
     BatchId, Cause, Content, Item, ItemEnd, ItemFailure, ItemRun, Launcher, NamedFile, Pool, Word,
@@ -54,7 +55,7 @@ pub(super) struct PythonLauncher {
     idle_timeout: Duration,
     /// The number of idle interpreters at which a new one evicts the oldest.
     idle_max: usize,
-    batches: Mutex<BTreeMap<BatchId, Arc<Batch>>>,
+    batches: Mutex<SortedMap<BatchId, Arc<Batch>>>,
     idle: Mutex<IdleList>,
 }
 
@@ -85,7 +86,7 @@ struct Key {
     secrets: Arc<SecretValues>,
     needs: Arc<Resources>,
     /// The variable's name and the ID of each device.
-    devices: BTreeSet<(String, String)>,
+    devices: SortedSet<(String, String)>,
 }
 
 #[derive(Default)]
