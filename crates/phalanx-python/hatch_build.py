@@ -32,7 +32,7 @@ class ProgramHook(interface.BuildHookInterface):  # type: ignore[misc, type-arg,
     def compile(self) -> str:
         """Builds the executable, and returns its path."""
         command = [os.environ.get("CARGO", "cargo"), "rustc", "--release", "--locked", "-p", "phalanx-cli"]
-        command += ["--bin", "phalanx", "--message-format=json-render-diagnostics"]
+        command += ["--bin", "phalanx", "--features=docker", "--message-format=json-render-diagnostics"]
         command += shlex.split(os.environ.get("PHALANX_CARGO_ARGS", ""))
         try:
             output = subprocess.check_output(command, cwd=self.root)

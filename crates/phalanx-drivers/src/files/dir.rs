@@ -147,7 +147,8 @@ impl Dir {
     /// Returns the directory's permission bits.
     pub(super) fn mode(&self) -> Result<u32, FilesError> {
         let mode: RawMode = fs::fstat(&self.0).at("")?.st_mode;
-        Ok(mode & 0o777)
+        #[allow(clippy::useless_conversion, reason = "modes have 16 bits on some systems")]
+        Ok(u32::from(mode) & 0o777)
     }
 
     /// Sets the directory's permission bits.

@@ -123,6 +123,15 @@ impl Exit {
     }
 }
 
+impl From<Exit> for ProgramExit {
+    fn from(exit: Exit) -> Self {
+        match exit {
+            Exit::Code(code) => Self::Code(code.into()),
+            Exit::Signal(signal) => Self::Signal(signal),
+        }
+    }
+}
+
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

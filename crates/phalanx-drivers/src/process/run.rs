@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::limits::Limits;
+use crate::health::HealthCheck;
 use crate::options::RunOptions;
 use crate::options::methods::common_methods;
 
@@ -151,5 +152,15 @@ impl Run {
     pub fn must_succeed(mut self) -> Self {
         self.must_succeed = true;
         self
+    }
+
+    /// Adds a health check. If the program fails the check, it is stopped and its task fails. Job supervisors
+    /// learn each result if the job [waits for health](phalanx_jobs::HealthQuestions).
+    ///
+    /// The check is stored among the [environment variables](Run::environment) but is not passed to the
+    /// program. Workers of 0.1.0 reject it with [`ProcessError::Invalid`](super::ProcessError::Invalid).
+    #[must_use]
+    pub fn health_check(self, check: &HealthCheck) -> Self {
+        self.with(&RunOptions { health: Some(check.clone()), ..RunOptions::default() })
     }
 }

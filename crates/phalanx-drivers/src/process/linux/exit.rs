@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_jobs::{ProgramExit, TaskContext};
+use phalanx_jobs::TaskContext;
 use rustix::io::Errno;
 
 use super::protocol::{Ended, Expiry};
@@ -96,15 +96,6 @@ pub(super) fn address_space_hint(
         "the address space of each process was limited to {bytes} bytes because no cgroup enforces the \
          memory limit; some programs reserve far more than they use"
     ))
-}
-
-impl From<Exit> for ProgramExit {
-    fn from(exit: Exit) -> Self {
-        match exit {
-            Exit::Code(code) => Self::Code(code.into()),
-            Exit::Signal(signal) => Self::Signal(signal),
-        }
-    }
 }
 
 /// Converts the supervisor's exit report into the task's output.

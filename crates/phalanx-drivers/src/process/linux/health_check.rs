@@ -41,16 +41,6 @@ const DIRECTORY: &str = "check";
 pub(super) type HealthCheckFuture = Pin<Box<dyn Future<Output = String> + Send>>;
 
 impl Run {
-    /// Adds a health check. If the program fails the check, it is stopped and its task fails. Job supervisors
-    /// learn each result if the job [waits for health](phalanx_jobs::HealthQuestions).
-    ///
-    /// The check is stored among the [environment variables](Run::environment) but is not passed to the
-    /// program. Workers of 0.1.0 reject it with [`ProcessError::Invalid`].
-    #[must_use]
-    pub fn health_check(self, check: &HealthCheck) -> Self {
-        self.with(&RunOptions { health: Some(check.clone()), ..RunOptions::default() })
-    }
-
     /// Returns the run to persist for a program that outlives the worker process. It has the health check but no
     /// other environment variables, because those may contain secrets.
     pub(super) fn to_kept(&self, health: Option<HealthCheck>) -> Self {

@@ -2,7 +2,9 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
-use phalanx_base::sorted::{SharedSort, SortedSet};
+#[cfg(target_os = "linux")]
+use phalanx_base::sorted::SharedSort;
+use phalanx_base::sorted::SortedSet;
 
 /// Addresses from the documentation ranges (RFC 5737, RFC 3849), for finding the default route. Connecting a
 /// UDP socket only selects a route.
