@@ -7,6 +7,7 @@ PODMAN="podman --root $TOP/data --runroot /run/podman --storage-driver vfs --cgr
 
 cp /bin/busybox image/bin && ln -s busybox image/bin/sh && echo 'in the image' > image/mark
 tar -C image -c . | $PODMAN import - localhost/tools:1 > $TOP/import.log 2>&1 || give_up "the image"
+image=$($PODMAN inspect --format '{{index .RepoDigests 0}}' localhost/tools:1)
 $PODMAN system service --time 0 $DOCKER_HOST > $TOP/podman.log 2>&1 &
 await 30 podman --url $DOCKER_HOST version || give_up "podman"
 
@@ -14,7 +15,7 @@ for name in in/1 in/2 'in/a b' reference/data; do head -c 300000 /dev/urandom > 
 
 # Each result ends with a random number, which repeats only if the result comes from the cache.
 run() {
-    timeout 120 phalanx batch run --local --image localhost/tools:1 --cache --share reference --each in --out $1 -- \
+    timeout 120 phalanx batch run --local --image $image --cache --share reference --each in --out $1 -- \
         /bin/sh -c 'cat /mark reference/data "$0" /proc/sys/kernel/random/uuid > "$1"' {in} {out} 2>> $TOP/run.log ||
         fail "the batch for $1"
     for name in 1 2 'a b'; do

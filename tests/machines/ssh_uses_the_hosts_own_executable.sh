@@ -16,6 +16,8 @@ other_libraries() { echo 'export LD_LIBRARY_PATH=~/stubs' > .bashrc; }
 other_architecture; fails_with "h1: .*sparc64.*$(uname -m); install $(phalanx --version)"
 other_libraries; fails_with 'h1: .*libm.*glibc.*install phalanx'
 
+: > .local/bin/phalanx
+other_architecture; fails_with 'h1: .*/.local/bin/phalanx is not a working executable'
 script .local/bin/phalanx 'echo phalanx 0.1.14'
 other_architecture; fails_with 'h1: .*/.local/bin/phalanx is phalanx 0.1.14'
 

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use phalanx::BatchError;
 
 use crate::staging::definition::Definition;
+use crate::staging::directory::is_same_directory;
 use crate::staging::error::invalid;
 use crate::staging::source::SourceOptions;
 use crate::staging::warnings::WarningSink;
@@ -50,7 +51,9 @@ impl LocalSettings {
     /// Refuses the directory of the inputs as the output directory.
     pub(super) fn check_output(&self, output: &Path) -> Result<(), BatchError> {
         let inputs = self.source.each.as_ref().and_then(|path| path.canonicalize().ok());
-        if inputs.is_some() && inputs == output.canonicalize().ok() {
+        if let Some(inputs) = inputs
+            && output.canonicalize().is_ok_and(|output| is_same_directory(&inputs, &output))
+        {
             let output = output.display();
             return Err(invalid(format!(
                 "results would replace their inputs in {output}: use another directory"

@@ -35,6 +35,22 @@ pub(super) fn is_kept_aside(directory: &Path) -> bool {
     directory.ends_with(REPLACED) || directory.ends_with(STEPS) && directory.join(STEPS_MARKER).is_dir()
 }
 
+/// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
+pub fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));
+    if key != other_key {
+        return false;
+    }
+
+    // A directory lists only one spelling of each entry.
+    let is_listed = |path: &Path| match path.parent().map(fs::read_dir) {
+        Some(Ok(entries)) => entries.flatten().any(|entry| entry.path() == path),
+        _ => true,
+    };
+    let mut levels = one.ancestors().zip(other.ancestors());
+    levels.all(|(one, other)| one.file_name() == other.file_name() || !is_listed(one) || !is_listed(other))
+}
+
 /// Refuses a URL, which would otherwise name a local directory such as `s3:`.
 pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
     let text = path.to_string_lossy();
@@ -83,12 +99,31 @@ pub struct Directory {
     path: PathBuf,
     root: OwnedFd,
     local_files: Option<Arc<dyn LocalOutputs>>,
-    ignores_case: bool,
+    file_system: FileSystem,
     /// The item to which each path belongs. Paths are hashed, because there may be millions.
     owners: RefCell<SortedMap<[u8; 16], Owner>>,
     /// A directory on each device that has received files since the last sync. A subdirectory may be a mount point.
     unsynced: RefCell<SortedMap<u64, File>>,
     pub totals: Cell<Totals>,
+}
+
+/// The ways in which file systems such as APFS and exFAT differ from a worker's.
+#[derive(Clone, Copy)]
+struct FileSystem {
+    ignores_case: bool,
+    stores_executable_bit: bool,
+}
+
+impl FileSystem {
+    fn probe(directory: &OwnedFd) -> io::Result<Self> {
+        let plain = Temporary::create(directory, false)?;
+        let executable = Temporary::create(directory, true)?;
+
+        Ok(Self {
+            ignores_case: file_type(directory, plain.name.to_uppercase().as_bytes())?.is_some(),
+            stores_executable_bit: plain.file.metadata()?.mode() != executable.file.metadata()?.mode(),
+        })
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -115,19 +150,19 @@ impl Directory {
     /// Creates the directory if necessary, and checks that it is writable.
     pub fn open(path: &Path) -> Result<Self, BatchError> {
         refuse_url(path)?;
-        let open = || -> io::Result<(OwnedFd, bool)> {
+        let open = || -> io::Result<(OwnedFd, FileSystem)> {
             fs::create_dir_all(path)?;
             let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-            let ignores_case = Temporary::create(&root, false)?.exists_in_uppercase()?;
-            Ok((root, ignores_case))
+            let file_system = FileSystem::probe(&root)?;
+            Ok((root, file_system))
         };
         let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", path.display()));
-        let (root, ignores_case) = open().map_err(unusable)?;
+        let (root, file_system) = open().map_err(unusable)?;
 
         Ok(Self {
             path: path.to_owned(),
             root,
-            ignores_case,
+            file_system,
             local_files: None,
             owners: RefCell::default(),
             unsynced: RefCell::default(),
@@ -150,8 +185,9 @@ impl Directory {
         self.owners.borrow().contains_key(&self.path_key(path.as_os_str().as_encoded_bytes()))
     }
 
-    fn path_key(&self, path: &[u8]) -> [u8; 16] {
-        short_hash(&file_name_key(path, self.ignores_case))
+    /// Returns a key that is equal for all relative paths that may name the same file in this directory.
+    pub fn path_key(&self, path: &[u8]) -> [u8; 16] {
+        short_hash(&file_name_key(path, self.file_system.ignores_case))
     }
 
     /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
@@ -165,10 +201,14 @@ impl Directory {
         let spelling = short_hash(path);
         let owner = *self.owners.borrow_mut().entry(self.path_key(path)).or_insert(Owner { index, spelling });
         let conflict = if owner.spelling != spelling {
-            "whose name differs only in case or in the encoding of accents, which this file system ignores; use a \
-             case-sensitive file system"
+            "another result's path differs only in case or in the encoding of accents, which this file system may \
+             ignore; use a case-sensitive file system"
+                .to_owned()
         } else if owner.index != index {
-            "of the same name; use {out} or {#} to make names unique"
+            format!(
+                "item {} has a file of the same name; use {{out}} or {{#}} to make names unique",
+                owner.index + 1
+            )
         } else {
             return Ok(());
         };
@@ -176,7 +216,7 @@ impl Directory {
         // Saving the items separately does not resolve a conflict within one item.
         let kind =
             if owner.index == index { io::ErrorKind::InvalidFilename } else { io::ErrorKind::AlreadyExists };
-        Err(io::Error::new(kind, format!("item {} has a file {conflict}", owner.index + 1)))
+        Err(io::Error::new(kind, conflict))
     }
 
     /// Returns the current time of the directory's file system.
@@ -215,8 +255,9 @@ impl Directory {
         self.note_device(parent()?.into())?;
 
         let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
-        let is_unchanged =
-            is_present(&parent()?, name, file, local.as_deref(), modified).await.unwrap_or(false);
+        let is_unchanged = is_present(self.file_system, &parent()?, name, file, local.as_deref(), modified)
+            .await
+            .unwrap_or(false);
         if !is_unchanged {
             let streamed = if local.is_some() { &Content::default() } else { &file.content };
             let (mut chunks, mut missing) = (streamed.stream(store).peekable(), streamed.size());
@@ -341,6 +382,7 @@ fn set_time(file: &File, modified: Option<SystemTime>) {
 
 /// Returns whether a file has the expected content, and if so, sets its time. Never waits for a small file.
 async fn is_present(
+    file_system: FileSystem,
     parent: &OwnedFd,
     name: &[u8],
     expected: &NamedFile,
@@ -353,7 +395,8 @@ async fn is_present(
     let metadata = file.metadata()?;
     let is_executable = metadata.permissions().mode() & 0o100 != 0;
     if !metadata.is_file()
-        || (metadata.len(), is_executable) != (expected.content.size(), expected.is_executable)
+        || metadata.len() != expected.content.size()
+        || (file_system.stores_executable_bit && is_executable != expected.is_executable)
     {
         return Ok(false);
     }
@@ -385,10 +428,6 @@ impl<'a> Temporary<'a> {
         let file =
             openat(parent, &name, flags, Mode::from_raw_mode(if is_executable { 0o777 } else { 0o666 }))?;
         Ok(Self { parent, name, file: file.into() })
-    }
-
-    fn exists_in_uppercase(&self) -> io::Result<bool> {
-        Ok(file_type(self.parent, self.name.to_uppercase().as_bytes())?.is_some())
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
-use super::directory::is_kept_aside;
+use super::directory::{is_kept_aside, is_same_directory};
 use super::error::unreadable;
 
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
@@ -38,7 +38,8 @@ impl Root {
     }
 
     fn skips(&self, directory: &Path) -> bool {
-        is_kept_aside(directory) || self.output.is_some() && directory.canonicalize().ok() == self.output
+        let is_output = |output| directory.canonicalize().is_ok_and(|path| is_same_directory(&path, output));
+        is_kept_aside(directory) || self.output.as_deref().is_some_and(is_output)
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use phalanx_base::sorted::SharedSort;
 
-use super::directory::is_kept_aside;
+use super::directory::{is_kept_aside, is_same_directory};
 use super::error::unreadable;
 use super::pattern::Patterns;
 use super::warnings::WarningSink;
@@ -49,7 +49,7 @@ impl Walk {
         let (path, start) = (self.root.join(directory), self.stack.len());
         let real = path.canonicalize().map_err(|error| unreadable(&path, &error))?;
         self.parents.truncate(directory.components().count());
-        if self.selection.output.as_ref() == Some(&real) {
+        if self.selection.output.as_ref().is_some_and(|output| is_same_directory(output, &real)) {
             return Ok(());
         } else if self.parents.contains(&real) {
             return Err(format!("symbolic links form a loop at {}: skip it with --exclude", path.display()));

@@ -12,7 +12,7 @@ use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::{BatchForm, BatchView, CacheSetting};
 use phalanx_operator::staging::definition::Definition;
-use phalanx_operator::staging::directory::Directory;
+use phalanx_operator::staging::directory::{Directory, is_same_directory};
 use phalanx_operator::staging::part::Part;
 use phalanx_operator::staging::source::SourceOptions;
 use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
@@ -318,7 +318,11 @@ impl Run {
         for part in parts {
             if let Some(step) = &part.spec.step
                 && let Some(path) = self.destination(part, parts).map(|top| top.join(&step.name))
-                && path.canonicalize().is_ok_and(|path| inputs.iter().any(|input| input.starts_with(&path)))
+                && let Ok(real) = path.canonicalize()
+                && inputs
+                    .iter()
+                    .flat_map(|input| input.ancestors())
+                    .any(|above| is_same_directory(above, &real))
             {
                 return Err(Failure::usage(format!(
                     "the results of step {} would replace the inputs in {}: use another --out, or rename the step",

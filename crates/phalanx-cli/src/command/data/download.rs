@@ -4,9 +4,10 @@ use std::path::Path;
 
 use clap::Args;
 use futures_util::{StreamExt, stream};
-use phalanx_base::sorted::SharedSort;
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use phalanx_operator::api::data::{DataPath, ObjectView};
+use phalanx_operator::staging::directory::Directory;
 
 use super::connect;
 use crate::command::progress::Bars;
@@ -92,6 +93,8 @@ impl Get {
             completeness?;
             return Err(Failure::new(Exit::NotFound, format!("no objects found under {}", self.place)));
         }
+        refuse_colliding_names(&objects, directory)?;
+
         let (count, prefix) = (objects.len(), prefix.as_str());
         let downloads = stream::iter(objects).map(|object| async move {
             // Object names have no `..` components, so the path cannot escape the directory.
@@ -147,6 +150,22 @@ impl Get {
             }
         }
     }
+}
+
+/// Refuses two objects that would replace each other in `directory`.
+fn refuse_colliding_names(objects: &[ObjectInfo], directory: &Path) -> Result<(), Failure> {
+    let directory = Directory::open(directory).map_err(Failure::failed)?;
+
+    let mut names = SortedMap::new();
+    for name in objects.iter().map(|object| object.name.as_str()) {
+        if let Some(other) = names.insert(directory.path_key(name.as_bytes()), name) {
+            return Err(Failure::failed(format!(
+                "the destination's file system cannot tell {name:?} from {other:?}: download them separately, or use \
+                 a case-sensitive file system"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Downloads the listed version of an object, or a newer one, to a file. Also returns whether that version

@@ -24,7 +24,8 @@ prepare() {
 use_installed() {
     other=
     for program in "$(command -v phalanx)" "$HOME/.local/bin/phalanx" "$HOME/.cargo/bin/phalanx"; do
-        found=$("$program" --version 2> /dev/null < /dev/null) || continue
+        [ -f "$program" ] || continue
+        found=$("$program" --version 2> /dev/null < /dev/null) || found='not a working executable'
         [ "$found" = "phalanx $version" ] && return 0
         other=", where $program is $found"
     done

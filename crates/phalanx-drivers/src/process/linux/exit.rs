@@ -8,7 +8,7 @@ use rustix::io::Errno;
 use super::protocol::{Ended, Expiry};
 use crate::compat::os_error;
 use crate::output::OUT_OF_MEMORY;
-use crate::process::class::{Exit, Finished, InForce, Means, Process, ProcessError};
+use crate::process::class::{Finished, InForce, Means, Process, ProcessError};
 use crate::timeout;
 
 const LEASE_EXPIRED: &str = "its stop-after lease expired, because no control node renewed it";
@@ -114,7 +114,7 @@ fn check_exit(finished: Finished, must_succeed: bool) -> Result<Finished, Proces
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::class::Limits;
+    use crate::process::class::{Exit, Limits};
 
     #[test]
     fn full_disk_message_suggests_freeing_space() {
