@@ -41,7 +41,11 @@ const SERVERS: &[Server] = &[
     Server { program: "samtools", package: "samtools", tests: &[Within("variant_calling::")] },
     Server { program: "bcftools", package: "bcftools", tests: &[Within("variant_calling::")] },
     Server { program: "chromium", package: "chromium", tests: &[Module("browser")] },
-    Server { program: "python3", package: "python3", tests: &[Within("cannot_open_the_workers_terminal")] },
+    Server {
+        program: "python3",
+        package: "python3",
+        tests: &[Within("process::inherited::programs_cannot_open")],
+    },
     Server { program: PAHO, package: "python3-paho-mqtt", tests: &[Module("paho"), Module("clients")] },
     Server {
         program: "mosquitto_sub",
