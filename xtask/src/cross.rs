@@ -56,6 +56,8 @@ impl Toolchain {
         if let Some(rust) = &self.rust {
             command.env("CARGO", rust.join("cargo")).env("RUSTC", rust.join("rustc"));
             command.env("RUSTC_BOOTSTRAP", "1").env("CARGO_UNSTABLE_BUILD_STD", "std,panic_abort");
+            // `cargo run` lists its own toolchain's libraries there, from which rustc would derive its sysroot.
+            command.env_remove("LD_LIBRARY_PATH");
         }
         command
     }
