@@ -160,7 +160,7 @@ fn refuse_colliding_names(objects: &[ObjectInfo], directory: &Path) -> Result<()
     for name in objects.iter().map(|object| object.name.as_str()) {
         if let Some(other) = names.insert(directory.path_key(name.as_bytes()), name) {
             return Err(Failure::failed(format!(
-                "the destination's file system cannot tell {name:?} from {other:?}: download them separately, or use \
+                "{name:?} and {other:?} collide on the destination's file system: download them separately, or use \
                  a case-sensitive file system"
             )));
         }

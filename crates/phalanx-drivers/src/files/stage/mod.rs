@@ -393,7 +393,7 @@ impl Stage {
         }
     }
 
-    /// Refuses two entries whose names the destination's file system cannot tell apart.
+    /// Refuses two entries whose names collide on the destination's file system.
     fn check_names(&self) -> Result<(), FilesError> {
         let ignores_case = self.dir.find(&LOCK.to_uppercase())? != FileKind::Missing;
 
@@ -403,7 +403,7 @@ impl Stage {
             let first = *paths.entry(file_name_key(path.as_bytes(), ignores_case)).or_insert(path);
             if first != path {
                 let why = format!(
-                    "the destination's file system cannot tell it from {:?}; rename one of them, or use a \
+                    "it collides with {:?} on the destination's file system; rename one of them, or use a \
                      case-sensitive file system",
                     shown(first)
                 );
