@@ -33,7 +33,7 @@ async fn halve(Json(Picture { width, height }): Json<Picture>) -> Result<Json<Si
 }
 
 #[tokio::main]
-async fn main() -> Result<(), Box<dyn std::error::Error>> {
+pub(crate) async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [cluster, address, credential] = arguments.as_slice() else {
         return Err("usage: resize CLUSTER ADDRESS CREDENTIAL_FILE".into());

@@ -9,6 +9,8 @@ mod double;
 mod labels;
 #[path = "../../examples/leader_election.rs"]
 mod leader_election;
+#[path = "../../examples/resize.rs"]
+mod resize;
 #[path = "../../examples/task_and_commands.rs"]
 mod task_and_commands;
 #[path = "../../examples/time_series/main.rs"]
@@ -24,6 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "double" => double::main(),
         "labels" => labels::main(),
         "leader_election" => leader_election::main(),
+        "resize" => resize::main(),
         "task_and_commands" => task_and_commands::main(),
         "time_series" => time_series::main(),
         "topics" => topics::main(),

@@ -15,6 +15,9 @@ const PYTHON_PACKAGE: &str = "crates/phalanx-python";
 /// The packages that the checks need, relative to the Python package.
 const REQUIREMENTS: &str = "tests/requirements.txt";
 
+/// The executable that runs the Rust examples. The build of the Rust tests includes it.
+const EXAMPLES: &str = "program-examples";
+
 /// The tests of [`Suite::Oldest`], and the requirements that they need.
 const SHORT_TESTS: &str = "tests/test_import.py";
 const SHORT_REQUIREMENTS: [&str; 4] = ["cloudpickle", "hatchling", "pytest", "uv"];
@@ -137,9 +140,9 @@ pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
     let workspace = Workspace::load()?;
     let package = workspace.root.join(PYTHON_PACKAGE);
     if builds {
-        execute(cargo(&workspace.root).args(BUILD_PROGRAM.split(' ')).args(["--bin", "resize"]))?;
+        execute(cargo(&workspace.root).args(BUILD_PROGRAM.split(' ')).args(["--bin", EXAMPLES]))?;
     }
-    let [program, example] = ["phalanx", "resize"].map(|name| workspace.target.join("debug").join(name));
+    let [program, example] = ["phalanx", EXAMPLES].map(|name| workspace.target.join("debug").join(name));
     if let Some(missing) = [&program, &example].into_iter().find(|path| !path.exists()) {
         return Err(format!("{} is missing: run `cargo xtask python`, which builds it", missing.display()));
     }
@@ -167,6 +170,6 @@ pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
         let cache = environment.directory.join("mypy-cache");
         execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
     }
-    execute(pytest.args(arguments).env("RESIZE_EXAMPLE", example).current_dir(&package))?;
+    execute(pytest.args(arguments).env("EXAMPLES_PROGRAM", example).current_dir(&package))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -100,9 +100,10 @@ def test_errors_are_typed(cluster: DevCluster) -> None:
 @pytest.fixture
 def rust_worker(own_cluster: DevCluster) -> Iterator[str]:
     """Runs the example `resize` as a further worker, and returns its name."""
-    example = os.environ.get("RESIZE_EXAMPLE") or pytest.skip("RESIZE_EXAMPLE names no executable")
+    example = os.environ.get("EXAMPLES_PROGRAM") or pytest.skip("EXAMPLES_PROGRAM names no executable")
     command = [example, "local-dev", own_cluster.address(), str(own_cluster.credential)]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+    environment = {**os.environ, "EXAMPLE": "resize"}
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment) as process:
         try:
             assert process.stdout is not None
             yield process.stdout.readline().split()[0]
