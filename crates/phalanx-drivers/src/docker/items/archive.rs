@@ -1,5 +1,6 @@
 //! Streams files into a container through the Docker API, so that it needs no access to the host.
 
+use std::io;
 use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -11,12 +12,14 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::artifact::EntryKind;
 use phalanx_jobs::items::{CHUNK_BYTES, ItemFailure, ItemRun, TreeEntry, transfer_files};
+use tar::{Builder, EntryType, Header};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use super::tar;
+use super::archive_reader::padding;
 use crate::docker::daemon::to_docker_error;
 use crate::items::artifacts::Shipment;
+use crate::items::directory::as_path;
 use crate::items::stage::{Entries, size};
 use crate::items::{
     ITEM_BYTES_MAX, Invocation, Scope, Share, Source, Spool, Template, disk_failure, read_inputs,
@@ -38,7 +41,8 @@ const DIRECTORIES_MAX: usize = 1_024;
 /// An archive of an attempt's directory. Everything in it is writable for all, because the image chooses the
 /// user.
 pub(in crate::docker) struct Archive {
-    buffer: Vec<u8>,
+    /// The part of the archive that has not been sent.
+    builder: Builder<Vec<u8>>,
     sender: Option<mpsc::Sender<Bytes>>,
     directories: SortedSet<Vec<u8>>,
     /// The modification time of the newest entries, in Unix seconds.
@@ -53,7 +57,7 @@ impl Archive {
     pub(in crate::docker) fn new(share: Option<&Share>) -> Self {
         let newest = share.map_or_else(staging_time, |share| share.newest);
         let modified = newest.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        Self { buffer: Vec::new(), sender: None, directories: SortedSet::new(), modified }
+        Self { builder: Builder::new(Vec::new()), sender: None, directories: SortedSet::new(), modified }
     }
 
     pub(in crate::docker) async fn copy_artifacts(
@@ -61,16 +65,16 @@ impl Archive {
         target: (&Api, &str),
         shipment: &Shipment,
     ) -> Result<(), ItemFailure> {
-        let pieces = self.start();
+        let pieces = self.start()?;
         let write = async move {
             for (entry, spool, range) in shipment.entries() {
                 let path = entry.path.as_bytes();
                 match &entry.kind {
-                    EntryKind::Directory => self.add_directory(path),
+                    EntryKind::Directory => self.add_directory(path)?,
                     EntryKind::File { is_executable, .. } => {
                         self.add_file(path, (*is_executable, 0), spool, range).await?
                     }
-                    EntryKind::Link(target) => self.add_link(path, target.as_bytes()),
+                    EntryKind::Link(target) => self.add_link(path, target.as_bytes())?,
                 }
             }
             self.finish().await
@@ -86,7 +90,8 @@ impl Archive {
         run: &ItemRun,
         spools: &Path,
     ) -> Result<(), ItemFailure> {
-        let (pieces, list) = (self.start(), template.source(run, Scope::Inputs));
+        let pieces = self.start()?;
+        let list = template.source(run, Scope::Inputs);
         let uploads = template.uploads(run).await?;
         let parts = [
             (stream::iter(uploads.iter().cloned().map(Ok)).boxed(), Scope::Uploads),
@@ -94,8 +99,8 @@ impl Archive {
             (read_inputs(run, &list, ITEM_BYTES_MAX), Scope::Inputs),
         ];
         let write = async move {
-            self.add_directory(b"in");
-            self.add_directory(b"out");
+            self.add_directory(b"in")?;
+            self.add_directory(b"out")?;
             for (entries, scope) in parts {
                 self.add_entries(entries, &template.source(run, scope), spools).await?;
             }
@@ -108,11 +113,11 @@ impl Archive {
         copied
     }
 
-    fn start(&mut self) -> mpsc::Receiver<Bytes> {
+    fn start(&mut self) -> Result<mpsc::Receiver<Bytes>, ItemFailure> {
         let (sender, pieces) = mpsc::channel(1);
         self.sender = Some(sender);
-        self.add_parents(b"");
-        pieces
+        self.add_parents(b"")?;
+        Ok(pieces)
     }
 
     async fn add_entries(
@@ -135,9 +140,9 @@ impl Archive {
                 TreeEntry::File(file, age) => {
                     self.add_file(&file.path, (file.is_executable, age), &spool, 0..spool.len()).await?
                 }
-                TreeEntry::Directory(path) => self.add_directory(&path),
-                TreeEntry::Link { path, target } => self.add_link(&path, &target),
-                TreeEntry::Shared(path) => _ = self.add_parents(&path),
+                TreeEntry::Directory(path) => self.add_directory(&path)?,
+                TreeEntry::Link { path, target } => self.add_link(&path, &target)?,
+                TreeEntry::Shared(path) => _ = self.add_parents(&path)?,
             }
             self.send(CHUNK_BYTES).await?;
         }
@@ -145,26 +150,49 @@ impl Archive {
     }
 
     /// Adds the directories above `path`, and returns its name in the archive.
-    fn add_parents(&mut self, path: &[u8]) -> Vec<u8> {
+    fn add_parents(&mut self, path: &[u8]) -> Result<Vec<u8>, ItemFailure> {
         if self.directories.len() > DIRECTORIES_MAX {
             self.directories.clear();
         }
+
         let path = [&DIRECTORY.as_bytes()[1..], b"/", path].concat();
         for slash in (0..path.len()).filter(|at| path[*at] == b'/') {
             if self.directories.insert(path[..slash].to_vec()) {
-                self.buffer.extend(tar::header(&path[..=slash], tar::DIRECTORY, 0o777, 0, self.modified));
+                self.add_header(&mut self.header(EntryType::Directory), &path[..=slash])?;
             }
         }
-        path
+        Ok(path)
     }
 
-    fn add_directory(&mut self, path: &[u8]) {
-        self.add_parents(&[path, b"/"].concat());
+    fn header(&self, kind: EntryType) -> Header {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_mode(0o777);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_size(0);
+        header.set_mtime(self.modified);
+        header
     }
 
-    fn add_link(&mut self, path: &[u8], target: &[u8]) {
-        let path = self.add_parents(path);
-        self.buffer.extend(tar::link(&path, target, self.modified));
+    /// Adds an entry without its content, which the builder could read only by blocking.
+    fn add_header(&mut self, header: &mut Header, path: &[u8]) -> Result<(), ItemFailure> {
+        self.builder.append_data(header, as_path(path), io::empty()).map_err(disk_failure)
+    }
+
+    fn add_directory(&mut self, path: &[u8]) -> Result<(), ItemFailure> {
+        self.add_parents(&[path, b"/"].concat()).map(drop)
+    }
+
+    fn add_link(&mut self, path: &[u8], target: &[u8]) -> Result<(), ItemFailure> {
+        let path = self.add_parents(path)?;
+        let mut header = self.header(EntryType::Symlink);
+
+        // `append_link` would normalize a target that fits into the header.
+        if header.set_link_name_literal(target).is_ok() {
+            return self.add_header(&mut header, &path);
+        }
+        self.builder.append_link(&mut header, as_path(&path), as_path(target)).map_err(disk_failure)
     }
 
     async fn add_file(
@@ -174,35 +202,37 @@ impl Archive {
         spool: &Spool,
         mut range: Range<u64>,
     ) -> Result<(), ItemFailure> {
-        let (path, len) = (self.add_parents(path), range.end - range.start);
-        let mode = if is_executable { 0o777 } else { 0o666 };
-        self.buffer.extend(tar::header(
-            &path,
-            tar::FILE,
-            mode,
-            len,
-            self.modified.saturating_sub(age.into()),
-        ));
+        let path = self.add_parents(path)?;
+        let len = range.end - range.start;
+        let mut header = self.header(EntryType::Regular);
+        header.set_mode(if is_executable { 0o777 } else { 0o666 });
+        header.set_size(len);
+        header.set_mtime(self.modified.saturating_sub(age.into()));
+        self.add_header(&mut header, &path)?;
+
         while let Some(piece) = spool.read(&mut range).await? {
-            self.buffer.extend_from_slice(&piece);
+            self.builder.get_mut().extend_from_slice(&piece);
             self.send(CHUNK_BYTES).await?;
         }
-        self.buffer.extend_from_slice(tar::padding(len));
+        self.builder.get_mut().extend(std::iter::repeat_n(0, padding(len)));
         Ok(())
     }
 
     /// Sends the buffer if it has at least `bytes_min` bytes.
     async fn send(&mut self, bytes_min: usize) -> Result<(), ItemFailure> {
-        if let Some(sender) = self.sender.as_ref().filter(|_| self.buffer.len() >= bytes_min) {
+        let buffer = self.builder.get_mut();
+        if let Some(sender) = &self.sender
+            && buffer.len() >= bytes_min
+        {
             // If the request has ended, it has the better error.
-            let sending = sender.send(std::mem::take(&mut self.buffer).into());
+            let sending = sender.send(std::mem::take(buffer).into());
             let _ = timeout(STALL_TIMEOUT, sending).await.map_err(|_| stalled())?;
         }
         Ok(())
     }
 
     async fn finish(mut self) -> Result<(), ItemFailure> {
-        self.buffer.extend_from_slice(tar::END);
+        self.builder.finish().map_err(disk_failure)?;
         self.send(0).await
     }
 }

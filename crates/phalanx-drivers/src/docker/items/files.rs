@@ -9,9 +9,10 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{ChunkStore, ItemFailure};
+use tar::EntryType;
 
 use super::archive::DIRECTORY;
-use super::tar;
+use super::archive_reader::Reader;
 use crate::docker::daemon::{is_not_found, to_docker_error};
 use crate::items::directory::as_path;
 use crate::items::{
@@ -31,7 +32,7 @@ pub(super) async fn leftover(
 ) -> Result<Option<String>, ItemFailure> {
     let options = DownloadFromContainerOptionsBuilder::new().path(DIRECTORY).build();
     let source = api.download_from_container(container, Some(options));
-    let mut reader = tar::Reader::new(source.map_err(|error| disk_failure(to_docker_error(error))).boxed());
+    let mut reader = Reader::new(source.map_err(|error| disk_failure(to_docker_error(error))).boxed());
     let uploads = template.known_uploads();
     let staged: SortedSet<&[u8]> = uploads
         .iter()
@@ -48,7 +49,7 @@ pub(super) async fn leftover(
             || (entry.modified <= modified && staged.contains(path));
         if shared.cover(as_path(path)) {
             shared_bytes += entry.len.max(4 << 10);
-        } else if entry.kind == tar::FILE && !is_staged && !is_incidental(path) {
+        } else if entry.kind == EntryType::Regular && !is_staged && !is_incidental(path) {
             return Ok(Some(String::from_utf8_lossy(path).into_owned()));
         }
     }
@@ -75,20 +76,21 @@ pub(super) async fn collect(
             stream::iter(first).chain(rest).map_err(|error| disk_failure(to_docker_error(error)))
         }
     };
-    let (mut reader, mut files) = (tar::Reader::new(source.boxed()), Outputs::new(bytes_max));
+    let mut reader = Reader::new(source.boxed());
+    let mut files = Outputs::new(bytes_max);
     let (mut spool, mut ranges) = (Spool::default(), SortedMap::<Vec<u8>, Range<u64>>::new());
     let mut links = OutputLinks::default();
 
     while let Some(entry) = reader.next().await? {
         let below = entry.path.strip_prefix(b"out/");
         let range = match (entry.kind, below) {
-            (tar::FILE, _) => Some(spool.len()..spool.len().saturating_add(entry.len)),
-            (tar::HARD_LINK, _) => ranges.get(&entry.link).cloned(),
-            (tar::DIRECTORY, _) => {
+            (EntryType::Regular, _) => Some(spool.len()..spool.len().saturating_add(entry.len)),
+            (EntryType::Link, _) => ranges.get(&entry.link).cloned(),
+            (EntryType::Directory, _) => {
                 links.add_directory(as_path(below.unwrap_or_default()))?;
                 continue;
             }
-            (tar::SYMBOLIC_LINK, Some(path)) => {
+            (EntryType::Symlink, Some(path)) => {
                 links.add_link(as_path(path), as_path(&entry.link).to_owned())?;
                 continue;
             }

@@ -1,8 +1,8 @@
 //! Runs each batch item in its own container.
 
 pub(super) mod archive;
+mod archive_reader;
 mod files;
-mod tar;
 mod wrapper;
 
 use std::future::pending;

@@ -3,8 +3,6 @@
 //! The archive omits everything that could be secret: environments, configurations, and the input and output
 //! of tasks.
 
-mod tar;
-
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -23,7 +21,6 @@ use crate::exit::Failure;
 use crate::local_path::LocalPath;
 use crate::output::{json_text, print};
 use crate::target::Target;
-use tar::Archive;
 
 /// Size limit of the archive, chosen to fit an issue tracker's attachment limit.
 const BYTES_MAX: usize = 32 << 20;
@@ -86,29 +83,29 @@ impl Arguments {
 }
 
 async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> {
-    let mut archive = Archive::new(SystemWallClock.unix_ms() / 1_000);
-    let mut add = |name: &str, value: &Value| archive.add(name, &(json_text(value) + "\n"));
-    add("findings.json", &json!(FindingView::all(facts)));
+    let mut archive = tar::Builder::new(Vec::new());
+    let mut add = |name: &str, value: &Value| append(&mut archive, name, &(json_text(value) + "\n"));
+    add("findings.json", &json!(FindingView::all(facts)))?;
     if let Some(status) = &facts.status {
-        add("status.json", &json!(StatusView::new(status, &facts.notices)));
+        add("status.json", &json!(StatusView::new(status, &facts.notices)))?;
         if let Part::Control(_) = status.part {
             let nodes = client.nodes().await?;
-            add(
-                "nodes.json",
-                &nodes.nodes.iter().map(node).chain(facts.missing.iter().map(missing)).collect(),
-            );
+            let nodes = nodes.nodes.iter().map(node).chain(facts.missing.iter().map(missing));
+            add("nodes.json", &nodes.collect())?;
         }
     }
     let jobs = facts.jobs.iter().map(|facts| json!(JobSummary::new(&facts.job, facts.waits.clone())));
-    add("jobs.json", &jobs.collect());
+    add("jobs.json", &jobs.collect())?;
+
     let events = newest(client, EVENTS_MAX).await?;
     let events: Vec<String> = events.into_iter().map(|event| redact(event).to_string() + "\n").collect();
-    archive.add("events.jsonl", &events.concat());
+    append(&mut archive, "events.jsonl", &events.concat())?;
+
     let mut omitted = 0;
     for (node, families) in &facts.metrics {
         let text = MetricsFormat::Prometheus.write(families);
-        if archive.len() + text.len() < BYTES_MAX {
-            archive.add(&format!("metrics/{}.txt", &node.as_str()[..node.as_str().len().min(80)]), &text);
+        if archive.get_ref().len() + text.len() < BYTES_MAX {
+            append(&mut archive, &format!("metrics/{:.80}.txt", node.as_str()), &text)?;
         } else {
             omitted += 1;
         }
@@ -119,7 +116,17 @@ async fn bundle(client: &mut Client, facts: &Facts) -> Result<Vec<u8>, Failure> 
             crate::output::plural(omitted, "node")
         );
     }
-    Ok(archive.finish())
+    Ok(archive.into_inner()?)
+}
+
+fn append(archive: &mut tar::Builder<Vec<u8>>, name: &str, text: &str) -> std::io::Result<()> {
+    let mut header = tar::Header::new_ustar();
+    header.set_mode(0o600);
+    header.set_uid(0);
+    header.set_gid(0);
+    header.set_size(text.len() as u64);
+    header.set_mtime(SystemWallClock.unix_ms() / 1_000);
+    archive.append_data(&mut header, name, text.as_bytes())
 }
 
 fn node(node: &Node) -> Value {
