@@ -20,6 +20,8 @@ mod labels;
 mod lane;
 mod mutant;
 mod owner;
+#[doc(hidden)]
+pub mod release;
 mod resources;
 mod roster;
 mod saved_text;

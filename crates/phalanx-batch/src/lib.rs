@@ -9,6 +9,8 @@ mod client;
 mod compat;
 mod engine;
 mod error;
+mod feature;
+mod feature_gate;
 mod files;
 mod flow;
 mod model;
@@ -49,6 +51,7 @@ pub mod internal {
     pub use crate::catalog::ItemLoss;
     pub use crate::engine::{Allocation, RunnerHandle, RunnerLoad};
     pub use crate::engine::{FutureWorkers, Supply};
+    pub use crate::feature::Feature;
     pub use crate::files::is_storage_worker;
     pub use crate::files::{send_input, with_direct_transfers};
     pub use crate::flow::{ReadsTick, TICK_VARIABLE, Temporary};

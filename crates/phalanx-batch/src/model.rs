@@ -91,6 +91,12 @@ impl Spec {
             fields: Fields::default(),
         }
     }
+
+    /// Returns whether the items are programs or containers, whose values are text.
+    #[must_use]
+    pub fn runs_commands(&self) -> bool {
+        matches!(&*self.class.name, "process" | "docker")
+    }
 }
 
 /// The position of a batch in its pipeline.

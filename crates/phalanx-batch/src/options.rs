@@ -4,9 +4,11 @@ use bytes::Bytes;
 use phalanx_base::NodeId;
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
+use phalanx_base::release::Release;
 use phalanx_jobs::items::{ItemWarning, Uploads};
 use serde::{Deserialize, Serialize};
 
+use crate::feature::Feature;
 use crate::flow::{Layout, ReadsTick, Temporary};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 use crate::reuse::{CacheSalt, CachedCount, DryRun};
@@ -123,6 +125,29 @@ impl Extensible for Spec {
 }
 
 impl Spec {
+    /// Returns the features that a node needs to schedule or run the batch.
+    pub(crate) fn features(&self) -> impl Iterator<Item = Feature> + use<> {
+        let features = [
+            (self.revision() > 0, Feature::AMENDMENTS),
+            (self.has::<RetryPolicy>(), Feature::new("--retry-delay and --max-memory", Release::V0_1_14)),
+            (self.is_cached(), Feature::new("--cache", Release::V0_1_14)),
+            (self.has::<KillWhenLost>(), Feature::new("--kill-when-lost", Release::V0_1_14)),
+            (self.has::<Requirements>(), Feature::new("--requirements", Release::V0_1_14)),
+            (self.has::<TreesOnly>(), Feature::TREES),
+        ];
+        features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
+    }
+
+    /// Returns a feature that the batch needs, and that a worker of `release` lacks.
+    pub(crate) fn missing_feature(&self, release: Release) -> Option<Feature> {
+        if release >= Release::CURRENT {
+            return None;
+        }
+
+        let fields = self.fields.has_critical().then_some(Feature::CRITICAL_FIELDS);
+        self.features().chain(fields).find(|feature| !feature.is_in(release))
+    }
+
     /// Returns whether the setting `E` is present.
     #[must_use]
     pub fn has<E: Extension>(&self) -> bool {

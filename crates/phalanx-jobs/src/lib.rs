@@ -145,9 +145,10 @@ pub mod internal {
     pub use crate::admission::Admission;
     pub use crate::attempt_lease::{FencingToken, LEASE_SLACK, LEASED_START_WINDOW, WorkerTime};
     pub use crate::compat::refusals::NO_FREE_PORT;
+    pub use crate::compat::release::infer_release;
     pub use crate::context::Lease;
     #[cfg(feature = "tokio")]
-    pub use crate::driver::{Refreshed, TaskOrigin, WorkerFeed};
+    pub use crate::driver::{ListedNode, NodeList, Refreshed, TaskOrigin, WorkerFeed};
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
     pub use crate::secrets::{SECRET_BYTES_MAX, SecretRef, SecretValues, check_secret_name};

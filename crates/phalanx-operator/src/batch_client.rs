@@ -19,9 +19,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::batch_service::{IDLE_TIMEOUT, OPEN};
-use crate::batch_wire::{GREETING, Peer, decode_response};
 use crate::calls::CurrentRuntime;
 use crate::client::Target;
+use crate::compat::batch_wire::{GREETING, Peer, decode_response};
 use crate::message::{Envelope, ReplyV2, RequestV2};
 use crate::{AskError, Client, ConnectError, Denied, FailureKind, Part};
 

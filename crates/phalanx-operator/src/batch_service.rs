@@ -14,9 +14,9 @@ use phalanx_batch::internal::{
 use tokio::time::timeout;
 
 use crate::audit::AuditResult;
-use crate::batch_wire::{GREETING, Peer, VERSION};
 use crate::caller::Caller;
 use crate::channel::Channel;
+use crate::compat::batch_wire::{GREETING, Peer, VERSION};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::ReplyV2;
 use crate::permissions::{READ, Requirement};

@@ -11,8 +11,8 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::batch_service::{IDLE_TIMEOUT, OPEN};
-use crate::batch_wire::Peer;
 use crate::channel::Channel;
+use crate::compat::batch_wire::Peer;
 use crate::error::{ApiError, Code};
 use crate::message::{Envelope, ReplyV2, RequestV2};
 use crate::page::{Page, next_page, pages};
@@ -23,7 +23,7 @@ use crate::topics::{TopicReply, TopicRequest};
 use crate::{FailureKind, Nodes, Operated, Reply, Request, ToldMessage};
 
 /// The first wire version that has operations and batches.
-const OPERATIONS_SINCE: u16 = 8;
+pub(crate) const OPERATIONS_SINCE: u16 = 8;
 
 /// The layer of typed operations, which builds on this module.
 pub(crate) trait Operations: Send + Sync {

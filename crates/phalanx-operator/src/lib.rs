@@ -7,7 +7,6 @@ mod audit;
 mod authenticated_user;
 mod batch_client;
 mod batch_service;
-mod batch_wire;
 mod caller;
 mod calls;
 mod certificates;

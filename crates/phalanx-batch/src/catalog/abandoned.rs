@@ -12,6 +12,7 @@ use tokio::time::sleep;
 use super::layout::{Abandoned, Settings};
 use super::{Catalog, Group, Phase};
 use crate::error::BatchError;
+use crate::feature::Feature;
 
 /// The minimum interval between searches for submissions to delete because of a full disk.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -47,7 +48,7 @@ impl Catalog {
     /// Returns whether a later submission could link to the files of this one.
     pub(super) fn is_resumable(&self, group: &Group) -> bool {
         let spec = &group.first().header.spec;
-        spec.data_set.is_none() && spec.lease.is_none() && self.0.files.is_upgraded()
+        spec.data_set.is_none() && spec.lease.is_none() && self.0.features.is_committed(Feature::CHUNKS_2)
     }
 
     pub(super) fn abandonment(&self, transaction: Transaction, group: &Group) -> Transaction {

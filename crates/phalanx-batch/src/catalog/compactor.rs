@@ -18,6 +18,7 @@ use super::queues::TICKS;
 use super::sweep::Sweeper;
 use super::{Catalog, Entry, Group};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -119,7 +120,7 @@ impl Compactor {
         id: BatchId,
         now: impl Fn() -> Instant,
     ) -> Result<(), BatchError> {
-        if !catalog.0.files.is_upgraded() || catalog.is_disputed() {
+        if !catalog.0.features.is_committed(Feature::COMPACTION) || catalog.is_disputed() {
             return Ok(());
         }
         let group = catalog.group(id)?;

@@ -67,11 +67,6 @@ impl Catalog {
         Ok(self.0.cache.update().await?)
     }
 
-    /// Makes a write without any effect, because a new cluster creates its state at the first write.
-    pub(crate) async fn create_state(&self) -> Result<(), BatchError> {
-        Ok(self.0.state.commit(Transaction::new().delete(name_key(""))).await.map(drop)?)
-    }
-
     /// Returns the owner's incomplete submissions that a new batch or pipeline replaces. `id` is its own ID, if it has one.
     pub(crate) fn check_name(
         &self,

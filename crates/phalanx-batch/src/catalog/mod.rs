@@ -48,6 +48,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature_gate::FeatureGate;
 use crate::files::Files;
 use crate::model::{BatchState, ItemResult, Spec, Totals};
 use crate::options::FinalCheck;
@@ -230,6 +231,7 @@ struct Inner {
     state: Consensus,
     records: Records,
     files: Files,
+    features: FeatureGate,
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
     cache: Cache,
@@ -248,6 +250,7 @@ impl Catalog {
             state: cx.control.state.clone(),
             records: cx.control.records.clone(),
             files,
+            features: FeatureGate::new(cx),
             clock: cx.node.environment.wall_clock.clone(),
             entropy: cx.node.environment.entropy.clone(),
             cache: Cache::start(cx),

@@ -13,6 +13,7 @@ use super::layout::{
 use super::{Catalog, Commit, Header, Progress};
 use crate::backend::Filter;
 use crate::error::BatchError;
+use crate::feature::Feature;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
 use crate::options::FinalCheck;
 use crate::pipeline::step_id;
@@ -118,7 +119,9 @@ impl Catalog {
         };
         let mut progress = Progress { pages, updated_ms, ..commit.progress.clone() };
         // A node of 0.1.13 would consider the batch finished, and never run the check that the others wait for.
-        if progress.totals.final_check() == Some(FinalCheck::Pending) && !self.0.files.is_upgraded() {
+        if progress.totals.final_check() == Some(FinalCheck::Pending)
+            && !self.0.features.is_committed(Feature::FINAL_CHECKS)
+        {
             progress.totals.set_final_check(FinalCheck::Passed);
         }
         let recorded = encode(&Recorded { progress, bytes, checkpoint_bytes });

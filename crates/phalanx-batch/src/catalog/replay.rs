@@ -10,6 +10,7 @@ use super::layout::{CHECKPOINT, child_key, damaged, decode};
 use super::{Catalog, Entry, Stored};
 use crate::engine::Checkpoint;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
 use crate::model::ItemResult;
 
 impl Catalog {
@@ -38,7 +39,7 @@ impl Catalog {
             (checkpoint.tally, page) =
                 (self.expired_checkpoint(id, &stored).await?.tally, stored.archive.expired.pages);
         }
-        checkpoint.is_compact = self.0.files.is_upgraded();
+        checkpoint.is_compact = self.0.features.is_committed(Feature::COMPACTION);
         self.replay(id, entry, checkpoint, page..entry.progress.pages).await
     }
 

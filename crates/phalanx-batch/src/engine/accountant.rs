@@ -13,15 +13,17 @@ use phalanx_base::{NodeId, fields};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::ControlService;
+use phalanx_jobs::internal::ListedNode;
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
 use serde::de::DeserializeOwned;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::meter::{Books, Charges, Reading};
-use super::protocol::{Call, call, encode, has_runner, reads_fields};
+use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
 use crate::model::BatchState;
 use crate::quota_model::{Amount, Quota, USERS_MAX, UsageReport, UserUsage};
 use crate::quota_monitor::QuotaMonitor;
@@ -146,7 +148,8 @@ impl Accountant {
 
     /// Returns `None` if another node has written the books meanwhile.
     async fn try_collect(&self) -> Result<Option<Survey>, BatchError> {
-        let (listed, month) = (self.service.nodes().await, self.month());
+        let listed = self.service.node_list().await;
+        let month = self.month();
         self.catalog.check_supported().await?;
         let (mut books, revision) = self.read::<Books>("").await?;
         let (mut charges, _) = self.read::<Charges>(&month).await?;
@@ -155,13 +158,16 @@ impl Accountant {
         let mut survey =
             Survey { workers, reserved: self.monitor.held_by_jobs(), missing, ..Survey::default() };
         books.advance(now_ms, self.monitor.jobs(), &mut charges);
-        for node in listed.nodes {
-            if reads_fields(&node.classes) {
+        for ListedNode { summary: node, release } in listed.nodes {
+            if !has_runner(&node.classes) {
+                continue;
+            }
+            if Feature::USAGE.is_in(release) {
                 let request = encode(&Call::Usage(books.receipt(&node.node)));
                 calls.push(async move {
                     (call::<Reading>(&self.service, node.node.clone(), request, CALL_TIMEOUT).await, node)
                 });
-            } else if has_runner(&node.classes) {
+            } else {
                 survey.missing.insert(node.node);
             }
         }

@@ -4,18 +4,17 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx_base::{NodeId, NodeStatus, Resources};
-use phalanx_jobs::wire::ClassId;
-use phalanx_jobs::{ControlService, NodeSummary, WorkerInfo};
+use phalanx_jobs::internal::ListedNode;
+use phalanx_jobs::{ControlService, WorkerInfo};
 use phalanx_membership::ClusterView;
 use tokio::time::{Instant, timeout_at};
 
-use super::protocol::{Call, call, can_decode, encode, has_runner, reads_fields, shortened};
+use super::compat::old_worker_warnings;
+use super::protocol::{Call, call, encode, has_runner, shortened};
 use super::scheduler::selector;
 use super::supply::Supply;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
-use crate::options::TreesOnly;
-use crate::revision::RetryPolicy;
 
 /// The time in which the workers must respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -23,30 +22,13 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of workers that are asked at once. The first that accepts the batch ends the check.
 const CONCURRENCY: usize = 16;
 
-/// The features for which a batch needs trees.
-const TREES: &str = "--share, linked programs and uploads of thousands of files";
-
-/// Names a feature of a batch that nodes of 0.1.13 lack.
-fn new_feature(spec: &Spec) -> Option<&'static str> {
-    let features = [
-        (spec.revision() > 0, "changed settings"),
-        (spec.has::<RetryPolicy>(), "--retry-delay and --max-memory"),
-        (spec.is_cached(), "--cache"),
-        (spec.has::<crate::options::KillWhenLost>(), "--kill-when-lost"),
-        (spec.has::<crate::options::Requirements>(), "--requirements"),
-        (spec.has::<TreesOnly>(), TREES),
-    ];
-    features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
-}
-
 pub(super) async fn check(
     service: &ControlService,
     view: &ClusterView,
     supply: &Supply,
     spec: &Spec,
 ) -> Result<Vec<String>, BatchError> {
-    let mut listed = service.nodes().await;
-    check_controls(spec, &listed.nodes, view)?;
+    let mut listed = service.node_list().await;
     let future = supply.get();
     let misfit = future.as_ref().and_then(|future| future.misfit(spec));
     let is_provisioned = |node: &NodeId| future.as_ref().is_some_and(|it| it.includes(node));
@@ -93,35 +75,36 @@ enum Search {
 
 async fn find_worker(
     service: &ControlService,
-    nodes: &[NodeSummary],
+    nodes: &[ListedNode],
     spec: &Spec,
 ) -> Result<Search, BatchError> {
     let invalid =
         |error| BatchError::new(BatchErrorKind::Invalid, format!("the selector is invalid: {error}"));
     let selector = selector(spec).map_err(invalid)?;
-    let has_class = |node: &&NodeSummary| node.classes.contains(&spec.class);
+    let has_class = |node: &&ListedNode| node.classes.contains(&spec.class);
     let matches =
-        |node: &&NodeSummary| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
+        |node: &&ListedNode| selector.as_ref().is_none_or(|selector| selector.matches(&node.labels));
     let with_class: Vec<_> = nodes.iter().filter(has_class).collect();
     let matching: Vec<_> = with_class.iter().copied().filter(matches).collect();
-    let is_current = |node: &&NodeSummary| has_runner(&node.classes) && can_decode(&node.classes, spec);
+    let is_current =
+        |node: &&ListedNode| has_runner(&node.classes) && spec.missing_feature(node.release).is_none();
     let current: Vec<_> = matching.iter().copied().filter(is_current).collect();
     let total =
-        |node: &NodeSummary| Resources::from_class_names(node.classes.iter().map(|class| &*class.name));
+        |node: &ListedNode| Resources::from_class_names(node.classes.iter().map(|class| &*class.name));
     let fitting: Vec<_> = current
         .iter()
         .filter(|node| total(node).fits(&spec.needs) > 0)
         .map(|node| node.node.clone())
         .collect();
+    let mut large_enough = matching.iter().filter(|node| total(node).fits(&spec.needs) > 0);
     let name = &spec.class.name;
     let problem = if with_class.is_empty() {
         missing_class(spec, nodes)
     } else if matching.is_empty() {
         format!("no worker with the class {name} matches the selector {}", spec.selector)
     } else if fitting.is_empty()
-        && matching.iter().any(|node| !can_decode(&node.classes, spec) && total(node).fits(&spec.needs) > 0)
+        && let Some(feature) = large_enough.find_map(|node| spec.missing_feature(node.release))
     {
-        let feature = new_feature(spec).unwrap_or("an option of this batch");
         format!("the matching workers are too old for {feature}; upgrade them")
     } else if let (Some(node), true) = (current.first(), fitting.is_empty()) {
         format!(
@@ -134,7 +117,7 @@ async fn find_worker(
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
         let Err((refusal, has_silent)) = ask(service, fitting, spec).await else {
-            return Ok(Search::Found { warnings: caveats(spec, &matching) });
+            return Ok(Search::Found { warnings: old_worker_warnings(spec, &matching) });
         };
         let problem = refusal.unwrap_or_else(|| "no matching worker has responded".to_owned());
         return Ok(Search::Failed { problem, has_silent });
@@ -142,30 +125,8 @@ async fn find_worker(
     Ok(Search::Failed { problem, has_silent: false })
 }
 
-/// Refuses a new feature if a control node is too old, because it might have to schedule the batch.
-fn check_controls(spec: &Spec, nodes: &[NodeSummary], view: &ClusterView) -> Result<(), BatchError> {
-    let is_old = |node: &&NodeSummary| view.member(&node.node).is_some() && !reads_fields(&node.classes);
-    let Some((feature, old)) = new_feature(spec).zip(nodes.iter().find(is_old)) else {
-        return Ok(());
-    };
-    let message = format!("the control node {} is too old for {feature}; upgrade it", old.node);
-    Err(BatchError::new(BatchErrorKind::Unsupported, message))
-}
-
-/// Returns whether the cluster has workers for a class, and all of them and all control nodes are known to read trees.
-pub(super) async fn all_read_trees(service: &ControlService, view: &ClusterView, class: &ClassId) -> bool {
-    let listed = service.nodes().await;
-    let is_current = |node: &NodeSummary| {
-        reads_fields(&node.classes) || (!node.classes.contains(class) && view.member(&node.node).is_none())
-    };
-    listed.silent.is_empty()
-        && listed.nodes.iter().any(|node| node.classes.contains(class))
-        && listed.nodes.iter().all(is_current)
-        && service.workers().await.iter().all(|worker| worker.status != NodeStatus::NotConnected)
-}
-
 /// Explains why none of the `nodes` has the class of a batch.
-fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
+fn missing_class(spec: &Spec, nodes: &[ListedNode]) -> String {
     let name = &spec.class.name;
     match nodes.iter().flat_map(|node| &node.classes).find(|class| class.name == *name) {
         Some(other) => format!(
@@ -178,36 +139,6 @@ fn missing_class(spec: &Spec, nodes: &[NodeSummary]) -> String {
         ),
         None => format!("no worker has the class {name}; register it on a worker, or enable its driver"),
     }
-}
-
-/// Returns a warning if some of the `workers` would run a command without checking its result.
-fn caveats(spec: &Spec, workers: &[&NodeSummary]) -> Vec<String> {
-    let is_command = matches!(&*spec.class.name, "process" | "docker");
-    let mut old = workers.iter().filter(|worker| {
-        (is_command || spec.fields.has_critical())
-            && has_runner(&worker.classes)
-            && !reads_fields(&worker.classes)
-    });
-    let Some(first) = old.next() else { return Vec::new() };
-    if spec.fields.has_critical() {
-        let text = |feature| {
-            format!(
-                "workers that are too old for {feature} get no items, such as {}; upgrade them",
-                first.node
-            )
-        };
-        return Vec::from_iter(new_feature(spec).map(text));
-    }
-    let has_links = spec.uploads().is_some_and(|uploads| uploads.links > 0);
-    let links = if has_links { ", or to create the symbolic links of uploads" } else { "" };
-    let names =
-        if spec.input_root().is_some() { ", or to name {out} after a file that is not copied" } else { "" };
-    vec![format!(
-        "workers that are too old to notice truncated or missing results{names}{links}: {}, such as {}; upgrade \
-         them, or avoid them with --strict",
-        old.count() + 1,
-        first.node
-    )]
 }
 
 /// Succeeds if a worker accepts the batch. Otherwise returns the first refusal, and whether any worker was
@@ -240,6 +171,8 @@ async fn ask(
 
 #[cfg(test)]
 mod tests {
+    use phalanx_jobs::wire::ClassId;
+
     use super::*;
 
     #[test]

@@ -8,12 +8,10 @@ use futures_util::future::join_all;
 use phalanx_base::sorted::SharedSort;
 use phalanx_base::{NodeId, fields};
 use phalanx_jobs::items::BatchId;
-use phalanx_membership::Liveness;
 
 use super::protocol::{self, EXCHANGE_TIMEOUT, call, encode};
 use super::scheduler::{Placement, WorkerPlacement};
 use super::{ACTIVITY_TIMEOUT, Call, Schedulers};
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{LiveAttempt, RunId, RunningItem, RunningItems};
 
 /// How long a list of running items waits for a worker.
@@ -65,24 +63,5 @@ impl Schedulers {
     ) -> Option<[Bytes; 2]> {
         call(&self.service, worker, encode(&protocol::Call::Output(id, run, offsets)), EXCHANGE_TIMEOUT / 2)
             .await?
-    }
-
-    /// Fails unless every live control node answers a call that 0.1.13 lacks.
-    pub(crate) async fn check_upgraded(&self, action: &str) -> Result<(), BatchError> {
-        let view = self.view.borrow().clone();
-        for member in &view.members {
-            let node = &member.boot.node;
-            if member.liveness == Liveness::Alive
-                && self
-                    .ask_node(node.clone(), BatchId(0), Call::Placement(0..0), EXCHANGE_TIMEOUT)
-                    .await
-                    .is_none()
-            {
-                let message =
-                    format!("control node {node} is too old to {action}, or does not respond; upgrade it");
-                return Err(BatchError::new(BatchErrorKind::Unsupported, message));
-            }
-        }
-        Ok(())
     }
 }

@@ -9,6 +9,7 @@ mod attempts;
 mod bitmap;
 mod check;
 mod collector;
+mod compat;
 mod inspection;
 mod meter;
 mod protocol;
@@ -123,10 +124,11 @@ impl Schedulers {
         }
     }
 
-    /// Returns whether no node needs the list of uploads in a batch's command.
+    /// Returns whether no worker needs the list of uploads in a batch's command.
     pub(crate) async fn all_read_trees(&self, spec: &Spec) -> bool {
-        let (service, view, class) = (self.service.clone(), self.view.borrow().clone(), spec.class.clone());
-        self.on_node(async move { check::all_read_trees(&service, &view, &class).await }).await == Some(true)
+        let service = self.service.clone();
+        let class = spec.class.clone();
+        self.on_node(async move { compat::all_read_trees(&service, &class).await }).await == Some(true)
     }
 
     /// Runs `work` on the node's runtime. Returns `None` if the node stops.

@@ -33,11 +33,6 @@ builtin_class! {
     pub(super) RunnerClass = "phalanx.batch-runner"
 }
 
-builtin_class! {
-    /// A second name of [`RunnerClass`], by which a runner advertises that it can decode critical fields.
-    pub(super) FieldsRunnerClass = "phalanx.batch-runner-fields"
-}
-
 /// How long a runner keeps an exchange open while nothing changes.
 pub(super) const HOLD: Duration = Duration::from_secs(3);
 
@@ -504,17 +499,6 @@ pub(super) async fn call<T: DeserializeOwned>(
 /// Returns whether a node has a runner. Those of version 0.1.12 and earlier do not.
 pub(super) fn has_runner(classes: &[ClassId]) -> bool {
     classes.iter().any(|class| class.name == RunnerClass::NAME)
-}
-
-/// Returns whether a node's runner can decode `spec`. A critical field makes a runner of 0.1.13 refuse the whole
-/// exchange, including the orders of other batches.
-pub(super) fn can_decode(classes: &[ClassId], spec: &Spec) -> bool {
-    !spec.fields.has_critical() || reads_fields(classes)
-}
-
-/// Returns whether a node's runner is later than 0.1.13.
-pub(super) fn reads_fields(classes: &[ClassId]) -> bool {
-    classes.iter().any(|class| class.name == FieldsRunnerClass::NAME)
 }
 
 #[cfg(test)]

@@ -23,10 +23,11 @@ use tokio::time::{Instant, timeout};
 
 use super::attempts::{Attempt, Attempts, COLLECTION_TIMEOUT, Salvage};
 use super::protocol::{
-    Cached, Call, EarlierWork, FieldsRunnerClass, Report, RunnerClass, bounded, encode, fail_on_warning,
-    failure, shortened, worker_fault,
+    Cached, Call, EarlierWork, Report, RunnerClass, bounded, encode, fail_on_warning, failure, shortened,
+    worker_fault,
 };
 use super::runner::{Action, Allocation, Mode, Runner, Start};
+use crate::compat::FieldsRunnerClass;
 use crate::files::{Courier, Peers};
 use crate::model::Spec;
 use crate::options::{KillWhenLost, Strict, ThreadLimit};

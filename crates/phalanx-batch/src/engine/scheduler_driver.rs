@@ -504,8 +504,15 @@ async fn refresh(service: ControlService, mut workers: WorkerFeed) -> Done {
     let changed = workers.refresh(&service).await.changed;
     let change = |worker| {
         let node =
-            workers.get(&worker).filter(|node| node.status.runs_requests() && has_runner(&node.classes));
-        (worker, node.map(|node| Candidate { labels: node.labels, classes: node.classes }))
+            workers.node(&worker).filter(|node| node.status.runs_requests() && has_runner(&node.classes));
+        (
+            worker,
+            node.map(|node| Candidate {
+                labels: node.labels.clone(),
+                classes: node.classes.clone(),
+                release: node.release,
+            }),
+        )
     };
     let changes = changed.into_iter().map(change).collect();
     Done::Refreshed(workers, changes)

@@ -18,9 +18,10 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::protocol::{Call, call, encode, has_runner, reads_fields};
+use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::{Catalog, Entry};
 use crate::error::BatchErrorKind;
+use crate::feature::Feature;
 
 /// The minimum interval between sweeps.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -119,7 +120,7 @@ async fn sweep(
     includes_idle: bool,
     collect: Option<&mpsc::Sender<NodeId>>,
 ) -> Option<()> {
-    let node = service.hosted(worker).await.filter(|node| includes_idle || node.tasks > 0);
+    let node = service.hosted_node(worker).await.filter(|node| includes_idle || node.tasks > 0);
     let Some(node) = node.filter(|node| node.status.runs_requests() && has_runner(&node.classes)) else {
         return Some(());
     };
@@ -144,7 +145,9 @@ async fn sweep(
     if !ended.is_empty() {
         end(ended).await?;
     }
-    if let Some(collect) = collect.filter(|_| reads_fields(&node.classes)) {
+    if let Some(collect) = collect
+        && Feature::STOPPED_ATTEMPTS.is_in(node.release)
+    {
         collect.send(worker.clone()).await.ok()?;
     }
     is_current.then_some(())

@@ -17,6 +17,7 @@ use super::server::{PAGE_HASHES, Reply, Request};
 use super::transfer::{Transfer, TransferStore};
 use crate::catalog::Entry;
 use crate::error::BatchError;
+use crate::feature::Feature;
 use crate::reuse::{ResultCache, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents};
 use crate::storage_model::CacheUsage;
 
@@ -91,7 +92,10 @@ impl Files {
 
     async fn cache_holder(&self, scope: &ResultScope) -> Option<BatchId> {
         // A node of 0.1.13 would delete the holder as an orphan.
-        self.is_upgraded().then(|| self.cache_holders.current(&scope.owner))?.await
+        if !self.features.is_committed(Feature::CACHE_STORAGE) {
+            return None;
+        }
+        self.cache_holders.current(&scope.owner).await
     }
 
     /// Links the chunks of results to `holder`. Returns for each result whether all of them are durable there.

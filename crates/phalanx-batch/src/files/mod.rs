@@ -103,7 +103,10 @@ pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
 use crate::catalog::{Catalog, Entry};
 use crate::compat;
+use crate::compat::committed_release;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
+use crate::feature_gate::FeatureGate;
 use crate::model::WaitReason;
 use crate::reuse::ResultStore;
 use crate::storage_model::{StorageState, StoredFiles};
@@ -155,6 +158,7 @@ metric_definitions! {
 #[derive(Clone)]
 pub(crate) struct Files {
     pub(crate) input_requests: InputRequests,
+    features: FeatureGate,
     replicas: Arc<Replicas>,
     service: ControlService,
     data: Arc<dyn phalanx_data::Cluster>,
@@ -182,7 +186,8 @@ impl Files {
         cx.record_table(holds::TABLE);
         let (service, records) = (cx.control.service.clone(), cx.control.records.clone());
         let state = cx.control.state.clone();
-        let server = Server::start(&mut cx.node, None, Box::new(move || is_upgraded(&state)));
+        let may_upgrade = move || Feature::CHUNKS_2.is_in(committed_release(&state));
+        let server = Server::start(&mut cx.node, None, Box::new(may_upgrade));
         let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
         let network =
             Arc::new(ControlNodes { view, state, records: records.clone(), service: service.clone() });
@@ -192,6 +197,7 @@ impl Files {
         let files = Self {
             cache_holders: CacheHolders::start(cx, replicas.shortages.subscribe()),
             result_store: Arc::default(),
+            features: FeatureGate::new(cx),
             input_requests: InputRequests::default(),
             director: Director { replicas: replicas.clone(), records, survey, short },
             state: cx.control.state.clone(),
@@ -239,11 +245,6 @@ impl Files {
         cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
         cx.spawn(self.director.clone().run(context.clone()));
         cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));
-    }
-
-    /// Returns whether all control nodes are later than 0.1.13, and cannot be downgraded any more.
-    pub(crate) fn is_upgraded(&self) -> bool {
-        is_upgraded(&self.state)
     }
 
     /// Returns a watch that changes when a put finds little or no space.
@@ -592,10 +593,6 @@ pub(crate) fn link_sources(
 fn siblings(entries: &SortedMap<BatchId, Entry>, holder: BatchId) -> Vec<BatchId> {
     let own = entries.iter().find(|(id, entry)| entry.header.spec.group_id(**id) == holder);
     link_sources(entries, |entry| own.is_some_and(|(_, own)| own.header.owner == entry.header.owner))
-}
-
-fn is_upgraded(state: &Consensus) -> bool {
-    state.local_status().has_epochs
 }
 
 fn members(view: &ClusterView) -> Vec<Member> {

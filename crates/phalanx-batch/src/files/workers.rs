@@ -5,17 +5,15 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, join_all};
 use phalanx_base::NodeId;
 use phalanx_node::internal::{NodeContext, RecordError, Records, Service, StopPhase, Write};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
 use super::Files;
 use super::disk::Inventory;
 use super::placement::{Listed, Stage, TABLE, listed, writable};
 use super::server::{NoReply, Request, Server, send};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::error::BatchError;
+use crate::feature::Feature;
 use crate::storage_model::{StorageState, StorageWorker, WorkerChange};
-
-/// How long a new cluster state may take to confirm that no control node is old.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a connected worker takes to report that it has no store.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -114,26 +112,8 @@ impl Files {
         Ok(())
     }
 
-    /// Fails unless all control nodes are later than 0.1.13, which `features` need.
-    pub(super) async fn require_upgrade(&self, features: &str) -> Result<(), BatchError> {
-        // A new cluster has no state before its first write, and learns its nodes' versions only after that.
-        if self.state.group().is_none() {
-            let nothing = Write::new().if_revision(TABLE, features, None).delete(TABLE, features);
-            self.director.records.commit(nothing).await.map_err(BatchError::unavailable)?;
-        }
-        let deadline = Instant::now() + UPGRADE_TIMEOUT;
-        while !self.is_upgraded() && Instant::now() < deadline {
-            sleep(UPGRADE_TIMEOUT / 50).await;
-        }
-        if !self.is_upgraded() {
-            let message = format!("{features} need control nodes later than 0.1.13; upgrade all of them");
-            return Err(BatchError::new(BatchErrorKind::Unsupported, message));
-        }
-        Ok(())
-    }
-
     async fn check_candidate(&self, node: &NodeId) -> Result<(), BatchError> {
-        self.require_upgrade("storage workers").await?;
+        self.features.require(Feature::STORAGE_WORKERS).await?;
         let problem = match self.director.inventory(node).await {
             None => "it is not connected, or its configuration lacks `store-files`",
             Some(inventory) if inventory.bytes_max.is_none() => "it is a control node",

@@ -6,6 +6,7 @@ use super::session::Session;
 use super::validation::check_spec;
 use crate::backend::Response;
 use crate::error::BatchError;
+use crate::feature::Feature;
 use crate::revision::Amendment;
 
 impl Session {
@@ -19,7 +20,7 @@ impl Session {
             self.may_change(stored)?;
             self.may_submit(&stored.entry.header.spec)?;
         }
-        schedulers.check_upgraded("change a batch's settings").await?;
+        self.parts.features.require(Feature::AMENDMENTS).await?;
         let (owner, patch) = (&whole.first().header.owner, &amendment.patch);
         let quota = catalog.quota(owner);
         quota.check_settings(owner, patch.priority.unwrap_or(0), patch.timeout)?;
@@ -29,8 +30,8 @@ impl Session {
         let mut warnings = Vec::new();
         for (_, stored) in group.members.iter().filter(|(member, _)| amendment.targets.contains(member)) {
             let Some(spec) = stored.patched_spec(&amendment.patch)? else { continue };
-            let takes_uploads = matches!(&*spec.class.name, "process" | "docker")
-                && spec.command().is_some_and(|command| command.directory.is_none());
+            let takes_uploads =
+                spec.runs_commands() && spec.command().is_some_and(|command| command.directory.is_none());
             if amendment.patch.uploads.is_some() && !takes_uploads {
                 return Err(BatchError::invalid("only a command without --cwd can get new uploads"));
             }
@@ -38,6 +39,9 @@ impl Session {
                 BatchError::new(it.kind(), format!("cannot change batch {}: {it}", spec.name))
             };
             check_spec(&spec).map_err(named)?;
+            for feature in spec.features() {
+                self.parts.features.require(feature).await?;
+            }
             if !patch.needs.is_empty() || amendment.retry.is_some() {
                 quota.check_needs(owner, "an item", &spec.needs).map_err(named)?;
             }

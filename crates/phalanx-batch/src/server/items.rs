@@ -11,6 +11,7 @@ use super::session::Session;
 use crate::backend::{CANCELLED_MAX, Filter, Response};
 use crate::engine::{INPUT_WAIT, Ranges, single};
 use crate::error::BatchError;
+use crate::feature::Feature;
 use crate::model::{BatchState, ItemResult, RunId, RunningItems};
 
 /// How long a cancellation looks for the batch's scheduler, and the delay between two tries to reach one.
@@ -85,7 +86,7 @@ impl Session {
         let whole = catalog.group(stored.entry.header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
         self.check_retry(&whole)?;
-        self.parts.schedulers.check_upgraded("retry single items").await?;
+        self.parts.features.require(Feature::ITEM_RETRIES).await?;
         catalog.retry_items(id, round, indexes).await.map(|()| Response::Done)
     }
 

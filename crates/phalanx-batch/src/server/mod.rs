@@ -26,6 +26,7 @@ use crate::catalog::Catalog;
 use crate::client::Batches;
 use crate::engine::{Accountant, Schedulers, Supply, start_runner};
 use crate::error::BatchError;
+use crate::feature_gate::FeatureGate;
 use crate::files::{Courier, Files, Peers};
 use crate::model::{BatchState, Spec};
 use crate::quota_monitor::QuotaMonitor;
@@ -65,9 +66,20 @@ pub fn start_on_control(
     let schedulers = Schedulers::start(cx, catalog.clone(), files.clone(), vault, monitor.clone());
     let schedules = ScheduleService::start(cx, catalog.clone());
     let artifacts = Artifacts::start(cx, catalog.clone(), files.clone(), jobs);
+    let features = FeatureGate::new(cx);
     let service = BatchService(Arc::new(Inner {
         removals: Removals::new(cx, catalog.clone(), files.clone()),
-        parts: Parts { accountant, artifacts, catalog, certificates, files, monitor, schedulers, schedules },
+        parts: Parts {
+            accountant,
+            artifacts,
+            catalog,
+            certificates,
+            features,
+            files,
+            monitor,
+            schedulers,
+            schedules,
+        },
         owned: cx.owned(|name: &String| hashed_key(name)),
         entropy: cx.node.environment.entropy.clone(),
         spawn: cx.node.spawn.clone(),

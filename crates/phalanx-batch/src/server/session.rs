@@ -1,7 +1,6 @@
 //! Authorizes the requests of one principal, and serves those that change a batch or move chunks.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join;
@@ -16,6 +15,8 @@ use crate::backend::{Change, Principal, Request, Response, Start};
 use crate::catalog::{Catalog, Stored};
 use crate::engine::{Accountant, Schedulers};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
+use crate::feature_gate::FeatureGate;
 use crate::files::Files;
 use crate::model::{BatchState, Items, Spec, Step};
 use crate::quota_monitor::QuotaMonitor;
@@ -25,10 +26,6 @@ use crate::schedule_model::ScheduleRequest;
 /// The size above which a list of uploads enters the cluster state only if a node of 0.1.13 may need it.
 const UPLOAD_LIST_BYTES_MAX: usize = 4 << 10;
 
-/// The number and the interval of the checks for a completed upgrade.
-const UPGRADE_POLLS: u32 = 30;
-const UPGRADE_POLL_INTERVAL: Duration = Duration::from_millis(100);
-
 /// The components of a control node that serve requests.
 #[derive(Clone)]
 pub(super) struct Parts {
@@ -36,6 +33,7 @@ pub(super) struct Parts {
     pub(super) artifacts: Artifacts,
     pub(super) catalog: Catalog,
     pub(super) certificates: Certificates,
+    pub(super) features: FeatureGate,
     pub(super) files: Files,
     pub(super) monitor: QuotaMonitor,
     pub(super) schedulers: Schedulers,
@@ -214,29 +212,17 @@ impl Session {
         self.parts.catalog.check_supported().await
     }
 
-    /// Fails if a control node runs 0.1.13. A new cluster needs a moment to establish that none does.
-    pub(super) async fn require_upgrade(&self, feature: &str) -> Result<(), BatchError> {
-        if !self.parts.files.is_upgraded() {
-            self.parts.catalog.create_state().await?;
-        }
-        for _ in 0..UPGRADE_POLLS {
-            if self.parts.files.is_upgraded() {
-                return Ok(());
-            }
-            tokio::time::sleep(UPGRADE_POLL_INTERVAL).await;
-        }
-        let message =
-            format!("{feature} needs version 0.1.14 on every control node; finish the upgrade first");
-        Err(BatchError::new(BatchErrorKind::Unsupported, message))
-    }
-
     /// Checks that the cluster can run a new batch, and returns the warnings.
     async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
         let pipeline = spec.step.as_ref().map(|step| step.pipeline_id);
         self.parts.catalog.check_name(pipeline, spec.group_name(), self.principal.name())?;
         if spec.retention().is_some() {
-            self.require_upgrade("a retention").await?;
+            self.parts.features.require(Feature::RETENTION).await?;
         }
+        for feature in spec.features() {
+            self.parts.features.require(feature).await?;
+        }
+
         self.parts.catalog.check_count(self.principal.name(), spec.group_name())?;
         self.parts.monitor.check_storage(self.principal.name(), true).await?;
         let mut warnings = self.parts.files.check(spec.data_set.as_deref()).await?;
@@ -266,7 +252,8 @@ impl Session {
             .without_upload_list()
             .filter(|it| it.template.len() + UPLOAD_LIST_BYTES_MAX < spec.template.len());
         if short.is_some()
-            && !(self.parts.files.is_upgraded() && self.parts.schedulers.all_read_trees(spec).await)
+            && !(self.parts.features.is_committed(Feature::TREES)
+                && self.parts.schedulers.all_read_trees(spec).await)
         {
             short = None;
         }

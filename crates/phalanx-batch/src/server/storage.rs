@@ -11,6 +11,7 @@ use crate::artifact_model::HASHES_MAX;
 use crate::backend::Response;
 use crate::catalog::{Entry, Stored};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::feature::Feature;
 use crate::files::link_sources;
 use crate::model::{BatchState, Items};
 use crate::storage_model::{StorageRequest, StorageResponse, StoredFiles};
@@ -46,7 +47,11 @@ impl Session {
         };
         let sources = link_sources(&self.parts.catalog.entries().borrow(), is_source);
         let is_first = sources == [holder] && !stored.entry.header.is_open;
-        if is_first || sources.is_empty() || !is_eligible(&stored.entry) || !self.parts.files.is_upgraded() {
+        if is_first
+            || sources.is_empty()
+            || !is_eligible(&stored.entry)
+            || !self.parts.features.is_committed(Feature::CHUNKS_2)
+        {
             return Ok(Response::Done);
         }
         Ok(Response::Hashes(self.parts.files.link(holder, sources, hashes).await))

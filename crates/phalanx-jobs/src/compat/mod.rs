@@ -6,6 +6,7 @@ mod exit_text;
 pub(crate) mod pin_trailer;
 pub(crate) mod placeholder;
 pub(crate) mod refusals;
+pub(crate) mod release;
 
 pub use classes::{
     ClientQuestions, DataQuestions, MetricsQuestions, OperatorQuestions, PassportQuestions, ShareQuestions,

@@ -121,7 +121,8 @@ impl ControlService {
                 sender
             })
             .collect();
-        let local = LocalShards { shards: shards.into(), generation: boot.generation };
+        let local =
+            LocalShards { shards: shards.into(), generation: boot.generation, releases: Arc::default() };
         spawn.spawn(Box::pin(peers::Peers::new(local.clone(), inbox).run()));
         let (mass_sender, mass_failure) = watch::channel(false);
         spawn.spawn(Box::pin(mass::follow(losses_receiver, changes.downgrade(), mass_sender)));

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use phalanx_base::release::Release;
 use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Fence, Generation, Labels, NodeId, NodeStatus, Usage};
 use tokio::sync::oneshot;
@@ -9,9 +10,12 @@ use tokio::time::{Duration, timeout};
 
 use super::control::ControlService;
 use super::peers;
+use crate::compat::release::infer_release;
 use crate::control::MissedWorker;
 use crate::operations::TaskInfo;
-use crate::wire::{ChangeCursor, Changes, ClassId, HostedWorker, Hosting, List, ListReply, ListRequest};
+use crate::wire::{
+    ChangeCursor, Changes, ClassId, HostedWorker, Hosting, List, ListReply, ListRequest, WorkerDetails,
+};
 
 /// How long another control node may take to return one page.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,6 +56,43 @@ pub struct Nodes {
     pub silent: Vec<NodeId>,
 }
 
+/// A worker with its release, for which the released [`NodeSummary`] has no field.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListedNode {
+    /// The worker.
+    pub summary: NodeSummary,
+    /// The worker's release. This is a lower bound if the worker is disconnected, or if it or its owner is older than 0.1.15.
+    pub release: Release,
+}
+
+impl ListedNode {
+    fn new(hosted: HostedWorker, details: WorkerDetails, owner: NodeId) -> Self {
+        let HostedWorker { worker, generation, fence, status, tasks, labels, classes, usage } = hosted;
+        let release =
+            details.release.unwrap_or_else(|| infer_release(classes.iter().map(|class| &*class.name)));
+        let summary =
+            NodeSummary { node: worker, generation, owner, fence, status, tasks, labels, classes, usage };
+        Self { summary, release }
+    }
+}
+
+impl std::ops::Deref for ListedNode {
+    type Target = NodeSummary;
+
+    fn deref(&self) -> &NodeSummary {
+        &self.summary
+    }
+}
+
+/// Like [`Nodes`], with the release of each worker.
+#[derive(Debug, Default)]
+pub struct NodeList {
+    /// The workers that some control node hosts, sorted by name.
+    pub nodes: Vec<ListedNode>,
+    /// The control nodes that did not respond.
+    pub silent: Vec<NodeId>,
+}
+
 /// The tasks of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Tasks {
@@ -66,27 +107,49 @@ impl ControlService {
     /// a worker that moves meanwhile may be missing. If two nodes list the same worker, the entry with the
     /// higher generation wins, and the higher fencing token breaks a tie.
     pub async fn nodes(&self) -> Nodes {
+        let NodeList { nodes, silent } = self.node_list().await;
+        Nodes { nodes: nodes.into_iter().map(|node| node.summary).collect(), silent }
+    }
+
+    /// Sets the source of the releases that the hosted workers have announced. Only the first call has an effect.
+    #[doc(hidden)]
+    pub fn set_release_lookup(
+        &self,
+        lookup: impl Fn(&NodeId, Generation) -> Option<Release> + Send + Sync + 'static,
+    ) {
+        self.0.local.releases.get_or_init(|| Box::new(lookup));
+    }
+
+    /// Like [`nodes`](Self::nodes), with the release of each worker.
+    #[doc(hidden)]
+    pub async fn node_list(&self) -> NodeList {
         let requests = self.owners().controls().into_iter().map(|control| async move {
             let hosted = self.hosted_by(&control, None).await;
             (control, hosted)
         });
-        let (mut nodes, mut unreachable) = (Vec::new(), Vec::new());
+
+        let mut list = NodeList::default();
         for (control, hosted) in join_all(requests).await {
             match hosted {
-                Some((hosted, _)) => {
-                    nodes.extend(hosted.into_iter().map(|hosted| summary(hosted, control.clone())))
-                }
-                None => unreachable.push(control),
+                Some((hosted, _)) => list.nodes.extend(hosted),
+                None => list.silent.push(control),
             }
         }
-        keep_newest(&mut nodes);
-        Nodes { nodes, silent: unreachable }
+        keep_newest(&mut list.nodes);
+        list
     }
 
     /// Returns a worker's summary if this node hosts it.
     pub async fn hosted(&self, worker: &NodeId) -> Option<NodeSummary> {
+        Some(self.hosted_node(worker).await?.summary)
+    }
+
+    /// Like [`hosted`](Self::hosted), with the worker's release.
+    #[doc(hidden)]
+    pub async fn hosted_node(&self, worker: &NodeId) -> Option<ListedNode> {
         let hosted = self.0.local.hosted(worker).await?;
-        Some(summary(hosted, self.0.boot.node.clone()))
+        let details = self.0.local.details(&hosted);
+        Some(ListedNode::new(hosted, details, self.0.boot.node.clone()))
     }
 
     /// Returns the details of a worker that this node hosted and that disconnected without leaving
@@ -124,16 +187,22 @@ impl ControlService {
         &self,
         control: &NodeId,
         since: Option<ChangeCursor>,
-    ) -> Option<(Vec<HostedWorker>, Option<Changes>)> {
-        let ListReply(mut page, changes) = self.request_page(control, None, since).await?;
+    ) -> Option<(Vec<ListedNode>, Option<Changes>)> {
+        let mut reply = self.request_page(control, None, since).await?;
+        let changes = reply.changes.take();
         let mut all = Vec::new();
         loop {
-            let after = page.workers.last().filter(|_| page.more).map(|last| last.worker.clone());
-            all.extend(page.workers);
-            if after.is_none() {
+            let ListReply { page, details, .. } = reply;
+            let is_last = !page.more || page.workers.is_empty();
+            for (hosted, details) in page.workers.into_iter().zip(details) {
+                all.push(ListedNode::new(hosted, details, control.clone()));
+            }
+            if is_last {
                 return Some((all, changes));
             }
-            page = self.request_page(control, after, None).await?.0;
+
+            let after = all.last().map(|last| last.node.clone());
+            reply = self.request_page(control, after, None).await?;
         }
     }
 
@@ -157,7 +226,7 @@ impl ControlService {
 }
 
 /// Sorts the workers by name and keeps only the newest entry for each.
-fn keep_newest(nodes: &mut Vec<NodeSummary>) {
+fn keep_newest(nodes: &mut Vec<ListedNode>) {
     // Each control node's list is already sorted, so the stable sort merely merges them.
     nodes.shared_sort_by(|one, other| {
         let newest_first = || (other.generation, other.fence).cmp(&(one.generation, one.fence));
@@ -166,27 +235,25 @@ fn keep_newest(nodes: &mut Vec<NodeSummary>) {
     nodes.dedup_by(|later, kept| later.node == kept.node);
 }
 
-pub(super) fn summary(hosted: HostedWorker, owner: NodeId) -> NodeSummary {
-    let HostedWorker { worker, generation, fence, status, tasks, labels, classes, usage } = hosted;
-    NodeSummary { node: worker, generation, owner, fence, status, tasks, labels, classes, usage }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn duplicate_claims_resolve_to_newer_boot_then_higher_fence() {
-        let entry = |name: &str, generation, fence, owner: &str| NodeSummary {
-            node: NodeId::new(name).unwrap(),
-            generation: Generation::from_u64(generation),
-            owner: NodeId::new(owner).unwrap(),
-            fence: Fence(fence),
-            status: NodeStatus::Ready,
-            tasks: 0,
-            labels: Labels::default(),
-            classes: Vec::new(),
-            usage: Usage::default(),
+        let entry = |name: &str, generation, fence, owner: &str| ListedNode {
+            summary: NodeSummary {
+                node: NodeId::new(name).unwrap(),
+                generation: Generation::from_u64(generation),
+                owner: NodeId::new(owner).unwrap(),
+                fence: Fence(fence),
+                status: NodeStatus::Ready,
+                tasks: 0,
+                labels: Labels::default(),
+                classes: Vec::new(),
+                usage: Usage::default(),
+            },
+            release: Release::CURRENT,
         };
         let mut nodes = vec![
             entry("a", 1, 9, "x"),

@@ -55,7 +55,7 @@ pub use fetch::Fetch;
 pub use gateway::Gateway;
 pub use gateway_guard::{Ended, GatewayGuard, GatewayUse, TaskOrigin, TaskUse};
 pub use kept_tasks::KEPT_TIMEOUT;
-pub use listing::{NodeSummary, Nodes, Tasks};
+pub use listing::{ListedNode, NodeList, NodeSummary, Nodes, Tasks};
 pub use operation_error::OperationError;
 pub use peer_streams::{Accepted, GossipStream, MetadataStream, NewsStream, accept};
 pub use task_handle::TaskHandle;

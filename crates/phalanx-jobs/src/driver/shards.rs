@@ -1,8 +1,9 @@
 //! Access to this node's proxies, for local callers and other control nodes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::join_all;
+use phalanx_base::release::Release;
 use phalanx_base::{Generation, NodeId, TraceParent};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{mpsc, oneshot};
@@ -14,8 +15,11 @@ use crate::control::{MissedWorker, ProxyCall};
 use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
 use crate::wire::{
-    CallId, ChangeCursor, Changes, HostedWorker, Hosting, List, ListReply, ListRequest, Listed,
+    CallId, ChangeCursor, Changes, HostedWorker, Hosting, List, ListReply, ListRequest, Listed, WorkerDetails,
 };
+
+/// Returns the release that a run of a linked node has announced.
+pub(super) type ReleaseLookup = Box<dyn Fn(&NodeId, Generation) -> Option<Release> + Send + Sync>;
 
 /// The inboxes of the shards among which this node's worker proxies are divided.
 #[derive(Clone)]
@@ -23,6 +27,7 @@ pub(super) struct LocalShards {
     pub(super) shards: Arc<[mpsc::Sender<shard::Input>]>,
     /// The generation of this node. Log versions start again in each process, so a cursor must name its generation.
     pub(super) generation: Generation,
+    pub(super) releases: Arc<OnceLock<ReleaseLookup>>,
 }
 
 impl LocalShards {
@@ -124,12 +129,22 @@ impl LocalShards {
             let cursor = ChangeCursor { generation: Some(self.generation), versions };
             if let Some((workers, gone)) = pages::join_changes(shards) {
                 let changes = Changes { cursor, gone: Some(gone) };
-                return ListReply(Listed { question, workers, more: false }, Some(changes));
+                return self.list_reply(Listed { question, workers, more: false }, Some(changes));
             }
             changes = Some(Changes { cursor, gone: None });
         }
         let (workers, more) = self.page(after).await;
-        ListReply(Listed { question, workers, more }, changes)
+        self.list_reply(Listed { question, workers, more }, changes)
+    }
+
+    fn list_reply(&self, page: Listed, changes: Option<Changes>) -> ListReply {
+        ListReply { details: page.workers.iter().map(|worker| self.details(worker)).collect(), page, changes }
+    }
+
+    pub(super) fn details(&self, hosted: &HostedWorker) -> WorkerDetails {
+        WorkerDetails {
+            release: self.releases.get().and_then(|lookup| lookup(&hosted.worker, hosted.generation)),
+        }
     }
 
     /// Reads the change log of each shard. Returns `None` if a shard has stopped.

@@ -11,30 +11,30 @@ use phalanx_base::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 
 use super::control::ControlService;
-use super::listing::{NodeSummary, summary};
-use crate::wire::{ChangeCursor, Changes, HostedWorker};
+use super::listing::{ListedNode, NodeSummary};
+use crate::wire::{ChangeCursor, Changes};
 
 /// The workers of one control node.
 #[derive(Debug, Default)]
 struct Host {
     cursor: ChangeCursor,
-    workers: SortedMap<NodeId, HostedWorker>,
+    workers: SortedMap<NodeId, ListedNode>,
 }
 
 impl Host {
     /// Applies a reply, and adds the workers that it changes to `changed`.
-    fn apply(&mut self, listed: Vec<HostedWorker>, changes: Option<Changes>, changed: &mut BTreeSet<NodeId>) {
+    fn apply(&mut self, listed: Vec<ListedNode>, changes: Option<Changes>, changed: &mut BTreeSet<NodeId>) {
         let (cursor, gone) = changes.map(|Changes { cursor, gone }| (cursor, gone)).unwrap_or_default();
         self.cursor = cursor;
         let gone = gone.unwrap_or_else(|| {
-            let names: SortedSet<&NodeId> = listed.iter().map(|one| &one.worker).collect();
+            let names: SortedSet<&NodeId> = listed.iter().map(|one| &one.node).collect();
             self.workers.keys().filter(|name| !names.contains(name)).cloned().collect()
         });
         changed.extend(gone.into_iter().filter(|name| self.workers.remove(name).is_some()));
         for worker in listed {
-            if self.workers.get(&worker.worker) != Some(&worker) {
-                changed.insert(worker.worker.clone());
-                self.workers.insert(worker.worker.clone(), worker);
+            if self.workers.get(&worker.node) != Some(&worker) {
+                changed.insert(worker.node.clone());
+                self.workers.insert(worker.node.clone(), worker);
             }
         }
     }
@@ -82,8 +82,13 @@ impl WorkerFeed {
     /// fencing token.
     #[must_use]
     pub fn get(&self, worker: &NodeId) -> Option<NodeSummary> {
-        let claims = self.hosts.iter().filter_map(|(owner, host)| Some((owner, host.workers.get(worker)?)));
-        let (owner, hosted) = claims.max_by_key(|(_, hosted)| (hosted.generation, hosted.fence))?;
-        Some(summary(hosted.clone(), owner.clone()))
+        self.node(worker).map(|node| node.summary.clone())
+    }
+
+    /// Like [`get`](Self::get), with the worker's release.
+    #[must_use]
+    pub fn node(&self, worker: &NodeId) -> Option<&ListedNode> {
+        let claims = self.hosts.values().filter_map(|host| host.workers.get(worker));
+        claims.max_by_key(|node| (node.generation, node.fence))
     }
 }

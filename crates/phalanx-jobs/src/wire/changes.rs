@@ -2,7 +2,11 @@
 //!
 //! From wire version 8, a [`ChangeCursor`] may follow the body of a `List` frame. [`Changes`] then follows the body
 //! of the `Listed` frame. An older node gets the plain request, and replies with the first page of its workers.
+//!
+//! From wire version 9, a `Listed` frame has the page, the optional changes, and an extension list for each worker.
 
+use phalanx_base::extensions::{Extension, Extensions};
+use phalanx_base::release::Release;
 use phalanx_base::{Generation, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -12,6 +16,39 @@ use super::{DecodeError, Frame, Kind, List, Listed, rule};
 
 /// The first wire version that supports cursors.
 const CURSORS_SINCE: u16 = 8;
+
+/// The first wire version in which each listed worker has an extension list.
+const DETAILS_SINCE: u16 = 9;
+
+/// The release that a listed worker has announced to its owner.
+#[derive(Serialize, Deserialize)]
+struct AnnouncedRelease(Release);
+
+impl Extension for AnnouncedRelease {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The optional facts about a listed worker, for which the released [`HostedWorker`](super::HostedWorker) has no fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct WorkerDetails {
+    pub(crate) release: Option<Release>,
+}
+
+impl WorkerDetails {
+    fn encode(&self) -> Vec<u8> {
+        let mut list = Extensions::default();
+        if let Some(release) = self.release {
+            list = list.with(&AnnouncedRelease(release)).expect("three numbers fit into a list");
+        }
+        list.as_bytes().to_vec()
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        let list = Extensions::decode(bytes).ok()?;
+        Some(Self { release: list.get().ok()?.map(|AnnouncedRelease(release)| release) })
+    }
+}
 
 /// A position in the change logs of one control node. The default is valid at no node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,20 +87,39 @@ impl ListRequest {
     }
 }
 
-/// A [`Listed`], with [`Changes`] if the request had a cursor.
+/// The reply to a [`ListRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct ListReply(pub(crate) Listed, pub(crate) Option<Changes>);
+pub(crate) struct ListReply {
+    pub(crate) page: Listed,
+    /// The answer to the request's cursor, if it had one.
+    pub(crate) changes: Option<Changes>,
+    /// One entry for each worker of the page.
+    pub(crate) details: Vec<WorkerDetails>,
+}
 
 impl ListReply {
-    pub(crate) fn to_frame(&self) -> Frame {
-        match &self.1 {
-            Some(changes) => encode(Kind::Listed, &(&self.0, changes)),
-            None => encode(Kind::Listed, &self.0),
+    pub(crate) fn to_frame(&self, wire: u16) -> Frame {
+        if wire >= DETAILS_SINCE {
+            let lists = Vec::from_iter(self.details.iter().map(WorkerDetails::encode));
+            return encode(Kind::Listed, &(&self.page, &self.changes, lists));
+        }
+        match &self.changes {
+            Some(changes) => encode(Kind::Listed, &(&self.page, changes)),
+            None => encode(Kind::Listed, &self.page),
         }
     }
 
-    pub(crate) fn from_frame(frame: &Frame) -> Result<Self, DecodeError> {
-        decode_with_suffix(Kind::Listed, frame).map(|(listed, changes)| Self(listed, changes))
+    pub(crate) fn from_frame(frame: &Frame, wire: u16) -> Result<Self, DecodeError> {
+        if wire < DETAILS_SINCE {
+            let (page, changes): (Listed, _) = decode_with_suffix(Kind::Listed, frame)?;
+            return Ok(Self { details: vec![WorkerDetails::default(); page.workers.len()], page, changes });
+        }
+
+        let (page, changes, lists): (Listed, _, Vec<Vec<u8>>) = decode(Kind::Listed, &frame.body)?;
+        match lists.iter().map(|list| WorkerDetails::decode(list)).collect::<Option<Vec<_>>>() {
+            Some(details) if details.len() == page.workers.len() => Ok(Self { page, changes, details }),
+            _ => Err(DecodeError::Body(Kind::Listed)),
+        }
     }
 }
 
@@ -81,6 +137,23 @@ fn decode_with_suffix<T: DeserializeOwned, S: DeserializeOwned>(
 mod tests {
     use super::*;
     use crate::wire::Message;
+
+    #[test]
+    fn release_is_sent_only_to_a_peer_that_accepts_it() {
+        let worker = postcard::from_bytes(&[&b"\x01w"[..], &[0; 32]].concat()).unwrap();
+        let page = Listed { question: 7, workers: vec![worker], more: false };
+        let reply = |release| ListReply {
+            page: page.clone(),
+            changes: None,
+            details: vec![WorkerDetails { release }],
+        };
+        let sent = reply(Some(Release([0, 1, 15])));
+
+        assert_eq!(sent.to_frame(8), Message::from(page.clone()).to_frame());
+        assert_eq!(ListReply::from_frame(&sent.to_frame(8), 8), Ok(reply(None)));
+        assert_eq!(ListReply::from_frame(&sent.to_frame(9), 9), Ok(sent.clone()));
+        assert!(ListReply::from_frame(&ListReply { details: Vec::new(), ..sent }.to_frame(9), 9).is_err());
+    }
 
     #[test]
     fn cursor_is_sent_only_to_a_peer_that_accepts_it() {

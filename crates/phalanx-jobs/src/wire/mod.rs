@@ -30,7 +30,7 @@ mod traced;
 
 pub use call::{Call, Cancel, Forward, ForwardCancel, ForwardOutcome, OnDisconnect, OutcomeOf, Verb};
 #[cfg(feature = "tokio")]
-pub(crate) use changes::{ChangeCursor, Changes, ListReply, ListRequest};
+pub(crate) use changes::{ChangeCursor, Changes, ListReply, ListRequest, WorkerDetails};
 pub use claim::{Attach, Attached, Nack, Redirect, Release, StandDown, Standby, Stranded, TaskSnapshot};
 pub(crate) use encoding::to_bytes;
 pub use event::{Ack, Ending, EventBody, EventEntry};

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use phalanx_base::release::Release;
 use phalanx_base::{AddressList, NodeId, Spawn};
 use phalanx_jobs::wire::Opening;
 use phalanx_jobs::{ControlConfig, ControlService, EventHandlers, JobClass, JobHandler, Stream};
@@ -309,5 +310,13 @@ fn start_service(
         directory,
         spawn: node.spawn.clone(),
     };
-    ControlService::start_traced(settings, node.tracer.clone())
+    let service = ControlService::start_traced(settings, node.tracer.clone());
+
+    let me = node.boot.node.clone();
+    let announced = node.links.release_lookup();
+    service.set_release_lookup(move |worker, generation| match *worker == me {
+        true => Some(Release::CURRENT),
+        false => announced(worker, generation),
+    });
+    service
 }

@@ -3,6 +3,7 @@
 
 #![cfg_attr(not(feature = "json"), allow(dead_code, reason = "only the operations receive errors"))]
 
+pub(crate) mod batch_wire;
 mod denied;
 
 use phalanx::CertificateChangeError;

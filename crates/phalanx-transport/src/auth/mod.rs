@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use phalanx_base::release::Release;
 use phalanx_base::{Boot, Entropy, Generation};
 use quinn::{Connection, Incoming};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -149,6 +150,7 @@ impl Authenticator {
             seen_at,
             knows_passports: true,
             knows_anchors: self.knows_anchors.get().is_some(),
+            release: Some(Release::CURRENT),
         }
     }
 

@@ -7,6 +7,7 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use phalanx_base::Generation;
+use phalanx_base::release::Release;
 
 use crate::canonical::canonical;
 use crate::trust::SignedCertificate;
@@ -17,6 +18,7 @@ const CERTIFICATE: u8 = 1;
 const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;
 const ANCHORS: u8 = 4;
+const RELEASE: u8 = 5;
 
 /// Additional information that a peer sends in its hello. The handshake authenticates who sent it, but each
 /// value is self-reported.
@@ -36,6 +38,9 @@ pub struct Introduction {
     /// Whether the peer compares histories of the cluster state, as nodes and logins do since version 0.1.14.
     #[doc(hidden)]
     pub knows_anchors: bool,
+    /// The peer's release, which peers announce since version 0.1.15.
+    #[doc(hidden)]
+    pub release: Option<Release>,
 }
 
 impl Introduction {
@@ -52,6 +57,9 @@ impl Introduction {
         }
         if self.knows_anchors {
             write_entry(hello, ANCHORS, &[]);
+        }
+        if let Some(Release(numbers)) = self.release {
+            write_entry(hello, RELEASE, numbers.map(u16::to_le_bytes).as_flattened());
         }
         if let Some(previous) = self.previous {
             write_entry(hello, PREVIOUS, &previous.as_u64().to_le_bytes());
@@ -76,6 +84,7 @@ impl Introduction {
                     certificate = Some(content).filter(|content| !content.is_empty());
                 }
                 ANCHORS => read.knows_anchors = true,
+                RELEASE => read.release = read.release.or_else(|| parse_release(content)),
                 PREVIOUS => read.previous = read.previous.or_else(|| parse_previous(content)),
                 SEEN_AT => read.seen_at = read.seen_at.or_else(|| parse_seen_at(content)),
                 _ => {}
@@ -96,6 +105,11 @@ fn split_entry(entries: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (&[tag, low, high], rest) = entries.split_first_chunk()?;
     let (content, rest) = rest.split_at_checked(u16::from_le_bytes([low, high]).into())?;
     Some((tag, content, rest))
+}
+
+fn parse_release(content: &[u8]) -> Option<Release> {
+    let (&[major, minor, patch], []) = content.as_chunks() else { return None };
+    Some(Release([major, minor, patch].map(u16::from_le_bytes)))
 }
 
 fn parse_previous(content: &[u8]) -> Option<Generation> {
@@ -146,6 +160,9 @@ mod tests {
         assert!(written(&empty).is_empty());
         let with_anchors = Introduction { knows_anchors: true, ..empty };
         assert_eq!((written(&with_anchors), read(&[4, 0, 0])), (vec![4, 0, 0], with_anchors));
+        let with_release = Introduction { release: Some(Release([0, 1, 15])), ..empty };
+        assert_eq!(written(&with_release), [5, 6, 0, 0, 0, 1, 0, 15, 0]);
+        assert_eq!(read(&written(&with_release)), with_release);
         let with_support = Introduction { knows_passports: true, ..both };
         assert_eq!(written(&with_support), [&[1, 0, 0][..], &written(&both)].concat());
     }

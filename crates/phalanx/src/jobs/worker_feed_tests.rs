@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use phalanx_base::release::Release;
 use phalanx_jobs::internal::WorkerFeed;
 use test_kit::until;
 
@@ -77,6 +78,9 @@ async fn feed_follows_workers_and_restarts_of_their_host() {
     }
     wait_for_handovers(&peer, &workers).await;
     follower.agrees(&first, 8, is_ready).await;
+    for name in follower.workers.keys() {
+        assert_eq!(follower.feed.node(name).unwrap().release, Release::CURRENT, "{name}");
+    }
 
     for worker in &workers {
         first.worker(worker.id()).set_labels("gpu".parse().unwrap()).await.unwrap();

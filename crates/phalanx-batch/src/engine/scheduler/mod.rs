@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::release::Release;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, Labels, NodeId};
 use phalanx_jobs::internal::{SecretRef, SecretValues};
@@ -22,7 +23,7 @@ use tokio::time::Instant;
 use self::batch::Batch;
 pub(super) use self::batch::{Lookup, Now, Placement, WorkerPlacement, is_genuine};
 pub(crate) use self::journal::Checkpoint;
-use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, can_decode, optional_field, size};
+use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
 use super::ranges::Ranges;
 use crate::catalog::{Commit, Header, Progress};
 use crate::model::{Activity, Items, Spec};
@@ -59,6 +60,7 @@ const MASS_FAILURE_WAIT: Duration = Duration::from_secs(120);
 pub(super) struct Candidate {
     pub(super) labels: Labels,
     pub(super) classes: Vec<ClassId>,
+    pub(super) release: Release,
 }
 
 /// Parses a batch's selector. An empty one is `None`, and matches all workers.
@@ -505,9 +507,10 @@ impl Scheduler {
 
 fn match_workers<'a>(batch: &mut Batch, candidates: impl IntoIterator<Item = (&'a NodeId, &'a Candidate)>) {
     let Ok(selector) = selector(&batch.header.spec) else { return };
-    for (worker, Candidate { labels, classes }) in candidates {
+    for (worker, Candidate { labels, classes, release }) in candidates {
         let matches = selector.as_ref().is_none_or(|selector| selector.matches(labels));
         let spec = &batch.header.spec;
-        batch.set_eligible(worker, matches && classes.contains(&spec.class) && can_decode(classes, spec));
+        let can_run = classes.contains(&spec.class) && spec.missing_feature(*release).is_none();
+        batch.set_eligible(worker, matches && can_run);
     }
 }

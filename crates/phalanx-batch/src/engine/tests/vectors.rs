@@ -5,11 +5,11 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::{FileList, ItemEnd, Piece, TreeEntry};
 
 use crate::backend::{Request, Response};
+use crate::compat::FieldsRunnerClass;
 use crate::engine::meter::Reading;
 use crate::engine::protocol::{
-    Cached, Condition, EarlierWork, Exchange, ExtraHold, FieldsRunnerClass, MemoryCapacity, Order,
-    OutdatedNeeds, Outlasted, PoolCheck, RaisedMemory, Renewal, Report, RunnerClock, Standing, Stopped,
-    Stopping,
+    Cached, Condition, EarlierWork, Exchange, ExtraHold, MemoryCapacity, Order, OutdatedNeeds, Outlasted,
+    PoolCheck, RaisedMemory, Renewal, Report, RunnerClock, Standing, Stopped, Stopping,
 };
 use crate::engine::scheduler::Placement;
 use crate::error::BatchError;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use phalanx_base::release::Release;
 use phalanx_base::{Boot, Generation, Labels, NodeId, Resources};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
@@ -362,9 +363,8 @@ impl World {
             }
             Event::WakeWorker(worker) => self.with_worker(worker, |_, _| {}),
             Event::List => {
-                let runner = ClassId { name: "phalanx.batch-runner-fields".into(), version: 1 };
-                let classes = if self.has_old_workers { vec![CLASS] } else { vec![CLASS, runner] };
-                let candidate = || Candidate { labels: Labels::default(), classes: classes.clone() };
+                let release = if self.has_old_workers { Release::V0_1_13 } else { Release::CURRENT };
+                let candidate = || Candidate { labels: Labels::default(), classes: vec![CLASS], release };
                 let list: Vec<_> = self
                     .workers
                     .iter()

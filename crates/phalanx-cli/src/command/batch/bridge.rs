@@ -19,9 +19,10 @@ use phalanx::{BatchError, BatchErrorKind, JobClass, NodeStatus};
 use phalanx_base::Resources;
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{
-    CacheSalt, Change, Filter, ItemKeys, Items, Patch, Request, Response, Spec, Start, WAIT_MAX, WorkIdentity,
+    CacheSalt, Change, Feature, Filter, ItemKeys, Items, Patch, Request, Response, Spec, Start, WAIT_MAX,
+    WorkIdentity,
 };
-use phalanx_jobs::internal::SecretRef;
+use phalanx_jobs::internal::{SecretRef, infer_release};
 use phalanx_jobs::items::{
     BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
 };
@@ -48,9 +49,6 @@ use crate::target::Target;
 
 /// The job class that runs Python calls.
 const CLASS: &str = Python::NAME;
-
-/// A class that only workers later than 0.1.13 have.
-const UPGRADED_CLASS: &str = "phalanx.batch-runner-fields";
 
 /// How long an unnamed batch outlives a bridge that cannot remove it, and the interval between renewals.
 const LEASE: Duration = Duration::from_secs(24 * 3_600);
@@ -544,8 +542,8 @@ impl Bridge {
     async fn can_share(&self) -> bool {
         let Ok(snapshot) = self.connection.cx.after_failover().await.snapshot().await else { return false };
         snapshot.nodes.nodes.iter().all(|node| {
-            let has = |name| node.classes.iter().any(|it| it.rsplit_once('/').is_some_and(|it| it.0 == name));
-            !has(CLASS) || has(UPGRADED_CLASS)
+            let classes = || node.classes.iter().filter_map(|class| Some(class.rsplit_once('/')?.0));
+            classes().all(|class| class != CLASS) || Feature::SHARED_VALUES.is_in(infer_release(classes()))
         })
     }
 

@@ -273,7 +273,8 @@ impl Peers {
             StreamEvent::Lost(link) => return self.close_link(link, "a stream was lost"),
         };
         if frame.kind == Kind::Listed as u8 {
-            let Ok(reply) = ListReply::from_frame(&frame) else { return self.refuse(link, &frame) };
+            let wire = self.outbound.carrier(link).map_or(1, |carrier| carrier.wire());
+            let Ok(reply) = ListReply::from_frame(&frame, wire) else { return self.refuse(link, &frame) };
             return self.pending.handle_listed(link, reply);
         }
         match Message::from_frame(&frame) {
@@ -328,7 +329,8 @@ impl Peers {
         let Ok(request) = ListRequest::from_frame(frame) else { return self.refuse(link, frame) };
         if self.responses.len() < PEER_CALLS_MAX {
             let local = self.local.clone();
-            self.responses.push(Box::pin(async move { (link, local.list(request).await.to_frame()) }));
+            let wire = self.inbound.carrier(link).map_or(1, |carrier| carrier.wire());
+            self.responses.push(Box::pin(async move { (link, local.list(request).await.to_frame(wire)) }));
         }
     }
 

@@ -115,7 +115,7 @@ impl PendingRequests {
     }
 
     pub(super) fn handle_listed(&mut self, link: LinkNumber, response: ListReply) {
-        if let Some(reply) = self.listed.remove(&(link, response.0.question)) {
+        if let Some(reply) = self.listed.remove(&(link, response.page.question)) {
             let _ = reply.send(response);
         }
     }

@@ -56,7 +56,11 @@ async fn forwarding_after_deadline_does_not_extend_the_wait() {
     let (caller, owner) = (boot("asker"), boot("owner"));
     let (inputs, inbox) = mpsc::channel(8);
     tokio::spawn(
-        Peers::new(LocalShards { shards: Arc::new([]), generation: caller.generation }, inbox).run(),
+        Peers::new(
+            LocalShards { shards: Arc::new([]), generation: caller.generation, releases: Arc::default() },
+            inbox,
+        )
+        .run(),
     );
     inputs
         .send(Input::Link(Arc::new(Unresponsive(owner.clone()))))

@@ -29,7 +29,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use phalanx_base::{Boot, Role};
+use phalanx_base::release::Release;
+use phalanx_base::{Boot, Generation, NodeId, Role};
 use phalanx_transport::{Admit, CloseReason, HandshakeError, Introduction, Link, Refusal};
 use tokio::sync::Mutex as AsyncMutex;
 use tokio::time::{Instant, timeout};
@@ -61,6 +62,12 @@ impl SharedLinks {
     pub(crate) fn new(table: LinkTable, role: Role) -> Self {
         let notify_locks = std::array::from_fn(|_| AsyncMutex::default());
         Self(Arc::new(Shared { table: Mutex::new(table), notify_locks, counts: LinkCounts::default(), role }))
+    }
+
+    /// Returns a function that looks up the release of a linked peer. The function does not keep the links alive.
+    pub(crate) fn release_lookup(&self) -> impl Fn(&NodeId, Generation) -> Option<Release> + use<> {
+        let shared = Arc::downgrade(&self.0);
+        move |peer, generation| Self(shared.upgrade()?).lock().release(peer, generation)
     }
 
     /// Locks the table.

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::release::Release;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, Generation, NodeId, Role, TransportKind};
 use phalanx_transport::{Introduction, Link, Peer};
@@ -116,6 +117,12 @@ impl LinkTable {
     pub(crate) fn worker_udp_address(&self, peer: &NodeId) -> Option<SocketAddr> {
         let link = self.links.get(peer).filter(|link| link.peer().role == Role::Worker)?;
         link.remote().filter(|_| link.transport() == Some(TransportKind::Quic))
+    }
+
+    /// Returns the release that this run of `peer` has announced, if it is linked.
+    pub(crate) fn release(&self, peer: &NodeId, generation: Generation) -> Option<Release> {
+        let link = self.links.get(peer).filter(|link| link.peer().boot.generation == generation)?;
+        link.introduction().release
     }
 
     pub(crate) fn has_any(&self) -> bool {

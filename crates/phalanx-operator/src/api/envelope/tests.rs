@@ -9,6 +9,7 @@ use super::*;
 use crate::api::nodes::drain::{DrainNode, WaitForNode};
 use crate::api::nodes::{LabelNode, ListNodes, StandbyNode};
 use crate::api::{ApiOperation, Text};
+use crate::connection::OPERATIONS_SINCE;
 use crate::forms::Code;
 use crate::{AuditLog, AuditResult, Client, Server, Socket, Visitor};
 
@@ -101,7 +102,7 @@ async fn a_node_runs_neither_unknown_operations_nor_those_of_the_caller() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_runs_in_the_client_only_if_the_node_is_older() {
-    for (wire, warnings) in [(WireRange::SUPPORTED.max, 0), (WireRange::SUPPORTED.max - 1, 1)] {
+    for (wire, warnings) in [(WireRange::SUPPORTED.max, 0), (OPERATIONS_SINCE - 1, 1)] {
         let node = Node::start(wire).await;
         let (sender, mut notices) = mpsc::channel(64);
         let cx = node.context().await.with_notices(move |notice| sender.try_send(notice).unwrap());

@@ -9,6 +9,7 @@ use phalanx::{Config, Control, Count, OperatorRole, Permissions, Secret, WireRan
 use phalanx_base::fields::UnknownField;
 
 use super::*;
+use crate::connection::OPERATIONS_SINCE;
 use crate::forms::Code;
 use crate::{Client, Door, Server, Socket, Visitor};
 
@@ -103,7 +104,7 @@ async fn rollback_skips_restarts_and_history_hides_the_task_from_readers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn older_node_applies_a_job_but_refuses_a_condition() {
-    let control = start(WireRange::SUPPORTED.max - 1).await;
+    let control = start(OPERATIONS_SINCE - 1).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("media.sock");
     let _server = Server::start(&control, Some(Socket::bind(&path).await.unwrap()));

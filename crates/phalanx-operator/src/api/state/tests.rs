@@ -10,6 +10,7 @@ use phalanx::{Config, OperatorRole, Permissions, Secret, WireRange};
 use super::snapshots::{ReadSnapshot, RestoreSnapshot, SaveSnapshot, StageSnapshot, restore, save};
 use super::*;
 use crate::api::cluster::{GetStatus, ListFindings};
+use crate::connection::OPERATIONS_SINCE;
 use crate::{Client, Door, Server, Socket, Visitor};
 
 async fn start(wire: u16) -> Control {
@@ -85,7 +86,7 @@ async fn conflicts_are_reported_listed_in_bounded_pages_and_cleared() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn status_of_an_older_node_omits_the_cluster_state() {
-    let control = start(WireRange::SUPPORTED.max - 1).await;
+    let control = start(OPERATIONS_SINCE - 1).await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("media.sock");
     let _server = Server::start(&control, Some(Socket::bind(path.clone()).await.unwrap()));

@@ -1,0 +1,7 @@
+//! Everything that exists only because released nodes, clients or stored data depend on it.
+
+mod phrases;
+mod releases;
+
+pub(crate) use phrases::{DAMAGED, FULL, OVERLAP, is_damaged, is_full, is_overlap};
+pub(crate) use releases::{FieldsRunnerClass, committed_release};

@@ -1,0 +1,50 @@
+//! The checks of a new batch that matter only in a cluster with workers of an earlier release.
+
+use phalanx_base::NodeStatus;
+use phalanx_jobs::ControlService;
+use phalanx_jobs::internal::ListedNode;
+use phalanx_jobs::wire::ClassId;
+
+use super::protocol::has_runner;
+use crate::feature::Feature;
+use crate::model::Spec;
+
+/// Returns whether the cluster has workers for a class, and all of them are known to read trees.
+pub(super) async fn all_read_trees(service: &ControlService, class: &ClassId) -> bool {
+    let list = service.node_list().await;
+    let oldest = list.nodes.iter().filter(|node| node.classes.contains(class)).map(|node| node.release).min();
+
+    list.silent.is_empty()
+        && oldest.is_some_and(|release| Feature::TREES.is_in(release))
+        && service.workers().await.iter().all(|worker| worker.status != NodeStatus::NotConnected)
+}
+
+/// Returns a warning if some of the `workers` get no items, or would run a command without checking its result.
+pub(super) fn old_worker_warnings(spec: &Spec, workers: &[&ListedNode]) -> Vec<String> {
+    let runners = || workers.iter().filter(|worker| has_runner(&worker.classes));
+    for worker in runners() {
+        if let Some(feature) = spec.features().find(|feature| !feature.is_in(worker.release)) {
+            let name = &worker.node;
+            return vec![format!(
+                "workers that are too old for {feature} get no items, such as {name}; upgrade them"
+            )];
+        }
+    }
+
+    if !spec.runs_commands() || spec.fields.has_critical() {
+        return Vec::new();
+    }
+    let mut old = runners().filter(|worker| !Feature::RESULT_CHECKS.is_in(worker.release));
+    let Some(first) = old.next() else { return Vec::new() };
+
+    let has_links = spec.uploads().is_some_and(|uploads| uploads.links > 0);
+    let links = if has_links { ", or to create the symbolic links of uploads" } else { "" };
+    let names =
+        if spec.input_root().is_some() { ", or to name {out} after a file that is not copied" } else { "" };
+    vec![format!(
+        "workers that are too old to notice truncated or missing results{names}{links}: {}, such as {}; upgrade \
+         them, or avoid them with --strict",
+        old.count() + 1,
+        first.node
+    )]
+}
