@@ -8,6 +8,7 @@ mod catalog;
 mod client;
 mod compat;
 mod engine;
+mod entry;
 mod error;
 mod feature;
 mod feature_gate;

@@ -9,9 +9,10 @@ use tokio::time::{Instant, timeout};
 use super::archive::Series;
 use super::references::References;
 use super::tree_store::TreeStore;
-use super::{Catalog, Group, Phase};
+use super::{Catalog, Group};
 use crate::artifact_model::{self, StoredArtifact};
 use crate::backup_model::{Audit, AuditCursor};
+use crate::entry::Phase;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::removal_model::FileLosses;
 

@@ -11,8 +11,9 @@ use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{ControlContext, RecordsStatus};
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::ItemLoss;
 use super::layout::{BATCHES, LOST, Stored, batch_of, child_key};
-use super::{Entry, ItemLoss};
+use crate::entry::Entry;
 use crate::error::BatchError;
 
 /// The capacity of the queue of callers that wait for an update.

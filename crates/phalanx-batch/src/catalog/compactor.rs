@@ -16,7 +16,8 @@ use super::archive::{MERGED_PAGES, Series};
 use super::expiry::HOUR;
 use super::queues::TICKS;
 use super::sweep::Sweeper;
-use super::{Catalog, Entry, Group};
+use super::{Catalog, Group};
+use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature::Feature;
 

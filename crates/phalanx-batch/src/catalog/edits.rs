@@ -11,8 +11,9 @@ use super::layout::{
     claim_key, encode, name_key, numbered_key, root_key,
 };
 use super::overrides::Amended;
-use super::{Catalog, Entry, Group, Phase};
+use super::{Catalog, Group};
 use crate::backend::{Change, Start};
+use crate::entry::{Entry, Phase};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items, Spec};
 
@@ -513,8 +514,8 @@ mod tests {
 
     use phalanx_jobs::wire::ClassId;
 
-    use super::super::{Gate, Header, Progress};
     use super::*;
+    use crate::entry::{Gate, Header, Progress};
     use crate::model::Totals;
 
     /// Returns a closed batch of ten items.

@@ -15,7 +15,8 @@ use phalanx_jobs::items::BatchId;
 use tokio::time::sleep;
 
 use super::layout::{decode, encode};
-use super::{Catalog, Group, Phase};
+use super::{Catalog, Group};
+use crate::entry::Phase;
 use crate::error::BatchError;
 use crate::model::BatchState;
 

@@ -19,8 +19,9 @@ use super::layout::{
     FED, Fed, ITEMS, ItemPage, KEY_BYTES, SETTINGS, Settings, child_key, encode, numbered_key,
 };
 use super::tree_store::TreeStore;
-use super::{Catalog, Entry, Halt, Stored};
+use super::{Catalog, Stored};
 use crate::backend::Filter;
+use crate::entry::{Entry, Halt};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::flow::{LineSplitter, whole_item};
 use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Spec, Step, encoded_len};

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 
-use super::{Catalog, Entry, Stored};
+use super::{Catalog, Stored};
+use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Spec};
 use crate::pipeline::{check_graph, combined_state};

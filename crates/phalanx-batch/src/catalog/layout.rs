@@ -34,7 +34,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::overrides::{Overrides, current_spec};
-use super::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
+use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
 use crate::retention::Expired;

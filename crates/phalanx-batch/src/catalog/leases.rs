@@ -10,7 +10,8 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
 
-use super::{Catalog, Entry};
+use super::Catalog;
+use crate::entry::Entry;
 use crate::error::BatchError;
 
 const TICK: Duration = Duration::from_secs(1);

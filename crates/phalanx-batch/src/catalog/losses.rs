@@ -13,10 +13,6 @@ use phalanx_jobs::items::BatchId;
 
 use super::layout::{ADDED, ARCHIVE, Archive, LOST, Root, batch_of, child_key, decode, encode, root_key};
 
-/// The explanation in a batch's status, and in errors.
-pub(super) const LOST_ITEMS: &str =
-    "accepted items were lost in a merge of the cluster state; submit them in a new batch";
-
 /// A batch that lacks items of one of its conflicts.
 #[derive(Debug)]
 pub struct ItemLoss {

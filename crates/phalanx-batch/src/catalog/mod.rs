@@ -36,163 +36,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::{BatchId, Cause};
+use phalanx_jobs::items::BatchId;
 use phalanx_node::WallClock;
 use phalanx_node::internal::{ControlContext, Records};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
+use crate::entry::{Entry, Progress};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature_gate::FeatureGate;
-use crate::files::Files;
-use crate::model::{BatchState, ItemResult, Spec, Totals};
-use crate::options::FinalCheck;
-use crate::retention::Expired;
+use crate::files::{BatchIndex, Files};
+use crate::model::ItemResult;
 use cache::Cache;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;
 use layout::{PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
-use losses::LOST_ITEMS;
-pub(crate) use retried::Retried;
-
-/// The part of a batch that operators write.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Header {
-    pub(crate) spec: Spec,
-    pub(crate) owner: String,
-    /// The key of the MACs on grants. It never leaves the control nodes.
-    pub(crate) key: [u8; 32],
-    pub(crate) created_ms: u64,
-    pub(crate) phase: Phase,
-    pub(crate) is_open: bool,
-    pub(crate) items: u64,
-    /// The number of times that an operator has retried failed items. Such a retry *reopens* those items.
-    pub(crate) round: u32,
-    pub(crate) retried: Option<Retried>,
-    pub(crate) expired: Expired,
-}
-
-/// The state of a batch that its operator has requested.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Phase {
-    Submitting,
-    Active,
-    Paused,
-    Cancelled,
-    /// Never runs, and belongs to a schedule.
-    Template,
-    /// A template that only its earlier runs still need, or an abandoned submission.
-    Released,
-}
-
-/// What the upstream steps allow a step of a pipeline to do. Other batches have the default.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Gate {
-    /// Whether an `after` step has yet to succeed. No scheduler claims the batch until then.
-    pub(crate) is_waiting: bool,
-    pub(crate) halt: Option<Halt>,
-}
-
-/// Why a step gets nothing further from upstream until it is retried.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Halt {
-    /// An upstream step has failed or was cancelled.
-    Upstream,
-    /// Upstream results are lost, or the step's items cannot be stored.
-    Storage,
-}
-
-/// The part of a batch that its scheduler writes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
-    /// The round to which `totals.failed` and `totals.failures` belong.
-    pub(crate) round: u32,
-    pub(crate) totals: Totals,
-    /// The number of pages of results. [`Catalog::record`] sets it.
-    pub(crate) pages: u64,
-    /// When the last page was recorded, in Unix milliseconds. [`Catalog::record`] sets it.
-    pub(crate) updated_ms: u64,
-}
-
-/// A batch in this node's replica.
-#[derive(Debug, Clone)]
-pub(crate) struct Entry {
-    pub(crate) header: Arc<Header>,
-    pub(crate) progress: Progress,
-    /// The epoch and the node of the latest claim.
-    pub(crate) claim: Option<(u64, NodeId)>,
-    pub(crate) gate: Gate,
-    /// The number of pages of the `each` step's results that have become items.
-    cursor: u64,
-    /// The batch or pipeline whose items and chunks this run of a schedule shares.
-    pub(crate) template: Option<BatchId>,
-    /// Whether a merge has dropped accepted items. Set only once the batch has finished.
-    pub(crate) has_lost_items: bool,
-}
-
-impl Entry {
-    /// Derives the batch's state from its header and progress.
-    pub(crate) fn state(&self) -> BatchState {
-        let (header, failed) = (&self.header, self.failed());
-        let Gate { is_waiting, halt } = self.gate;
-        let is_complete = !header.is_open
-            && !is_waiting
-            && self.unfinished() == 0
-            && self.progress.totals.final_check() != Some(FinalCheck::Pending);
-        let is_halted = halt.is_some() && (is_waiting || self.unfinished() == 0);
-        match header.phase {
-            Phase::Submitting | Phase::Template | Phase::Released => BatchState::Submitting,
-            _ if is_complete && failed == 0 && self.permanent_failure().is_none() => BatchState::Succeeded,
-            _ if is_complete || header.spec.max_failures.is_some_and(|max| failed >= max) => {
-                BatchState::Failed
-            }
-            Phase::Cancelled => BatchState::Cancelled,
-            _ if is_halted && failed == 0 && halt == Some(Halt::Upstream) => BatchState::UpstreamFailed,
-            _ if is_halted => BatchState::Failed,
-            Phase::Paused => BatchState::Paused,
-            Phase::Active if is_waiting => BatchState::Waiting,
-            Phase::Active => BatchState::Running,
-        }
-    }
-
-    /// Returns why the batch cannot succeed, even if all its items do.
-    pub(crate) fn permanent_failure(&self) -> Option<(Cause, &'static str)> {
-        if self.has_lost_items {
-            return Some((Cause::Storage, LOST_ITEMS));
-        }
-        let message = "a pooled process failed its final check; correct the program, and submit a new batch";
-        (self.progress.totals.final_check() == Some(FinalCheck::Failed)).then_some((Cause::Aborted, message))
-    }
-
-    /// Returns whether the batch needs a scheduler.
-    pub(crate) fn is_scheduled(&self) -> bool {
-        !self.gate.is_waiting && matches!(self.state(), BatchState::Running | BatchState::Paused)
-    }
-
-    pub(crate) fn is_template(&self) -> bool {
-        matches!(self.header.phase, Phase::Template | Phase::Released)
-    }
-
-    /// Returns the number of failed items. A retry reopens them before the scheduler has recorded that.
-    pub(crate) fn failed(&self) -> u64 {
-        if self.progress.round == self.header.round {
-            self.progress.totals.failed
-        } else {
-            self.progress.clone().reopened(&self.header).totals.failed
-        }
-    }
-
-    /// Returns the number of items without a result.
-    pub(crate) fn unfinished(&self) -> u64 {
-        self.header.items.saturating_sub(self.progress.totals.succeeded + self.failed())
-    }
-}
 
 /// One transaction of a scheduler.
 pub(crate) struct Commit {
@@ -240,6 +104,16 @@ struct Inner {
     edits: [Mutex<()>; 16],
     /// The numbers of successes and failures that this node has recorded.
     results: [AtomicU64; 2],
+}
+
+impl BatchIndex for Catalog {
+    fn entries(&self) -> watch::Receiver<SortedMap<BatchId, Entry>> {
+        Catalog::entries(self)
+    }
+
+    fn confirm_complete(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.catch_up().await.is_ok() && self.is_known() && !self.is_disputed() })
+    }
 }
 
 impl Catalog {

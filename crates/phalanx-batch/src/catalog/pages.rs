@@ -10,8 +10,9 @@ use super::layout::{
     CHECKPOINT, KEY_BYTES, Node, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key, damaged, decode,
     encode, numbered_key,
 };
-use super::{Catalog, Commit, Header, Progress};
+use super::{Catalog, Commit};
 use crate::backend::Filter;
+use crate::entry::{Header, Progress};
 use crate::error::BatchError;
 use crate::feature::Feature;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};

@@ -7,8 +7,9 @@ use phalanx_jobs::items::{BatchId, Content};
 
 use super::archive::Series;
 use super::layout::{CHECKPOINT, child_key, damaged, decode};
-use super::{Catalog, Entry, Stored};
+use super::{Catalog, Stored};
 use crate::engine::Checkpoint;
+use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature::Feature;
 use crate::model::ItemResult;

@@ -5,74 +5,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use phalanx_base::extensions::Extension;
 use phalanx_consensus::Transaction;
-use phalanx_jobs::items::{BatchId, Cause};
-use serde::{Deserialize, Serialize};
+use phalanx_jobs::items::BatchId;
 
+use super::Catalog;
 use super::edits::Edit;
 use super::layout::{Settings, Stored};
 use super::overrides::Amended;
-use super::{Catalog, Header, Phase, Progress};
 use crate::backend::Filter;
+use crate::entry::{Phase, Retried};
 use crate::error::BatchError;
-
-/// The single items that were reopened since the last retry of all failures.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Retried {
-    /// The round that the last retry of all failures began.
-    pub(crate) base: u32,
-    /// The round in which each item was last reopened, and the cause of its failure.
-    pub(crate) items: BTreeMap<u64, (u32, Cause)>,
-}
-
-impl Extension for Retried {
-    const TAG: u16 = 1;
-    const IS_CRITICAL: bool = true;
-}
-
-impl Retried {
-    /// Returns whether the list belongs to `round`. A retry of all failures starts a round that no item names.
-    pub(super) fn is_current(&self, round: u32) -> bool {
-        self.items.values().any(|it| it.0 == round)
-    }
-
-    /// Returns the items that were reopened after `round`, or `None` if all failures were.
-    pub(crate) fn since(this: Option<&Self>, round: u32) -> Option<impl Iterator<Item = (u64, Cause)>> {
-        let items = this.filter(|it| it.base <= round)?.items.iter();
-        Some(items.filter(move |(_, it)| it.0 > round).map(|(index, it)| (*index, it.1)))
-    }
-}
-
-impl Header {
-    /// Returns the first round whose failures of an item still count.
-    pub(crate) fn first_round(&self, index: u64) -> u32 {
-        self.retried.as_ref().map_or(self.round, |it| it.items.get(&index).map_or(it.base, |item| item.0))
-    }
-}
-
-impl Progress {
-    /// Returns the progress in the header's round, without the failures that were reopened.
-    pub(crate) fn reopened(mut self, header: &Header) -> Self {
-        let totals = &mut self.totals;
-        match Retried::since(header.retried.as_ref(), self.round) {
-            _ if self.round >= header.round => return self,
-            None => (totals.failed, totals.failures) = (header.expired.failed, Vec::new()),
-            Some(items) => items.filter(|it| it.0 >= header.expired.items).for_each(|(index, cause)| {
-                totals.failed = totals.failed.saturating_sub(1);
-                for group in totals.failures.iter_mut().filter(|group| group.cause == cause) {
-                    if group.examples.first() == Some(&index) {
-                        group.message.clear();
-                    }
-                    group.examples.retain(|example| *example != index);
-                    group.count = group.count.saturating_sub(1);
-                }
-            }),
-        }
-        totals.failures.retain(|group| group.count > 0);
-        Self { round: header.round, ..self }
-    }
-}
 
 impl Catalog {
     /// Reopens those of `indexes` that have not been reopened since `round`.

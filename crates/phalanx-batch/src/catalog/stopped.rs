@@ -7,7 +7,8 @@ use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, Cause, Content};
 
 use super::layout::{SETTINGS, STOPPED, child_key, decode, encode, numbered_key};
-use super::{Catalog, Entry, Stored};
+use super::{Catalog, Stored};
+use crate::entry::Entry;
 use crate::error::BatchError;
 use crate::model::{ItemResult, PAGE_BYTES_MAX, encoded_len};
 

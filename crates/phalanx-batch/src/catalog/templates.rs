@@ -7,9 +7,10 @@
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
 
+use super::Catalog;
 use super::edits::{FIXED_BYTES, write_new};
 use super::layout::{Root, SETTINGS, Settings, child_key, encode};
-use super::{Catalog, Phase};
+use crate::entry::Phase;
 use crate::error::BatchError;
 use crate::model::encoded_len;
 use crate::pipeline::step_id;

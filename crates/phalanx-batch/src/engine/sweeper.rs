@@ -19,7 +19,8 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::protocol::{Call, call, encode, has_runner};
-use crate::catalog::{Catalog, Entry};
+use crate::catalog::Catalog;
+use crate::entry::Entry;
 use crate::error::BatchErrorKind;
 use crate::feature::Feature;
 

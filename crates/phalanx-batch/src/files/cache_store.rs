@@ -15,7 +15,7 @@ use super::placement::REPLICAS;
 use super::replicas::{REQUEST_TIMEOUT, alive};
 use super::server::{PAGE_HASHES, Reply, Request};
 use super::transfer::{Transfer, TransferStore};
-use crate::catalog::Entry;
+use crate::entry::Entry;
 use crate::error::BatchError;
 use crate::feature::Feature;
 use crate::reuse::{ResultCache, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents};

@@ -101,9 +101,9 @@ use self::shares::{Shares, Summary};
 use self::transfer::{Transfer, TransferStore, check_size};
 pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
-use crate::catalog::{Catalog, Entry};
 use crate::compat;
 use crate::compat::committed_release;
+use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature::Feature;
 use crate::feature_gate::FeatureGate;
@@ -152,6 +152,15 @@ metric_definitions! {
         "Batches whose items have needed a lost file since this control node started."
     WORKERS "phalanx_batch_storage_workers" Gauge Control ["state"]
         "Storage workers in each state. Only the control node that directs them counts them."
+}
+
+/// The batches that exist, whose chunks the store must keep. The catalog, which is built on the store, implements this.
+pub(crate) trait BatchIndex: Send + Sync {
+    /// Returns a watch on all batches in this node's replica, which may be stale.
+    fn entries(&self) -> watch::Receiver<SortedMap<BatchId, Entry>>;
+
+    /// Catches up with the cluster. Returns whether a batch that has no entry afterwards is certainly removed.
+    fn confirm_complete(&self) -> BoxFuture<'_, bool>;
 }
 
 /// A control node's handle to the chunks of all batches. Cheap to clone.
@@ -218,7 +227,7 @@ impl Files {
     }
 
     /// Starts the repair of replicas, and the deletion of the chunks of batches that no longer exist.
-    pub(crate) fn maintain(&self, cx: &ControlContext, catalog: Catalog) {
+    pub(crate) fn maintain(&self, cx: &ControlContext, catalog: Box<dyn BatchIndex>) {
         let (mut view, entries) = (cx.control.membership.view(), catalog.entries());
         view.mark_changed();
         let all = entries.clone();
@@ -671,7 +680,7 @@ impl Network for ControlNodes {
 }
 
 struct NodeState {
-    catalog: Catalog,
+    catalog: Box<dyn BatchIndex>,
     records: Records,
     data: Arc<dyn phalanx_data::Cluster>,
     clock: Arc<dyn WallClock>,
@@ -689,9 +698,7 @@ impl maintenance::Context for NodeState {
 
     fn catch_up(&self) -> BoxFuture<'_, bool> {
         Box::pin(async {
-            self.catalog.catch_up().await.is_ok()
-                && self.catalog.is_known()
-                && !self.catalog.is_disputed()
+            self.catalog.confirm_complete().await
                 && self.records.catch_up().await.is_ok()
                 && storage_ids(&self.records).iter().all(Option::is_some)
         })

@@ -10,8 +10,8 @@ use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
 use tokio::sync::watch;
 
-use crate::catalog::Entry;
 use crate::compat::FULL;
+use crate::entry::Entry;
 
 /// The free space above which no user is held back.
 pub(super) const AMPLE_BYTES: u64 = 4 << 30;

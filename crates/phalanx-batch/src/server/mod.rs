@@ -58,7 +58,7 @@ pub fn start_on_control(
     start_on_worker(&mut cx.node, None);
     let files = Files::start(cx, data);
     let catalog = Catalog::start(cx, files.clone());
-    files.maintain(cx, catalog.clone());
+    files.maintain(cx, Box::new(catalog.clone()));
     cx.spawn(catalog.clone().compact(cx.owned(|name: &String| hashed_key(name))));
     let monitor = QuotaMonitor::start(cx, catalog.clone(), jobs.reservations);
     let accountant = Accountant::start(cx, catalog.clone(), monitor.clone());

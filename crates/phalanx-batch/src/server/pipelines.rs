@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use phalanx_jobs::items::Cause;
 
-use crate::catalog::{Entry, Group, Halt};
+use crate::catalog::Group;
+use crate::entry::{Entry, Halt};
 use crate::model::{
     Activity, BatchState, FailureGroup, PAGE_BYTES_MAX, Spec, Status, WaitReason, encoded_len,
 };

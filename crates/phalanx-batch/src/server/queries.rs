@@ -10,7 +10,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::pipelines::{combine, halt_failure, wait_reason};
 use super::session::Session;
 use crate::backend::{Filter, Response, WAIT_MAX};
-use crate::catalog::{Entry, Group, Stored};
+use crate::catalog::{Group, Stored};
+use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Status, encoded_len};
 

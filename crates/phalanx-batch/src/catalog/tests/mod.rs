@@ -18,7 +18,8 @@ use test_kit::until;
 
 use super::*;
 use crate::backend::{Change, Filter, Start};
-use crate::model::Items;
+use crate::entry::{Halt, Phase};
+use crate::model::{BatchState, Items, Spec, Totals};
 use crate::pipeline::{StepPlan, plan_pipeline};
 
 const ID: BatchId = BatchId(1);

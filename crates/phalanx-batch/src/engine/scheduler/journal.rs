@@ -15,10 +15,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::batch::Interruptions;
-use crate::catalog::{Commit, Header, Progress, Retried};
+use crate::catalog::Commit;
 use crate::engine::bitmap::Bitmap;
 use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
+use crate::entry::{Header, Progress, Retried};
 use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
 use crate::retention::Expired;
 

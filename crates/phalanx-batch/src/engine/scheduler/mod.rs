@@ -25,7 +25,8 @@ pub(super) use self::batch::{Lookup, Now, Placement, WorkerPlacement, is_genuine
 pub(crate) use self::journal::Checkpoint;
 use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
 use super::ranges::Ranges;
-use crate::catalog::{Commit, Header, Progress};
+use crate::catalog::Commit;
+use crate::entry::{Header, Progress};
 use crate::model::{Activity, Items, Spec};
 use crate::options::KillWhenLost;
 

@@ -12,11 +12,12 @@ use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
 use phalanx_jobs::wire::ClassId;
 use tokio::time::Instant;
 
-use crate::catalog::{Commit, Header, Phase, Progress};
+use crate::catalog::Commit;
 use crate::engine::protocol::{EXCHANGE_TIMEOUT, Exchange, Reply, failure, size};
 use crate::engine::ranges::Ranges;
 use crate::engine::runner::{self, Runner, Start};
 use crate::engine::scheduler::{Action, Candidate, Checkpoint, Now, Scheduler};
+use crate::entry::{Header, Phase, Progress};
 use crate::model::{ItemResult, Items, Spec};
 use crate::quota_monitor::Allowance;
 

@@ -17,7 +17,7 @@ use super::memo::Memo;
 use super::protocol::{
     Access, Call, Listing, Peer, PeersClass, Purpose, RETRY_INTERVAL, Route, TICKET_LIFETIME,
 };
-use crate::catalog::Entry;
+use crate::entry::Entry;
 use crate::files::Files;
 use crate::files::transfer::encode;
 use crate::model::Spec;

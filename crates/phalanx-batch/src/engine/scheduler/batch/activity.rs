@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Batch, Post};
-use crate::catalog::Phase;
 use crate::engine::ranges::Ranges;
 use crate::engine::supply::no_worker;
+use crate::entry::Phase;
 use crate::model::{Activity, WaitReason};
 use crate::options::{AtQuota, AwaitedWorkers, Held};
 

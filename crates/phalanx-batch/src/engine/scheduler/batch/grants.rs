@@ -7,10 +7,10 @@ use tokio::time::Instant;
 
 use super::tickets::Verdict;
 use super::{Batch, LOSSES_MAX, Post, RETRIES_MAX, include};
-use crate::catalog::Phase;
 use crate::engine::protocol::{PAYLOAD_BYTES, Ticket, size};
 use crate::engine::ranges::single;
 use crate::engine::scheduler::BACKLOG_BYTES;
+use crate::entry::Phase;
 
 /// The limit on the grants of one order, and on the retries that are considered for one grant.
 const GRANTS_MAX: usize = 256;

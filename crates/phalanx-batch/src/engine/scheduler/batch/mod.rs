@@ -41,9 +41,10 @@ use self::reuse::Reuse;
 pub(in crate::engine) use self::tickets::is_genuine;
 use super::journal::{Checkpoint, Journal};
 use super::pool::{Pages, Pool};
-use crate::catalog::{Commit, Header, Progress};
+use crate::catalog::Commit;
 use crate::engine::protocol::{Order, QUEUED_MAX, Standing, optional_field};
 use crate::engine::ranges::Ranges;
+use crate::entry::{Header, Progress};
 use crate::options::KillWhenLost;
 
 /// The number of lost workers at which an item fails.

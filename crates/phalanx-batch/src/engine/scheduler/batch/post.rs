@@ -9,12 +9,12 @@ use tokio::time::Instant;
 use super::health::Outcomes;
 use super::tickets::Verdict;
 use super::unfit::Unfitness;
-use crate::catalog::Header;
 use crate::engine::protocol::{
     Cached, Condition, EarlierWork, MemoryCapacity, OutdatedNeeds, PoolCheck, RaisedMemory, Report,
     RunnerClock, Ticket,
 };
 use crate::engine::ranges::Ranges;
+use crate::entry::Header;
 use crate::model::{Items, Spec};
 
 /// The scheduler's view of one worker's part in the batch.

@@ -11,10 +11,10 @@ use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::{BatchId, ItemEnd, Pool, WarningKind};
 
 use super::{Batch, Now, Post};
-use crate::catalog::Header;
 use crate::engine::protocol::{Ticket, encode};
 use crate::engine::ranges::{Ranges, single};
 use crate::engine::scheduler::{BACKLOG_BYTES, Scheduler};
+use crate::entry::Header;
 use crate::model::ItemResult;
 use crate::reuse::{CacheEntry, DryRun, Found, Hit, Recipe, ResultKey};
 

@@ -7,9 +7,9 @@ use phalanx_base::NodeId;
 use phalanx_jobs::items::BatchId;
 
 use super::{Batch, Post};
-use crate::catalog::Header;
 use crate::engine::protocol::{Report, Ticket};
 use crate::engine::scheduler::pool::Pages;
+use crate::entry::Header;
 use crate::model::Items;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
