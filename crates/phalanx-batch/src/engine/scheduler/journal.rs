@@ -10,11 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::{Boot, Generation, NodeId};
-use phalanx_jobs::items::Cause;
+use phalanx_jobs::items::{Cause, ItemEnd};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::batch::Interruptions;
+use super::interruptions::Interruptions;
+use super::now::Now;
 use crate::catalog::Commit;
 use crate::engine::bitmap::Bitmap;
 use crate::engine::protocol::{encode, size};
@@ -34,6 +35,9 @@ const CHECKPOINT_COMMITS: u32 = 32;
 
 /// The number of commits after which a checkpoint is due, if it is at most eight times as large as their results.
 const CHECKPOINT_COMMITS_MAX: u32 = 1_024;
+
+/// The size of a batch's unrecorded results at which its scheduler grants nothing.
+const BACKLOG_BYTES: usize = 4 << 20;
 
 const FAILURE_GROUPS_MAX: usize = 16;
 
@@ -109,6 +113,16 @@ impl Tally {
         self.retried.clone_from(&header.retried);
         self.reopen(header.round);
         self
+    }
+
+    /// Returns the number of unsuccessful attempts of an item that has no result yet.
+    pub(super) fn attempts(&self, index: u64) -> u32 {
+        self.retries.get(&index).map_or(0, |retry| retry.attempts)
+    }
+
+    /// Returns how many of those attempts were lost with their worker.
+    pub(super) fn losses(&self, index: u64) -> u32 {
+        self.retries.get(&index).map_or(0, |retry| retry.losses)
     }
 
     pub(super) fn failures(&self) -> u64 {
@@ -220,6 +234,8 @@ pub(super) struct Journal {
     pub(super) local: LocalGrants,
     confirmed_local: LocalGrants,
     pub(super) interruptions: Interruptions,
+    /// Why the last commit failed, until one succeeds.
+    pub(super) error: Option<String>,
     /// The size of the queue.
     pub(super) bytes: usize,
     /// The number of cancellations in the queue, and in the commit in flight.
@@ -253,6 +269,7 @@ impl Journal {
                 true => Interruptions::default(),
                 false => stored.interruptions.clone().without(&stored.tally.done),
             },
+            error: None,
             bytes: 0,
             cancellations: (0, 0),
             samples: [(now, stored.tally.done.len())].into(),
@@ -269,6 +286,25 @@ impl Journal {
     pub(super) fn expire(&mut self, end: u64) {
         self.live.expire(end);
         self.stored.tally.expire(end);
+    }
+
+    /// Returns a final result for an item's next attempt, for an outcome that no worker has reported.
+    pub(super) fn own_result(&self, now: Now, node: &NodeId, index: u64, end: ItemEnd) -> ItemResult {
+        ItemResult {
+            index,
+            attempt: self.live.attempts(index) + 1,
+            round: self.live.round,
+            is_final: true,
+            worker: node.clone(),
+            started_ms: now.unix_ms,
+            duration_us: 0,
+            end,
+        }
+    }
+
+    /// Returns whether so many results await their commit that no further item may start.
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.bytes > BACKLOG_BYTES
     }
 
     pub(super) fn push(&mut self, result: ItemResult) {
@@ -380,6 +416,7 @@ impl Journal {
 
     /// Ends the commit in flight. `pages` is the new number of pages, if the commit was written.
     pub(super) fn confirm(&mut self, now: Instant, pages: Option<u64>) -> Vec<Receipt> {
+        self.error = None;
         self.progress.pages = pages.unwrap_or(self.progress.pages);
         self.confirmed_local.clone_from(&self.stored.local);
         (self.limit, self.cancellations.1) = (self.stored.limit(), 0);

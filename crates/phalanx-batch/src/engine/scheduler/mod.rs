@@ -1,10 +1,28 @@
 //! The core of a control node's schedulers. It has the claimed batches, and one exchange for each of their
 //! workers.
+//!
+//! Start reading at [`batch`], which moves a batch's items between the [`pool`], the [`workers`] and the [`journal`]. Each
+//! other module is one policy with its own state.
 
 mod batch;
+mod estimate;
+mod interruptions;
 mod journal;
+mod locality;
+mod now;
+mod pages;
+mod permits;
 mod pool;
+mod process_checks;
+mod quota_share;
 mod quotas;
+mod reservations;
+mod retries;
+mod reuse;
+mod takeover;
+mod tickets;
+mod withdrawals;
+mod workers;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -21,17 +39,18 @@ use phalanx_placement::Selector;
 use tokio::time::Instant;
 
 use self::batch::Batch;
-pub(super) use self::batch::{Lookup, Now, Placement, WorkerPlacement, is_genuine};
+pub(super) use self::batch::{Placement, WorkerPlacement};
 pub(crate) use self::journal::Checkpoint;
+pub(super) use self::now::Now;
+pub(super) use self::reuse::Lookup;
+pub(super) use self::tickets::is_genuine;
 use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
 use super::ranges::Ranges;
 use crate::catalog::Commit;
 use crate::entry::{Header, Progress};
 use crate::model::{Activity, Items, Spec};
 use crate::options::KillWhenLost;
-
-/// The size of a batch's unrecorded results at which its scheduler grants nothing.
-const BACKLOG_BYTES: usize = 4 << 20;
+use crate::reuse::{CacheEntry, Found, ResultKey};
 
 /// The size of all unrecorded results at which further ones wait at the runners.
 const BACKLOG_BYTES_MAX: usize = 16 << 20;
@@ -161,14 +180,17 @@ impl Scheduler {
 
     /// Names the worker that dies together with this scheduler. Call this right after the batch is added.
     pub(super) fn set_local_worker(&mut self, id: BatchId, me: &NodeId) {
-        self.batches.get_mut(&id).into_iter().for_each(|batch| batch.set_local_worker(me));
+        if let Some(batch) = self.batches.get_mut(&id) {
+            batch.set_local_worker(me);
+        }
     }
 
     /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.
     pub(super) fn remove(&mut self, id: BatchId) {
         self.exclusive.remove(&id);
         self.stirred.extend(self.sharers(id));
-        for worker in self.batches.remove(&id).iter().flat_map(Batch::workers) {
+        let Some(batch) = self.batches.remove(&id) else { return };
+        for (worker, _) in batch.workers.iter() {
             self.unlink(worker, id);
         }
     }
@@ -230,7 +252,7 @@ impl Scheduler {
             }
         }
         for (id, batch) in &mut self.batches {
-            batch.has_worker_list = true;
+            batch.workers.has_list = true;
             if !unmatched.is_empty() {
                 match_workers(batch, unmatched.iter().filter_map(|it| self.candidates.get_key_value(it)));
                 self.stirred.insert(*id);
@@ -245,10 +267,30 @@ impl Scheduler {
 
     pub(super) fn handle_items(&mut self, id: BatchId, page: Result<(u64, Items), String>) {
         let Some(batch) = self.batches.get_mut(&id) else { return };
-        (batch.is_loading, batch.missing) = (false, None);
-        batch.load_error = page.map(|(first, items)| batch.pages.insert(first, items)).err();
+        batch.pages.end_load(page);
         batch.continue_verification();
         self.stirred.insert(id);
+    }
+
+    /// Processes the outcome for the first items of a lookup, or the reason why they cannot be read.
+    pub(super) fn handle_lookup(
+        &mut self,
+        now: Now,
+        id: BatchId,
+        me: &NodeId,
+        lookup: Lookup,
+        found: Result<Vec<Found>, String>,
+    ) {
+        let Some(batch) = self.batches.get_mut(&id) else { return };
+        batch.pages.error = found.as_ref().err().cloned();
+        batch.end_lookup(now, me, lookup, found.unwrap_or_default());
+        self.stirred.insert(id);
+    }
+
+    /// Returns the new entries of the cache. Save them before the next commit, so that a finished batch has all.
+    pub(super) fn take_unsaved(&mut self, id: BatchId) -> Vec<(ResultKey, CacheEntry)> {
+        let reuse = self.batches.get_mut(&id).and_then(|batch| batch.reuse.as_mut());
+        reuse.map(|reuse| reuse.take_unsaved()).unwrap_or_default()
     }
 
     /// Processes the new number of pages after a commit, or the reason why it is being repeated.
@@ -262,7 +304,7 @@ impl Scheduler {
         let Some(batch) = self.batches.get_mut(&id).filter(|batch| batch.epoch == epoch) else { return };
         match pages {
             Ok(pages) => batch.confirm_commit(now, Some(pages)),
-            Err(error) => batch.commit_error = Some(error),
+            Err(error) => batch.journal.error = Some(error),
         }
         self.stirred.insert(id);
     }
@@ -310,13 +352,14 @@ impl Scheduler {
             .insert(worker.clone(), Silence { since: since.unwrap_or(now), retry_at: now + delay.max(TICK) });
         self.next_tick.get_or_insert(now + TICK);
         if since.is_none() {
-            self.for_batches_of(worker, |batch| batch.set_silent(worker, true));
+            self.for_batches_of(worker, |batch| batch.set_unreachable(worker, true));
         }
     }
 
     /// Processes a runner's response, which is `None` if a later exchange has replaced this one.
     pub(super) fn handle_reply(&mut self, now: Now, worker: &NodeId, sequence: u64, reply: Option<Reply>) {
-        let (is_backlogged, sent) = (self.is_backlogged, self.links.get(worker).map(|link| link.sent));
+        let is_backlogged = self.is_backlogged;
+        let sent = self.links.get(worker).map(|link| link.sent);
         if reply.is_none() && sent == Some(sequence) {
             return self.handle_failure(now.at, worker, sequence);
         }
@@ -324,14 +367,17 @@ impl Scheduler {
         if is_backlogged && reply.reports.iter().any(|report| !report.results.is_empty()) {
             return;
         }
-        (link.answered, link.seen) = (sequence, reply.version);
+
+        link.answered = sequence;
+        link.seen = reply.version;
         link.awaits_chunks = !reply.transfers.is_empty();
         if link.generation.replace(reply.generation).is_some_and(|earlier| earlier != reply.generation) {
             self.for_batches_of(worker, |batch| batch.lose(now, worker, true));
         }
         if self.silent.remove(worker).is_some() {
-            self.for_batches_of(worker, |batch| batch.set_silent(worker, false));
+            self.for_batches_of(worker, |batch| batch.set_unreachable(worker, false));
         }
+
         let boot = Boot { node: worker.clone(), generation: reply.generation };
         for report in reply.reports {
             let id = report.batch;
@@ -345,6 +391,7 @@ impl Scheduler {
             }
             self.stirred.insert(id);
         }
+
         let is_entitled = |id: &BatchId| self.batches.get(id).is_some_and(|batch| batch.runs_on(worker));
         let transfers: BTreeSet<BatchId> = reply.transfers.into_iter().filter(is_entitled).collect();
         self.actions.extend(transfers.into_iter().map(|id| Action::Transfer(worker.clone(), id)));
@@ -352,7 +399,9 @@ impl Scheduler {
 
     fn for_batches_of(&mut self, worker: &NodeId, mut change: impl FnMut(&mut Batch)) {
         for id in self.links.get(worker).iter().flat_map(|link| &link.batches) {
-            self.batches.get_mut(id).into_iter().for_each(&mut change);
+            if let Some(batch) = self.batches.get_mut(id) {
+                change(batch);
+            }
             self.stirred.insert(*id);
         }
     }
@@ -370,8 +419,10 @@ impl Scheduler {
         if self.next_tick.take_if(|tick| *tick <= now.at).is_none() {
             return;
         }
+
         self.is_replacement_held = !may_replace;
         self.stirred.extend(self.batches.iter().filter(|(_, batch)| batch.has_timers()).map(|(id, _)| *id));
+
         let least = if self.is_mass_failure() { MASS_FAILURE_WAIT } else { Duration::ZERO };
         let mut lost = Vec::new();
         for (worker, silence) in &mut self.silent {
@@ -384,6 +435,7 @@ impl Scheduler {
                 }
             }
         }
+
         for (worker, id) in lost {
             self.lose(now, worker, id);
         }
@@ -399,7 +451,9 @@ impl Scheduler {
     }
 
     fn lose(&mut self, now: Now, worker: NodeId, id: BatchId) {
-        self.batches.get_mut(&id).into_iter().for_each(|batch| batch.lose(now, &worker, false));
+        if let Some(batch) = self.batches.get_mut(&id) {
+            batch.lose(now, &worker, false);
+        }
         self.unlink(&worker, id);
         self.stirred.insert(id);
         self.lost.insert(worker);
@@ -413,10 +467,14 @@ impl Scheduler {
         if !self.stirred.is_empty() {
             let bytes: usize = self.batches.values().map(|batch| batch.journal.bytes).sum();
             if std::mem::replace(&mut self.is_backlogged, bytes > BACKLOG_BYTES_MAX) && !self.is_backlogged {
-                self.batches.values_mut().for_each(Batch::request_unsent);
+                // The runners can now send the results that they have held back.
+                for batch in self.batches.values_mut() {
+                    batch.workers.touch_where(|worker| worker.reported.has_unsent);
+                }
                 self.stirred.extend(self.batches.keys());
             }
         }
+
         while let Some(id) = self.stirred.pop_first() {
             self.share(now, id);
         }
@@ -435,6 +493,7 @@ impl Scheduler {
         let Some(batch) = self.batches.get_mut(&id) else { return };
         batch.dispatch(now);
         self.actions.extend(batch.next_lookup().map(|lookup| Action::LookUp(id, lookup)));
+
         match batch.commit_due(now) {
             Some(due) if due > now => _ = self.commits.insert((due, id)),
             Some(_) => match batch.begin_commit(now) {
@@ -446,19 +505,20 @@ impl Scheduler {
             },
             None => {}
         }
-        if let Some(index) = batch.missing.filter(|_| !batch.is_loading) {
-            batch.is_loading = true;
+
+        if let Some(index) = batch.pages.begin_load() {
             self.actions.push_back(Action::Load(id, index));
         }
         if batch.has_timers() {
             self.next_tick.get_or_insert(now + TICK);
         }
-        for worker in std::mem::take(&mut batch.touched) {
+
+        for worker in batch.workers.take_touched() {
             // A new link ignores the replies to the exchanges of an earlier one.
             let new = || Link { answered: self.sequence, ..Link::default() };
             let link = self.links.entry(worker.clone()).or_insert_with(new);
             if link.batches.insert(id) && self.silent.contains_key(&worker) {
-                batch.set_silent(&worker, true);
+                batch.set_unreachable(&worker, true);
             }
             link.unconfirmed.insert(id);
             link.is_dirty = true;
@@ -476,13 +536,17 @@ impl Scheduler {
         if !is_due {
             return;
         }
+
         if link.sent == 0 && self.opening.len() >= OPENING_MAX {
             self.unopened.insert(worker);
             return;
         }
         self.opening.extend((link.sent == 0).then(|| worker.clone()));
         self.sequence += 1;
-        let (sequence, mut orders, mut bytes) = (self.sequence, Vec::new(), 0);
+        let sequence = self.sequence;
+
+        let mut orders = Vec::new();
+        let mut bytes = 0;
         // The runner answers any order promptly, so the orders that do not fit follow soon.
         for id in &link.unconfirmed {
             let batch = self.batches.get_mut(id).filter(|_| bytes < MESSAGE_BYTES);
@@ -490,10 +554,14 @@ impl Scheduler {
             bytes += order.as_ref().map_or(0, size);
             orders.extend(order);
         }
-        (link.sent, link.is_open, link.is_dirty) = (sequence, true, false);
+
+        link.sent = sequence;
+        link.is_open = true;
+        link.is_dirty = false;
         link.in_flight += 1;
         let fields = optional_field(extra_hold.filter(|_| orders.is_empty() && !link.awaits_chunks));
-        let (generation, seen, accepts_results) = (link.generation, link.seen, !self.is_backlogged);
+        let Link { generation, seen, .. } = *link;
+        let accepts_results = !self.is_backlogged;
         self.actions.push_back(Action::Exchange(
             worker,
             Exchange { sequence, generation, seen, accepts_results, orders, fields },

@@ -8,8 +8,9 @@ use phalanx_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Batch, Post};
+use super::Batch;
 use crate::engine::ranges::Ranges;
+use crate::engine::scheduler::workers::{Worker, WorkerState};
 use crate::engine::supply::no_worker;
 use crate::entry::Phase;
 use crate::model::{Activity, WaitReason};
@@ -47,19 +48,25 @@ pub(in crate::engine) struct WorkerPlacement {
 }
 
 impl Batch {
+    /// Returns the items without a result that workers have reported as running.
+    pub(in crate::engine::scheduler) fn running(&self) -> Ranges {
+        let running: Ranges = self.workers.all().flat_map(|worker| worker.reported.running.iter()).collect();
+        running.difference(&self.journal.live.done)
+    }
+
     pub(in crate::engine::scheduler) fn placement(&self, indexes: &Range<u64>) -> Placement {
         let open = |items: &Ranges| {
             items.within(indexes.clone()).collect::<Ranges>().difference(&self.journal.live.done)
         };
-        let workers = self.posts.iter().map(|(worker, post)| WorkerPlacement {
-            worker: worker.clone(),
-            is_unreachable: post.is_silent,
-            running: open(&post.running),
-            active: open(&post.held.iter().chain(post.active.iter()).collect()),
+        let workers = self.workers.iter().map(|(name, worker)| WorkerPlacement {
+            worker: name.clone(),
+            is_unreachable: worker.is_unreachable,
+            running: open(&worker.reported.running),
+            active: open(&worker.held.iter().chain(worker.reported.active.iter()).collect()),
         });
         Placement {
             workers: workers.filter(|it| !it.active.is_empty()).collect(),
-            is_known: self.awaited.is_empty(),
+            is_known: !self.workers.any_in(WorkerState::Awaited),
         }
     }
 
@@ -69,34 +76,50 @@ impl Batch {
         scheduler: NodeId,
         may_replace: bool,
     ) -> Activity {
-        let busy = self.posts.iter().filter(|(_, post)| !post.running.is_empty());
-        let unplaced =
-            self.pool.fresh.within(self.floor()..u64::MAX).map(|range| range.end - range.start).sum::<u64>()
-                + self.due_retries(now).count() as u64;
-        let unplaced = unplaced.min(self.allowance());
+        let busy = self.workers.iter().filter(|(_, worker)| !worker.reported.running.is_empty());
+        let unplaced = self
+            .pool
+            .fresh()
+            .within(self.floor()..u64::MAX)
+            .map(|range| range.end - range.start)
+            .sum::<u64>()
+            + self.due_retries(now).count() as u64;
+        let unplaced = unplaced.min(self.grant_limit());
+
         let mut waiting = self.batch_reasons(now, unplaced);
         waiting.extend(self.worker_reasons(now, may_replace).into_iter().map(stalled));
+
         let mut fields = Fields::default();
-        if let Some(reason) = self.quota_reason(now) {
-            waiting.insert(0, reason);
+        if let Some(share) = &self.quota
+            && share.spare(self.pool.held_count()) == 0
+            && self.wants_quota(now)
+        {
+            waiting.insert(0, share.wait_reason(&self.header.owner, self.consumption().need));
             // The markers always fit.
             _ = fields.set(&AtQuota);
-            if self.quota.as_ref().is_some_and(|share| share.allowance.excess.is_some()) {
+            if share.allowance.excess.is_some() {
                 _ = fields.set(&Held);
             }
         }
-        // One number always fits.
-        _ = self.seconds_left(now).map(|left| fields.set(&left));
-        let awaited = self.posts.iter().filter(|(worker, post)| {
-            self.awaited.contains(*worker) || (post.is_silent && !post.held.is_empty())
-        });
-        let awaited = Vec::from_iter(awaited.take(AWAITED_MAX).map(|(worker, _)| worker.clone()));
+        if let Some(left) = self.run_times.estimate(now, &self.workers, &self.pool) {
+            // One number always fits.
+            _ = fields.set(&left);
+        }
+
+        let awaited = self
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.is_awaited() || (worker.is_unreachable && !worker.held.is_empty()));
+        let awaited = Vec::from_iter(awaited.take(AWAITED_MAX).map(|(name, _)| name.clone()));
         if !awaited.is_empty() {
             _ = fields.set(&AwaitedWorkers(awaited));
         }
+
         Activity {
             scheduler,
-            running: busy.map(|(worker, post)| (worker.clone(), post.running.len() as u32)).collect(),
+            running: busy
+                .map(|(name, worker)| (name.clone(), worker.reported.running.len() as u32))
+                .collect(),
             waiting,
             items_per_second: self.journal.items_per_second(now),
             unplaced,
@@ -106,25 +129,25 @@ impl Batch {
 
     /// Returns whether the usable workers have all reported, and have no resources for further items.
     fn are_workers_full(&self) -> bool {
-        let usable = || self.posts.values().filter(|post| post.is_usable());
-        usable().any(|post| post.has_seen_demand)
-            && usable().all(|post| post.generation.is_some() && post.wanted == 0)
+        let usable = || self.workers.all().filter(|worker| worker.is_usable());
+        usable().any(|worker| worker.reported.has_seen_demand)
+            && usable().all(|worker| worker.reported.generation.is_some() && worker.wanted == 0)
     }
 
     /// Explains why no usable worker asks for an item.
     fn shortage(&self, now: Instant) -> String {
-        let mut usable = self.posts.values().filter(|post| post.is_usable());
-        if usable.all(|post| post.condition.is_some_and(|it| it.is_full_of_tasks)) {
+        let mut usable = self.workers.all().filter(|worker| worker.is_usable());
+        if usable.all(|worker| worker.reported.condition.is_some_and(|it| it.is_full_of_tasks)) {
             "Jobs and tasks hold the workers' resources".to_owned()
-        } else if !self.reserving.is_empty() {
-            let workers: Vec<_> = self.reserving.iter().take(NAMES_MAX).map(NodeId::as_str).collect();
+        } else if self.reservations.allowed().next().is_some() {
+            let workers: Vec<_> = self.reservations.allowed().take(NAMES_MAX).map(NodeId::as_str).collect();
             format!(
                 "Workers keep resources free for this batch until enough items end ({})",
                 workers.join(", ")
             )
         } else if self.next_fresh().is_none()
             && self.due_retries(now).next().is_some()
-            && !self.idle.is_empty()
+            && self.workers.any_in(WorkerState::Idle)
         {
             "Retries wait for busy workers, because items have failed or not succeeded on the others"
                 .to_owned()
@@ -134,39 +157,46 @@ impl Batch {
     }
 
     fn batch_reasons(&self, now: Instant, unplaced: u64) -> Vec<WaitReason> {
-        let (spec, mut reasons) = (&self.header.spec, Vec::new());
-        let errors =
-            [("Results cannot be recorded", &self.commit_error), ("Items cannot be read", &self.load_error)];
+        let spec = &self.header.spec;
+        let mut reasons = Vec::new();
+        let errors = [
+            ("Results cannot be recorded", &self.journal.error),
+            ("Items cannot be read", &self.pages.error),
+        ];
         for (problem, error) in errors {
             reasons.extend(error.iter().map(|error| stalled(format!("{problem}: {error}."))));
         }
         reasons.extend(self.secrets.as_ref().err().map(|why| stalled(format!("No item can start; {why}."))));
+
         if self.header.phase == Phase::Paused {
             reasons.push(normal("The batch is paused.".to_owned()));
         } else if let Some(max) =
-            spec.max_running.filter(|max| self.held >= u64::from(*max) && self.pool.len() > 0)
+            spec.max_running.filter(|max| self.pool.held_count() >= u64::from(*max) && self.pool.len() > 0)
         {
             reasons.push(normal(format!(
                 "The batch has reached its limit of {max} running items (max-running)."
             )));
         }
-        let backing_off = self.pool.retries.iter().filter(|(due, _)| *due > now).count();
+
+        let backing_off = self.pool.retries().filter(|(due, _)| *due > now).count();
         if backing_off > 0 {
             reasons.push(normal(format!(
                 "Failed items wait for the end of their retry backoff: {backing_off}."
             )));
         }
-        let is_waiting = |index: &&u64| !self.posts.values().any(|post| post.running.contains(**index));
-        if let Some(index) = self.raises.keys().find(is_waiting) {
+        let is_waiting =
+            |index: &u64| !self.workers.all().any(|worker| worker.reported.running.contains(*index));
+        if let Some(index) = self.retries.raised().find(is_waiting) {
             reasons.push(normal(format!(
                 "Items wait to run again with more memory, such as item {}.",
                 index + 1
             )));
         }
-        let is_connected = |post: &Post| post.is_eligible && !post.is_silent;
+
+        let is_connected = |worker: &Worker| worker.is_eligible() && !worker.is_unreachable;
         if unplaced > 0 && self.are_workers_full() {
             reasons.push(normal(format!("{}; each item needs {}.", self.shortage(now), spec.needs)));
-        } else if unplaced > 0 && self.has_worker_list && !self.posts.values().any(is_connected) {
+        } else if unplaced > 0 && self.workers.has_list && !self.workers.all().any(is_connected) {
             reasons.push(no_worker(spec));
         }
         reasons
@@ -174,8 +204,8 @@ impl Batch {
 
     fn worker_reasons(&self, now: Instant, may_replace: bool) -> Vec<String> {
         let mut groups: SortedMap<String, Vec<&str>> = SortedMap::new();
-        for (worker, post) in &self.posts {
-            let reason = if post.is_silent && (!post.held.is_empty() || self.awaited.contains(worker)) {
+        for (name, worker) in self.workers.iter() {
+            let reason = if worker.is_unreachable && (!worker.held.is_empty() || worker.is_awaited()) {
                 match may_replace {
                     true => format!(
                         "Items of unreachable workers run again after {:?}",
@@ -185,24 +215,27 @@ impl Batch {
                         "Items of unreachable workers wait, because many nodes are unreachable".to_owned()
                     }
                 }
-            } else if let Some(streak) = self.suspicion(now, post).filter(|_| post.backoff_until.is_none()) {
+            } else if let Some(streak) = self.workers.suspicion(now, worker)
+                && worker.faults.backoff.is_none()
+            {
                 format!(
                     "Suspect workers get one item at a time, because items keep failing there with {}",
                     streak.cause
                 )
-            } else if self.pool.len() == 0 || post.is_silent {
+            } else if self.pool.len() == 0 || worker.is_unreachable {
                 continue;
-            } else if let Some(refusal) = &post.refusal {
+            } else if let Some(refusal) = &worker.reported.refusal {
                 format!("Workers refuse the items: {refusal}")
-            } else if let Some(unfitness) = &post.unfitness {
+            } else if let Some(unfitness) = &worker.unfitness {
                 format!("Workers lack the Python environment: {}", unfitness.reason)
-            } else if post.backoff_until.is_some() {
-                format!("Workers get few items after repeated errors: {}", post.fault)
+            } else if let Some((_, error)) = &worker.faults.backoff {
+                format!("Workers get few items after repeated errors: {error}")
             } else {
                 continue;
             };
-            groups.entry(reason).or_default().push(worker.as_str());
+            groups.entry(reason).or_default().push(name.as_str());
         }
+
         let sentence = |(reason, workers): (String, Vec<&str>)| match workers.split_at_checked(NAMES_MAX) {
             Some((named, rest @ [_, ..])) => {
                 format!("{reason} ({} and {} more).", named.join(", "), rest.len())

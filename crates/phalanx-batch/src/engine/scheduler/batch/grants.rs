@@ -1,170 +1,308 @@
-//! Decides how many items may start, and which worker gets them.
+//! Moves items from the pool to workers.
+//!
+//! Workers pull their work. An order announces that items wait, the worker's report requests as many as it has resources
+//! for, and the next order carries them with a signed ticket.
 
 use std::ops::Range;
 
 use phalanx_base::NodeId;
 use tokio::time::Instant;
 
-use super::tickets::Verdict;
-use super::{Batch, LOSSES_MAX, Post, RETRIES_MAX, include};
-use crate::engine::protocol::{PAYLOAD_BYTES, Ticket, size};
+use super::Batch;
+use crate::engine::protocol::{Order, Standing, Ticket, optional_field};
 use crate::engine::ranges::single;
-use crate::engine::scheduler::BACKLOG_BYTES;
-use crate::entry::Phase;
+use crate::engine::scheduler::locality::WaitingItems;
+use crate::engine::scheduler::retries::is_last_loss;
+use crate::engine::scheduler::tickets::sign;
+use crate::engine::scheduler::workers::{Enlistment, Worker, WorkerState};
+use crate::model::Items;
 
-/// The limit on the grants of one order, and on the retries that are considered for one grant.
-const GRANTS_MAX: usize = 256;
+/// The limit on the retries that are considered for one grant.
+const CONSIDERED_RETRIES_MAX: usize = 256;
+
+/// The number of items with failed attempts at which no fresh item is granted.
+const RETRIES_MAX: usize = 10_000;
+
+/// Consecutive items that a worker is about to get.
+struct Grant {
+    first: u64,
+    items: Items,
+    /// Whether the item tests a worker on which others have failed.
+    is_trial: bool,
+}
 
 impl Batch {
-    pub(super) fn is_active(&self) -> bool {
-        let is_aborted =
-            self.header.spec.max_failures.is_some_and(|max| self.journal.live.failures() >= max.max(1));
-        self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
+    /// Serves the workers that any change may concern.
+    pub(in crate::engine::scheduler) fn dispatch(&mut self, now: Instant) {
+        // A worker that has left an item to a later one is served twice, because it may take the next item.
+        let requesting = self.workers.names_in(WorkerState::Requesting).chain(self.locality.deferred());
+        for name in Vec::from_iter(requesting.cloned()) {
+            self.serve(now, &name);
+        }
+
+        // Idle workers must learn that items wait, and reserving ones that none does.
+        let concerned = match self.grant_limit() > 0 && self.has_ready_items(now) {
+            true => self.workers.names_in(WorkerState::Idle).cloned().collect(),
+            false => self.reservations.clear(),
+        };
+        for name in concerned {
+            self.serve(now, &name);
+        }
+
+        self.locality.forget_served(&self.workers);
+        self.reservations.enforce(self.reservations_max(), &mut self.workers);
+        if self.with_checks(|checks, batch| checks.advance(batch))
+            && let Some(reuse) = &mut self.reuse
+        {
+            reuse.approve_pool(&self.workers, &self.journal.progress.totals);
+        }
+    }
+
+    /// Grants the items that a worker has requested, and sets whether its order announces further ones.
+    pub(super) fn serve(&mut self, now: Instant, name: &NodeId) {
+        let mut is_changed = false;
+        while let Some(grant) = self.next_grant(now, name) {
+            self.issue(now, name, grant);
+            is_changed = true;
+        }
+
+        let has_demand = self.workers.get(name).is_some_and(|worker| self.offer(now, name, worker).is_some());
+        let Some(worker) = self.workers.get_mut(name) else { return };
+        is_changed |= worker.has_demand != has_demand;
+        worker.has_demand = has_demand;
+        if !has_demand {
+            worker.wanted = 0;
+        }
+
+        let state = match has_demand {
+            true if worker.wanted > 0 => WorkerState::Requesting,
+            true => WorkerState::Invited,
+            false if worker.is_usable() => WorkerState::Idle,
+            false => WorkerState::Unusable,
+        };
+        self.workers.set_state(name, state);
+        if is_changed {
+            self.workers.touch(name);
+        }
+    }
+
+    /// Returns the items that a worker could run next: a due retry, or else fresh items, or else a postponed item.
+    fn offer(&self, now: Instant, name: &NodeId, worker: &Worker) -> Option<Range<u64>> {
+        if self.grant_limit() == 0
+            || !worker.is_usable()
+            || self.workers.is_throttled(now, worker)
+            || worker.yields_until > Some(now)
+        {
+            return None;
+        }
+
+        // Two items that may crash their worker must not share one, because both would fail.
+        let tally = &self.journal.live;
+        let has_suspect_item = || {
+            let mut retried = worker.held.iter().flat_map(|held| tally.retries.range(held));
+            retried.any(|(index, _)| is_last_loss(*index, tally))
+        };
+        let suits = |due: Instant, index: u64| {
+            let spec = &self.header.spec;
+            let is_better_elsewhere = self.retries.is_better_elsewhere(
+                index,
+                now - due,
+                (name, worker),
+                &self.workers,
+                spec,
+                tally,
+            );
+            !(is_better_elsewhere || (is_last_loss(index, tally) && has_suspect_item()))
+        };
+
+        let interruptions = &self.journal.interruptions;
+        for (due, index) in self.due_retries(now) {
+            if !interruptions.postponed().contains(index) && suits(due, index) {
+                return Some(single(index));
+            }
+        }
+        if let Some(fresh) = self.next_regular() {
+            return Some(fresh);
+        }
+
+        let is_ready = |index| match self.pool.due_at(index) {
+            _ if index < self.floor() => false,
+            Some(due) => due <= now && suits(due, index),
+            None => self.pool.fresh().contains(index),
+        };
+        interruptions.next_postponed(worker.held.len(), is_ready).map(single)
+    }
+
+    /// Returns the part of the offer that a worker can get now.
+    fn next_grant(&mut self, now: Instant, name: &NodeId) -> Option<Grant> {
+        let spec = &self.header.spec;
+        let worker = self.workers.get(name)?;
+        let may_start =
+            self.permits.as_ref().is_none_or(|permits| permits.allows_grants(now, spec.lost_after));
+        if worker.wanted == 0 || worker.enlistment != Enlistment::Enlisted || !may_start {
+            return None;
+        }
+
+        let space = worker.outbox.space()?;
+        let offer = self.offer(now, name, worker)?;
+        let is_trial = self.workers.is_on_trial(now, worker);
+        let wanted = if is_trial { u64::from(worker.held.is_empty()) } else { worker.wanted };
+
+        let waiting = WaitingItems { spec, pool: &self.pool, pages: &self.pages, journal: &self.journal };
+        let Range { start, mut end } = self.locality.choose(now, name, offer, &waiting, &mut self.workers)?;
+
+        // The items must be within the checkpoint's window, and must have missed the cache.
+        end = end.min(start.saturating_add(wanted.min(self.grant_limit()))).min(self.journal.limit);
+        if let Some(reuse) = &self.reuse {
+            end = end.min(reuse.frontier);
+        }
+        end = self.takeover.record_ahead(name, start..end, &self.workers, &mut self.journal);
+        if end <= start {
+            return None;
+        }
+
+        let Some(items) = self.pages.slice(&(start..end), space) else {
+            self.pages.request(start);
+            return None;
+        };
+        Some(Grant { first: start, items, is_trial })
+    }
+
+    /// Makes a worker hold the items of a grant, and adds them to its next order.
+    fn issue(&mut self, now: Instant, name: &NodeId, Grant { first, items, is_trial }: Grant) {
+        let Some(worker) = self.workers.get_mut(name) else { return };
+        let tally = &self.journal.live;
+        let mut ticket = Ticket {
+            indexes: first..first + items.count(),
+            round: tally.round,
+            attempt: tally.attempts(first).saturating_add(1),
+            is_suspect: is_last_loss(first, tally),
+            mac: [0; 16],
+        };
+        ticket.mac = sign(self.id, &self.header, name, &ticket, &items);
+
+        self.pool.assign(ticket.indexes.clone(), &mut worker.held);
+        self.journal.granted = self.journal.granted.max(ticket.indexes.end);
+        if let Some(reuse) = &mut self.reuse {
+            reuse.note_grant(&ticket);
+        }
+
+        if is_trial {
+            worker.outcomes.start_trial(now);
+        }
+        let memory = self.retries.grant_memory(first, name, worker, &self.header.spec);
+        worker.wanted -= items.count();
+        worker.tickets.add_issued(&ticket);
+        worker.outbox.push(ticket, items, memory);
+    }
+
+    /// Returns a worker's order for the exchange `sequence`.
+    pub(in crate::engine::scheduler) fn order(&mut self, name: &NodeId, sequence: u64) -> Option<Order> {
+        let is_active = self.is_active();
+        let worker = self.workers.get_mut(name)?;
+        let (grants, raised) = worker.outbox.send(sequence);
+
+        let standing = Standing {
+            created_ms: self.header.created_ms,
+            is_reserved_elsewhere: self.reservations.is_denied(name),
+            is_ending: self.checks.are_due(&self.header, &self.pool),
+        };
+        let has_standing =
+            standing.is_reserved_elsewhere || standing.is_ending || worker.reported.generation.is_none();
+        let mut fields = optional_field(has_standing.then_some(standing));
+        if !raised.0.is_empty() {
+            fields.set(&raised).expect("two numbers for each grant fit");
+        }
+        if let Some(renewal) = self.permits.as_ref().and_then(|permits| permits.renewal(worker)) {
+            fields.set(&renewal).expect("a small field fits");
+        }
+
+        let may_run = is_active && worker.is_eligible();
+        let secrets = match &self.secrets {
+            Ok(secrets) if may_run && !grants.is_empty() => secrets.clone(),
+            _ => Default::default(),
+        };
+        let quota = self.quota.as_ref().map(|share| share.allowance.quota).unwrap_or_default();
+        Some(Order {
+            batch: self.id,
+            epoch: self.epoch,
+            introduction: worker.introduction(&self.header).map(|(spec, owner)| (quota.apply(spec), owner)),
+            has_demand: worker.has_demand && is_active,
+            revokes: !may_run,
+            received: worker.received,
+            recorded: worker.recorded,
+            stop: worker.items_to_stop(&self.journal.live.done),
+            withdraw: self.withdrawals.pending().intersection(&worker.held).iter().collect(),
+            secrets,
+            grants,
+            fields,
+        })
     }
 
     /// Returns the number of items that may be granted now.
-    pub(super) fn allowance(&self) -> u64 {
-        let spare = self.quota.as_ref().map_or(u64::MAX, |share| share.ceiling.saturating_sub(self.held));
-        self.own_allowance().min(spare)
+    pub(super) fn grant_limit(&self) -> u64 {
+        let spare = self.quota.as_ref().map_or(u64::MAX, |share| share.spare(self.pool.held_count()));
+        self.grant_limit_without_quota().min(spare)
     }
 
-    /// Returns the allowance without regard to the owner's quota.
-    pub(super) fn own_allowance(&self) -> u64 {
+    fn grant_limit_without_quota(&self) -> u64 {
+        if !self.is_active() || self.journal.error.is_some() || self.journal.is_backlogged() {
+            return 0;
+        }
         match self.header.spec.max_running {
-            _ if !self.is_active() || self.commit_error.is_some() || self.journal.bytes > BACKLOG_BYTES => 0,
-            Some(_) if !self.awaited.is_empty() => 0,
-            Some(max) => u64::from(max).saturating_sub(self.held),
+            // An awaited worker may run any number of items.
+            Some(_) if self.workers.any_in(WorkerState::Awaited) => 0,
+            Some(max) => u64::from(max).saturating_sub(self.pool.held_count()),
             None => u64::MAX,
         }
     }
 
-    /// Returns the lowest index that no earlier scheduler can have granted to a worker that has not reported.
+    /// Returns the number of workers that may reserve resources for the batch.
+    pub(super) fn reservations_max(&self) -> usize {
+        usize::try_from(self.pool.len().min(self.grant_limit())).unwrap_or(usize::MAX)
+    }
+
+    /// Returns the lowest index that may be granted.
     pub(super) fn floor(&self) -> u64 {
-        if self.awaited.is_empty() { 0 } else { self.fence }
+        self.takeover.floor(&self.workers)
     }
 
     pub(super) fn due_retries(&self, now: Instant) -> impl Iterator<Item = (Instant, u64)> {
-        let due = self.pool.retries.iter().copied().take_while(move |(due, _)| *due <= now);
-        due.take(GRANTS_MAX).filter(|(_, index)| *index >= self.floor())
+        let due = self.pool.retries().take_while(move |(due, _)| *due <= now);
+        due.take(CONSIDERED_RETRIES_MAX).filter(|(_, index)| *index >= self.floor())
     }
 
     pub(super) fn next_fresh(&self) -> Option<Range<u64>> {
-        self.pool
-            .fresh
-            .within(self.floor()..u64::MAX)
-            .next()
-            .filter(|_| self.journal.live.retries.len() < RETRIES_MAX)
-    }
-
-    fn is_suspect(&self, index: u64) -> bool {
-        self.journal.live.retries.get(&index).is_some_and(|retry| retry.losses + 1 >= LOSSES_MAX)
-    }
-
-    /// Returns the next items for a worker.
-    fn offer(&self, now: Instant, worker: &NodeId, post: &Post) -> Option<Range<u64>> {
-        if self.allowance() == 0
-            || !post.is_usable()
-            || self.is_throttled(now, post)
-            || post.yields_until > Some(now)
-        {
+        if self.journal.live.retries.len() >= RETRIES_MAX {
             return None;
         }
-        let retries = &self.journal.live.retries;
-        let has_suspect =
-            || post.held.iter().flat_map(|held| retries.range(held)).any(|(at, _)| self.is_suspect(*at));
-        let fits = |due: Instant, index: u64| {
-            let is_better_elsewhere = self.is_better_elsewhere(index, now - due, (worker, post));
-            !(is_better_elsewhere || (self.is_suspect(index) && has_suspect()))
-        };
-        let retry =
-            self.due_retries(now).find(|(due, index)| !self.is_postponed(*index) && fits(*due, *index));
-        let regular = retry.map(|(_, index)| single(index)).or_else(|| self.next_regular());
-        regular.or_else(|| self.next_postponed(now, post.held.len(), fits).map(single))
+        self.pool.fresh().within(self.floor()..u64::MAX).next()
     }
 
-    /// Grants the items that a worker has requested, and sets whether its order announces further ones.
-    pub(super) fn serve(&mut self, now: Instant, worker: &NodeId) {
-        let mut is_changed = false;
-        while self.grant(now, worker).is_some() {
-            is_changed = true;
+    /// Returns the next fresh items that are not postponed.
+    pub(super) fn next_regular(&self) -> Option<Range<u64>> {
+        let next = self.next_fresh()?;
+        let postponed = self.journal.interruptions.postponed();
+        if postponed.is_empty() {
+            return Some(next);
         }
-        let Some(has_demand) = self.posts.get(worker).map(|post| self.offer(now, worker, post).is_some())
-        else {
-            return;
-        };
-        let Some(post) = self.posts.get_mut(worker) else {
-            return;
-        };
-        is_changed |= std::mem::replace(&mut post.has_demand, has_demand) != has_demand;
-        post.wanted = if has_demand { post.wanted } else { 0 };
-        include(&mut self.wanting, worker, post.wanted > 0);
-        include(&mut self.idle, worker, !has_demand && post.is_usable());
-        if is_changed {
-            self.touch(worker);
-        }
+        self.pool.fresh().difference(postponed).within(next.start..u64::MAX).next()
     }
 
-    fn grant(&mut self, now: Instant, worker: &NodeId) -> Option<()> {
-        let post = self.posts.get(worker).filter(|post| post.is_enlisted && post.wanted > 0)?;
-        let space = PAYLOAD_BYTES.checked_sub(post.grant_bytes).filter(|_| post.grants.len() < GRANTS_MAX)?;
-        let may_start =
-            self.permits.as_ref().is_none_or(|it| it.allows_grants(now, self.header.spec.lost_after));
-        let offer = self.offer(now, worker, post).filter(|_| may_start)?;
-        let is_trial = post.backoff_until.is_some() || self.suspicion(now, post).is_some();
-        let wanted = if is_trial { u64::from(post.held.is_empty()) } else { post.wanted };
-        let Range { start, end } = self.localize(now, worker, offer)?;
-        let end = end.min(start.saturating_add(wanted.min(self.allowance()))).min(self.journal.limit);
-        let end = self.reuse.as_ref().map_or(end, |reuse| end.min(reuse.frontier));
-        let end = self.record_ahead(worker, start..end);
-        if end <= start {
-            return None;
-        }
-        let Some(items) = self.pages.slice(&(start..end), space) else {
-            self.missing.get_or_insert(start);
-            return None;
-        };
-        let (count, live) = (items.count(), &self.journal.live);
-        let mut ticket = Ticket {
-            indexes: start..start + count,
-            round: live.round,
-            attempt: live.retries.get(&start).map_or(0, |retry| retry.attempts).saturating_add(1),
-            is_suspect: self.is_suspect(start),
-            mac: [0; 16],
-        };
-        ticket.mac = self.sign(worker, &ticket, &items);
-        let post = self.posts.get_mut(worker)?;
-        self.pool.take(ticket.indexes.clone(), &mut post.held);
-        self.held += count;
-        self.journal.granted = self.journal.granted.max(start + count);
-        post.wanted -= count;
-        if is_trial {
-            post.outcomes.start_trial(now);
-        }
-        post.grant_bytes += size(&items);
-        self.reuse.iter_mut().for_each(|reuse| reuse.note_grant(&ticket));
-        post.tickets.insert(ticket.mac, (ticket.clone(), Verdict::Valid));
-        post.grants.push((ticket, items));
-        self.grant_memory(worker, start);
-        Some(())
+    fn has_ready_items(&self, now: Instant) -> bool {
+        self.next_fresh().is_some() || self.due_retries(now).next().is_some()
     }
 
-    /// Serves the workers that any change may concern.
-    pub(in crate::engine::scheduler) fn dispatch(&mut self, now: Instant) {
-        // A worker that has left an item to a later one may take the next item.
-        for worker in self.wanting.iter().chain(self.deferred.keys()).cloned().collect::<Vec<_>>() {
-            self.serve(now, &worker);
-        }
-        let has_offer =
-            self.allowance() > 0 && (self.next_fresh().is_some() || self.due_retries(now).next().is_some());
-        let concerned = match has_offer {
-            true => self.idle.clone(),
-            false => &std::mem::take(&mut self.reserving) | &std::mem::take(&mut self.surplus),
-        };
-        for worker in concerned {
-            self.serve(now, &worker);
-        }
-        self.deferred.retain(|worker, _| self.wanting.contains(worker));
-        self.limit_reservations();
-        self.advance_conclusion();
+    /// Returns whether the batch would offer an item if its owner had enough quota.
+    pub(in crate::engine::scheduler) fn wants_quota(&self, now: Instant) -> bool {
+        self.grant_limit_without_quota() > 0 && self.has_ready_items(now)
+    }
+
+    /// Returns whether the passing of time alone may allow a grant.
+    pub(in crate::engine::scheduler) fn has_timers(&self) -> bool {
+        let has_waiting = self.quota.as_ref().is_some_and(|share| share.keeps_quota_free())
+            || self.workers.any_in(WorkerState::Idle)
+            || self.locality.deferred().next().is_some();
+        self.is_active() && (self.pool.retries().next().is_some() || (has_waiting && self.pool.len() > 0))
     }
 }

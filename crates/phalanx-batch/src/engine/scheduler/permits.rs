@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::{Batch, Post};
+use super::workers::Worker;
 use crate::engine::protocol::{Renewal, RunnerClock};
 
 /// The number of renewals within `lost-after`.
@@ -26,8 +26,8 @@ impl Permits {
         Self { claimed_at, confirmed_at: None, renewed_at: None }
     }
 
-    pub(super) fn renewal(&self, post: &Post) -> Option<Renewal> {
-        let (RunnerClock(reading), received_at) = post.clock?;
+    pub(super) fn renewal(&self, worker: &Worker) -> Option<Renewal> {
+        let (RunnerClock(reading), received_at) = worker.reported.clock?;
         Some(Renewal(reading.saturating_sub((received_at - self.confirmed_at?).as_millis() as i64)))
     }
 
@@ -35,17 +35,15 @@ impl Permits {
     pub(super) fn allows_grants(&self, now: Instant, lost_after: Duration) -> bool {
         self.confirmed_at.is_some_and(|at| now - at < lost_after / 3)
     }
-}
 
-impl Batch {
-    /// Notes that no later claim existed at `at`. Returns whether there may be orders to send.
-    pub(in crate::engine::scheduler) fn confirm_claim(&mut self, at: Instant) -> bool {
-        let Some(permits) = &mut self.permits else { return false };
-        permits.confirmed_at = Some(at);
-        if permits.renewed_at.is_none_or(|last| at - last >= self.header.spec.lost_after / RENEWALS) {
-            permits.renewed_at = Some(at);
-            self.touch_where(|post| !post.held.is_empty());
+    /// Notes that no later claim existed at `at`. Returns whether the workers are due a renewal.
+    pub(super) fn confirm(&mut self, at: Instant, lost_after: Duration) -> bool {
+        self.confirmed_at = Some(at);
+
+        let is_due = self.renewed_at.is_none_or(|last| at - last >= lost_after / RENEWALS);
+        if is_due {
+            self.renewed_at = Some(at);
         }
-        !self.touched.is_empty() || !self.wanting.is_empty()
+        is_due
     }
 }

@@ -6,7 +6,8 @@
 use phalanx_base::sorted::SharedSort;
 use tokio::time::Instant;
 
-use super::{Batch, Post};
+use super::pool::Pool;
+use super::workers::Workers;
 use crate::engine::protocol::RUNNING_MAX;
 use crate::model::Totals;
 use crate::options::SecondsLeft;
@@ -40,7 +41,9 @@ impl RunTimes {
 
     /// `ages` has the seconds that the item in each slot has run. Returns `None` if the rate predicts better.
     fn seconds_left(&self, ages: &[f64], waiting: u64) -> Option<SecondsLeft> {
-        let (slots, elapsed) = (ages.len() as u64, ages.iter().sum::<f64>());
+        let slots = ages.len() as u64;
+        let elapsed: f64 = ages.iter().sum();
+
         // The shortest items end first, so the running ones may already prove the mean to be higher.
         let mean = (self.seconds / self.items).max((self.seconds + elapsed) / (self.items + slots as f64));
         let is_overdue = waiting == 0 && ages.iter().all(|age| *age > mean.max(LONG_ITEM));
@@ -49,6 +52,7 @@ impl RunTimes {
         } else if mean < LONG_ITEM {
             return None;
         }
+
         let mut free_in: Vec<f64> = ages.iter().map(|age| (mean - age).max(0.0)).collect();
         free_in.shared_sort_by(f64::total_cmp);
         let seconds = slots.checked_sub(1).map(|last| {
@@ -57,27 +61,18 @@ impl RunTimes {
         });
         Some(SecondsLeft(seconds.filter(|seconds| *seconds > 0)))
     }
-}
 
-impl Post {
-    pub(super) fn note_running(&mut self, now: Instant) {
-        self.running_since.retain(|index, _| self.running.contains(*index));
-        for index in self.running.iter().flatten().take(RUNNING_MAX) {
-            self.running_since.entry(index).or_insert(now);
-        }
-    }
-}
-
-impl Batch {
-    pub(super) fn seconds_left(&self, now: Instant) -> Option<SecondsLeft> {
+    pub(super) fn estimate(&self, now: Instant, workers: &Workers, pool: &Pool) -> Option<SecondsLeft> {
         // Workers hardly prefetch long items, so a held item that does not run yet has a slot too.
         let mut ages = Vec::new();
-        for post in self.posts.values().filter(|post| !post.is_silent) {
-            let age = |index| post.running_since.get(&index).map_or(0.0, |at| (now - *at).as_secs_f64());
-            ages.extend(post.held.iter().flatten().take(RUNNING_MAX).map(age));
+        for worker in workers.all().filter(|worker| !worker.is_unreachable) {
+            let age =
+                |index| worker.reported.running_since.get(&index).map_or(0.0, |at| (now - *at).as_secs_f64());
+            ages.extend(worker.held.iter().flatten().take(RUNNING_MAX).map(age));
         }
-        let waiting = (self.pool.len() + self.held).saturating_sub(ages.len() as u64);
-        self.run_times.seconds_left(&ages, waiting)
+
+        let waiting = (pool.len() + pool.held_count()).saturating_sub(ages.len() as u64);
+        self.seconds_left(&ages, waiting)
     }
 }
 
