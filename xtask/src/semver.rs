@@ -5,13 +5,23 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{ExitCode, Stdio};
 
 use crate::Workspace;
 use crate::cargo::{cargo, run as run_command};
 
 /// The flags that cargo-semver-checks itself passes to rustdoc.
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
+
+/// The structs that a release defined in one crate, which now re-exports them from another. The tool does not follow such
+/// re-exports. The `api` step of `cargo xtask test` checks that their members still exist, but not their signatures.
+const MOVED: [&str; 5] = [
+    "phalanx_operator::CacheForecast",
+    "phalanx_operator::CommandBatch",
+    "phalanx_operator::CommandBatchBuilder",
+    "phalanx_operator::CommandResult",
+    "phalanx_operator::DryRun",
+];
 
 /// Runs the task. Checks all crates before it reports a failure.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
@@ -32,8 +42,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             .args(["semver-checks", "--release-type", "minor", "--baseline-rustdoc"])
             .arg(baseline.join(&file));
         check.arg("--current-rustdoc").arg(current.join(&file));
-        let status = check.status().map_err(|error| format!("cannot run cargo semver-checks: {error}"))?;
-        if !status.success() {
+
+        let output = check.stderr(Stdio::inherit()).output();
+        let output = output.map_err(|error| format!("cannot run cargo semver-checks: {error}"))?;
+        let report = String::from_utf8_lossy(&output.stdout);
+        print!("{report}");
+        if !output.status.success() && !reports_only_moved_structs(&report) {
             broken.push(package.name.as_str());
         }
     }
@@ -41,6 +55,14 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         true => Ok(ExitCode::SUCCESS),
         false => Err(format!("programs written for {revision} may break with {}", broken.join(", "))),
     }
+}
+
+fn reports_only_moved_structs(report: &str) -> bool {
+    let lints = report.lines().filter_map(|line| line.strip_prefix("--- failure ")?.split(':').next());
+    let missing = Vec::from_iter(
+        report.lines().filter_map(|line| line.trim().strip_prefix("struct ")?.split(',').next()),
+    );
+    lints.eq(["struct_missing"]) && !missing.is_empty() && missing.iter().all(|name| MOVED.contains(name))
 }
 
 /// Writes the rustdoc JSON of the crates in `source` to the directory `name` in `target`, and returns its path.
@@ -56,4 +78,18 @@ fn document(source: &Path, target: &Path, name: &str) -> Result<PathBuf, String>
     fs::rename(target.join("doc"), &directory)
         .map_err(|error| format!("cannot create {}: {error}", directory.display()))?;
     Ok(directory)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_moved_structs_may_be_missing() {
+        let moved = "--- failure struct_missing: removed ---\n  struct phalanx_operator::DryRun, previously in file a.rs:1\n";
+        assert!(reports_only_moved_structs(moved));
+        assert!(!reports_only_moved_structs(&moved.replace("DryRun", "Client")));
+        assert!(!reports_only_moved_structs(&format!("{moved}--- failure enum_missing: removed ---\n")));
+        assert!(!reports_only_moved_structs(""));
+    }
 }

@@ -50,6 +50,11 @@ pub mod internal {
     pub use crate::backend::*;
     pub use crate::backup_model::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
     pub use crate::catalog::ItemLoss;
+    pub use crate::client::{
+        ALL_ITEMS, Addition, CLEANUP_TIMEOUT, Chunks, ResultPage, ResultReader, ResultSink, TAIL_BYTES,
+        Until, Writer, Written, read_results,
+    };
+    pub use crate::compat::ItemFiles;
     pub use crate::engine::{Allocation, RunnerHandle, RunnerLoad};
     pub use crate::engine::{FutureWorkers, Supply};
     pub use crate::feature::Feature;

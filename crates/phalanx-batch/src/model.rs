@@ -361,3 +361,17 @@ pub struct Status {
     /// The steps of a pipeline in the order of its definition, without their templates. Empty for a batch.
     pub steps: Vec<Status>,
 }
+
+impl Status {
+    /// Returns whether the batch is known to be finished. Without a quorum, a node may have missed a retry.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.state.is_certainly_finished(!self.is_stale)
+    }
+
+    /// Returns the steps of a pipeline, or else the batch itself.
+    #[must_use]
+    pub fn parts(&self) -> &[Self] {
+        if self.steps.is_empty() { std::slice::from_ref(self) } else { &self.steps }
+    }
+}

@@ -1,4 +1,12 @@
 //! The settings and totals that batches have gained since 0.1.13, which are stored as added fields.
+//!
+//! A new setting of a batch needs these changes:
+//!
+//! 1. Here, declare its type and list its tag. Add it to [`Spec::features`] if older nodes must not run the batch.
+//! 2. Read it where it takes effect, such as in the scheduler or the runner. Both receive the whole spec.
+//! 3. In `form/keys.rs` of `phalanx-commands`, add the key that batch files, the HTTP API and `CommandBatchBuilder` share.
+//! 4. In `command/batch/flags.rs` of `phalanx-cli`, add the flag.
+//! 5. If it also applies to the tasks of a Rust job class, add a method in `client/builder.rs`.
 
 use bytes::Bytes;
 use phalanx_base::NodeId;

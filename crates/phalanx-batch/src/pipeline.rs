@@ -58,6 +58,12 @@ pub(crate) fn step_id(pipeline: BatchId, name: &str) -> BatchId {
 }
 
 impl Spec {
+    /// Returns whether this batch is not a step on which one of `steps` depends.
+    pub fn is_final<'a>(&self, steps: impl Iterator<Item = &'a Self>) -> bool {
+        let mut needed = steps.flat_map(|other| &other.step).flat_map(Step::upstream);
+        self.step.as_ref().is_none_or(|step| !needed.any(|name| *name == step.name))
+    }
+
     /// Returns the ID of the pipeline if batch `id` is a step, and otherwise `id`. Chunks are stored under it.
     pub(crate) fn group_id(&self, id: BatchId) -> BatchId {
         self.step.as_ref().map_or(id, |step| step.pipeline_id)

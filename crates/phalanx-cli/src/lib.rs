@@ -18,7 +18,6 @@ mod features;
 mod help;
 mod ignored_signals;
 mod installation;
-mod local_files;
 mod local_path;
 mod login;
 #[cfg(test)]

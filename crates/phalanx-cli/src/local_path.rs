@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser, ValueParserFactory};
 use phalanx::BatchError;
-use phalanx_operator::staging::directory::refuse_url;
+use phalanx_commands::staging::directory::refuse_url;
 
 /// A path that is not a URL. The operating system would take `s3://bucket` for a path in the directory `s3:`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

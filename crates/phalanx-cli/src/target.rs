@@ -9,6 +9,7 @@ use std::sync::{Arc, Once, OnceLock};
 use clap::Args;
 use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, TraceParent};
 use phalanx_base::sorted::SharedSort;
+use phalanx_commands::local_files::LocalFiles;
 use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
 use phalanx_operator::{AskError, Calls, Client, ConnectError, FailureKind, Part, default_socket};
 
@@ -18,7 +19,6 @@ use crate::credential::{VARIABLE, secret_text};
 use crate::dev_sockets::{self, DevSockets};
 use crate::exit::{Exit, Failure};
 use crate::installation::{own_nodes, running_nodes};
-use crate::local_files::LocalFiles;
 use crate::local_path::LocalPath;
 use crate::login::Logins;
 

@@ -13,8 +13,6 @@ mod certificates;
 mod channel;
 mod client;
 mod codec;
-#[cfg(feature = "commands")]
-mod commands;
 mod compat;
 mod connection;
 mod convert;
@@ -47,9 +45,6 @@ mod served_node;
 mod server;
 mod service;
 mod socket;
-#[cfg(feature = "commands")]
-#[doc(hidden)]
-pub mod staging;
 mod status;
 mod tokens;
 mod topics;
@@ -58,12 +53,12 @@ mod wire;
 pub use audit::{AuditEntry, AuditLog, AuditResult};
 pub use calls::Calls;
 pub use client::{AskError, Client, ConnectError, EventStream, MessageStream, Told};
-#[cfg(feature = "commands")]
-pub use commands::{CacheForecast, CommandBatch, CommandBatchBuilder, CommandResult, DryRun};
 pub use compat::Denied;
 pub use doctor::{Facts, Finding, JobFacts, examine};
 pub use event::{EventKind, TaskTold, ToldEvent};
 pub use in_process::Door;
+#[cfg(feature = "commands")]
+pub use phalanx_commands::{CacheForecast, CommandBatch, CommandBatchBuilder, CommandResult, DryRun};
 /// The former name of [`ToldEvent`].
 #[deprecated(since = "0.1.3", note = "renamed to `ToldEvent`")]
 pub type Event = ToldEvent;

@@ -63,6 +63,7 @@ pub(super) fn run(cluster: &Cluster<'_>, order: Order) -> Result<(), String> {
     cluster.run_ok(&cluster.programs.old, CONTROLS[0], &["job", "apply", "web.toml", "--wait=30s"])?;
     if cluster.programs.old_has_command("batch") {
         run_batch(&cluster.programs.old, CONTROLS[0], WORKERS[0], &["--name", "early"])?;
+        cluster.fill_queue_halfway()?;
     }
     let together = if order == Order::ControlsAtOnce {
         // The current CLI does not support these control nodes.
@@ -82,6 +83,10 @@ pub(super) fn run(cluster: &Cluster<'_>, order: Order) -> Result<(), String> {
         cluster.wait_for_voters()?;
         let checks = cluster.check(&nodes)?;
         println!("    upgraded {name}: {checks} checks passed");
+    }
+
+    if cluster.programs.old_has_command("batch") {
+        cluster.complete_queue()?;
     }
     Ok(())
 }
@@ -103,7 +108,37 @@ fn check_copies(program: &Launcher, control: &str, arguments: &[&str]) -> Result
     }
 }
 
+/// The command that adds the file `lines` to the batch `queue`.
+const ADD_LINES: [&str; 9] = ["batch", "add", "queue", "--lines", "lines", "--key", "k", "-o", "json"];
+
+fn lines(count: usize) -> String {
+    Vec::from_iter((0..count).map(|number| format!("{number:0100}\n"))).concat()
+}
+
 impl Cluster<'_> {
+    /// Lets the earlier CLI add some pages of items to a paused queue, until it meets an invalid line.
+    fn fill_queue_halfway(&self) -> Result<(), String> {
+        let old = &self.programs.old;
+        self.run_ok(old, CONTROLS[0], &["batch", "run", "--open", "-d", "--name", "queue", "--", "sleep"])?;
+        self.run_ok(old, CONTROLS[0], &["batch", "pause", "queue"])?;
+
+        old.write("lines", &(lines(7_000) + "\0"))?;
+        let output = old.cli(CONTROLS[0], &ADD_LINES);
+        if output.code == 0 { Err(format!("an invalid line was added: {output}")) } else { Ok(()) }
+    }
+
+    /// Checks that the current CLI adds only the missing items for the same key, and the earlier one then adds none.
+    fn complete_queue(&self) -> Result<(), String> {
+        for (program, expected) in [(&self.programs.new, 1..7_000), (&self.programs.old, 10_000..10_001)] {
+            program.write("lines", &lines(10_000))?;
+            let added = self.run_ok(program, CONTROLS[0], &ADD_LINES)?.try_json()?;
+            if !added["already_added"].as_u64().is_some_and(|count| expected.contains(&count)) {
+                return Err(format!("a repeated key has added the wrong items: {added}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until the cluster state tolerates the loss of a control node, if the earlier version has one.
     fn wait_for_voters(&self) -> Result<(), String> {
         if !self.programs.old_has_command("state") {

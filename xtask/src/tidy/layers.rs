@@ -55,6 +55,9 @@ const VAULT: &str = "phalanx-vault";
 /// The crate that runs batches on the kernel.
 const BATCH: &str = "phalanx-batch";
 
+/// The client's side of batches of commands, which all front ends share.
+const COMMANDS: &str = "phalanx-commands";
+
 /// The crate of the job records, leases and service endpoints on the kernel.
 const ORCHESTRATOR: &str = "phalanx-orchestrator";
 
@@ -160,7 +163,7 @@ fn is_known(name: &str) -> bool {
 }
 
 fn is_library_below_facade(name: &str) -> bool {
-    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, VAULT, BATCH, ORCHESTRATOR].contains(&name)
+    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, VAULT, BATCH, COMMANDS, ORCHESTRATOR].contains(&name)
         || SIBLINGS.contains(&name)
         || UPPER.contains(&name)
 }
@@ -181,6 +184,7 @@ fn may_use(from: &str, to: &str) -> bool {
         BROKER => BELOW_BROKER.contains(&to) || SIBLINGS.contains(&to),
         VAULT => [BASE, KERNEL].contains(&to) || SIBLINGS.contains(&to),
         BATCH => [BASE, KERNEL, DATA, VAULT].contains(&to) || SIBLINGS.contains(&to),
+        COMMANDS => [BASE, BATCH].contains(&to) || SIBLINGS.contains(&to),
         ORCHESTRATOR => [BASE, KERNEL, DATA, SUPERVISION].contains(&to) || SIBLINGS.contains(&to),
         SIMULATOR | OPERATOR => is_library_below_facade(to) || to == FACADE,
         WEB => is_library_below_facade(to) || [FACADE, OPERATOR].contains(&to),

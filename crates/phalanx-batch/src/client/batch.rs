@@ -10,9 +10,9 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
-use super::builder::{Pages, Source};
-use super::{BatchResults, BatchSettings, BatchSummary, Batches, OUTAGE_TIMEOUT, RETRY_TIMEOUT, unexpected};
-use crate::backend::{Change, Request, Response, WAIT_MAX};
+use super::builder::{Source, encode_tasks};
+use super::{ALL_ITEMS, Addition, BatchResults, BatchSettings, BatchSummary, Batches, Writer};
+use crate::backend::Change;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Status};
 use crate::revision::Amendment;
@@ -91,19 +91,10 @@ impl<C> Batch<C> {
     /// Returns the worker of each running item by the item's index, or `None` while the batch's scheduler cannot tell.
     /// An item on an unreachable worker is listed until it counts as [lost](crate::BatchBuilder::lost_after).
     pub async fn running_items(&self) -> Result<Option<BTreeMap<u64, NodeId>>, BatchError> {
-        let (mut workers, mut next) = (BTreeMap::new(), Some(0));
-        while let Some(first) = next {
-            let request = Request::RunningItems(self.id, first..u64::MAX);
-            let Response::RunningItems(page) = self.batches.call(request).await? else {
-                return Err(unexpected());
-            };
-            if !page.is_known {
-                return Ok(None);
-            }
-            workers.extend(page.items.into_iter().map(|item| (item.index, item.worker)));
-            next = page.next;
-        }
-        Ok(Some(workers))
+        let running = self.batches.running_items(self.id, ALL_ITEMS).await?;
+        Ok(running
+            .is_known
+            .then(|| running.items.into_iter().map(|item| (item.index, item.worker)).collect()))
     }
 
     /// Waits until the batch has succeeded, failed or been cancelled, and returns that state.
@@ -135,11 +126,8 @@ impl<C> Batch<C> {
     ///
     /// Returns the indexes of the cancelled items. The other items, or the batch, had already ended.
     pub async fn cancel_items(&self, indexes: &[u64]) -> Result<Vec<u64>, BatchError> {
-        let request = Request::CancelItems { id: self.id, indexes: indexes.to_vec(), kills: true, cursor: 0 };
-        match self.batches.call(request).await? {
-            Response::Indexes(cancelled) => Ok(cancelled.into_iter().flatten().collect()),
-            _ => Err(unexpected()),
-        }
+        let cancelled = self.batches.cancel_items(self.id, indexes.to_vec(), true, 0).await?;
+        Ok(cancelled.into_iter().flatten().collect())
     }
 
     /// Runs these failed or cancelled items again, and leaves the other failures.
@@ -147,23 +135,22 @@ impl<C> Batch<C> {
         if indexes.is_empty() {
             return Ok(());
         }
-        let (id, round) = (self.id, self.batches.round(self.id).await?);
-        self.batches.call(Request::RetryItems { id, round, indexes: indexes.to_vec() }).await.map(drop)
+        self.batches.apply_settings(self.id, BatchSettings::new(), Some(indexes.to_vec())).await
     }
 
     /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
     pub async fn retry(&self) -> Result<(), BatchError> {
-        self.batches.retry(self.id).await
+        self.retry_with(BatchSettings::new()).await
     }
 
     /// Like [`retry`](Self::retry), with new settings. Fails without any effect if no worker could run the items.
     pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, Some(Vec::new())).await
+        self.batches.apply_settings(self.id, settings, Some(Vec::new())).await
     }
 
     /// Changes settings such as the priority or the limit on running items. Running items are not affected.
     pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, None).await
+        self.batches.apply_settings(self.id, settings, None).await
     }
 
     /// Deletes a finished batch with its results, and frees its name.
@@ -180,14 +167,14 @@ impl<C: JobClass> Batch<C> {
     /// Returns all results from the first one on, in the order in which they are recorded. The stream ends when the
     /// batch is finished. It yields a failed item again only if the batch is [retried](Self::retry) meanwhile.
     pub fn results(&self) -> BatchResults<C> {
-        BatchResults::new(self.batches.clone(), self.id, 0)
+        BatchResults::new(&self.batches, self.id, 0)
     }
 
     /// Like [`results`](Self::results), but starts after those that have [expired](BatchError::is_expired), instead of
     /// failing. Also returns their number.
     pub async fn retained_results(&self) -> Result<(u64, BatchResults<C>), BatchError> {
-        let expired = self.batches.status(self.id, Duration::ZERO, RETRY_TIMEOUT).await?.totals.expired();
-        Ok((expired.results, BatchResults::new(self.batches.clone(), self.id, expired.pages)))
+        let expired = self.batches.status(self.id, Duration::ZERO).await?.totals.expired();
+        Ok((expired.results, BatchResults::new(&self.batches, self.id, expired.pages)))
     }
 
     /// Waits until the batch is finished, and returns all outputs in the order of the items.
@@ -204,7 +191,7 @@ impl<C: JobClass> Batch<C> {
             let (index, result) = result?;
             results.insert(index, result);
         }
-        let Status { items, state, totals, .. } = *self.batches.final_status(self.id).await?;
+        let Status { items, state, totals, .. } = self.batches.final_status(self.id).await?;
         let (name, count) = (&self.name, results.len() as u64);
         let failed = results.values().filter(|result| result.is_err()).count();
         let outputs = results.into_iter().map(|(index, result)| {
@@ -231,8 +218,8 @@ impl<C: JobClass> Batch<C> {
         &self,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> Result<(), BatchError> {
-        let pages = Pages::<C>::new(Box::new(items.into_iter())).into_source();
-        self.batches.add_pages(self.id, &self.random_key(), pages).await.map(drop)
+        let key = self.batches.entropy.bits128().to_string();
+        self.add_once(&key, items).await.map(drop)
     }
 
     /// Like [`add`](Self::add), with an idempotency key. The items are added once, whichever processes make the calls.
@@ -246,90 +233,35 @@ impl<C: JobClass> Batch<C> {
         key: &str,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> Result<bool, BatchError> {
-        let pages = Pages::<C>::new(Box::new(items.into_iter())).into_source();
-        self.batches.add_pages(self.id, key.as_bytes(), pages).await
-    }
-
-    fn random_key(&self) -> [u8; 16] {
-        self.batches.entropy.bits128().to_le_bytes()
+        let source = encode_tasks::<C>(items.into_iter());
+        self.batches.add_tasks(self.id, key, source).await
     }
 }
 
 /// The operations that batches and pipelines share.
 impl Batches {
     pub(super) async fn progress(&self, id: BatchId) -> Result<BatchProgress, BatchError> {
-        Ok(BatchSummary::new(*self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?).progress)
+        Ok(BatchSummary::new(self.status(id, Duration::ZERO).await?).progress)
     }
 
-    /// Returns a batch's status once it is finished, or after `wait`. Retries for five minutes during an outage.
-    #[doc(hidden)]
-    pub async fn wait_status(&self, id: BatchId, wait: Duration) -> Result<Box<Status>, BatchError> {
-        self.status(id, wait, OUTAGE_TIMEOUT).await
+    /// Adds tasks to a queue. Returns false if the key had already added all of them.
+    async fn add_tasks(&self, id: BatchId, key: &str, source: Source<'_>) -> Result<bool, BatchError> {
+        let mut writer = Writer::new(self, id, None);
+        writer.add(id, source, Addition::Tasks(key)).await?;
+
+        let written = writer.written();
+        Ok(written.items == 0 || written.repeated < written.items)
     }
 
-    pub(super) async fn final_status(&self, id: BatchId) -> Result<Box<Status>, BatchError> {
-        loop {
-            let status = self.wait_status(id, WAIT_MAX).await?;
-            if status.state.is_certainly_finished(!status.is_stale) {
-                return Ok(status);
-            }
-        }
-    }
-
-    pub(super) async fn add_pages(
-        &self,
-        id: BatchId,
-        key: &[u8],
-        mut pages: Source<'_>,
-    ) -> Result<bool, BatchError> {
-        let (mut keys, mut is_new) = (blake3::Hasher::new().update(key).finalize_xof(), false);
-        loop {
-            let ((items, is_last), mut key) = (pages()?, [0; 16]);
-            keys.fill(&mut key);
-            let request = Request::Add { id, key: u128::from_le_bytes(key), items, is_last };
-            let Response::Added { is_repeated, .. } = self.call(request).await? else {
-                return Err(unexpected());
-            };
-            is_new |= !is_repeated;
-            if is_last {
-                return Ok(is_new);
-            }
-        }
-    }
-
-    pub(super) async fn amend(
+    pub(super) async fn apply_settings(
         &self,
         id: BatchId,
         settings: BatchSettings,
         retry: Option<Vec<u64>>,
     ) -> Result<(), BatchError> {
-        let status = self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?;
+        let status = self.status(id, Duration::ZERO).await?;
         let amendment = Amendment::new(&status, settings.0, retry)?;
-        self.call(Request::Amend(id, Box::new(amendment))).await.map(drop)
-    }
-
-    pub(super) async fn retry(&self, id: BatchId) -> Result<(), BatchError> {
-        self.change(id, Change::Retry(self.round(id).await?)).await
-    }
-
-    async fn round(&self, id: BatchId) -> Result<u32, BatchError> {
-        // An outdated round would make a retry look like a repetition, which has no effect.
-        let status = self.status(id, Duration::ZERO, RETRY_TIMEOUT).await?;
-        if status.is_stale {
-            return Err(BatchError::no_quorum());
-        }
-        Ok(status.round)
-    }
-
-    pub(super) async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {
-        self.call(Request::Change(id, change)).await.map(drop)
-    }
-
-    async fn status(&self, id: BatchId, wait: Duration, limit: Duration) -> Result<Box<Status>, BatchError> {
-        match self.repeat(Request::Status { id, wait }, limit).await? {
-            Response::Status(status) => Ok(status),
-            _ => Err(unexpected()),
-        }
+        self.amend(id, amendment).await.map(drop)
     }
 }
 

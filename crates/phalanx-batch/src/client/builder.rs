@@ -1,82 +1,60 @@
-//! The builder that submits a batch, and the division of its tasks into pages.
+//! The builder that submits a batch, and the encoding of its tasks.
 
 use std::fmt::{Debug, Display};
 use std::future::IntoFuture;
-use std::iter::Fuse;
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use phalanx_base::Resources;
 use phalanx_jobs::items::{BatchId, Item};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{EncodedTask, JobClass};
 
+use super::writer::{Addition, PAGE_ITEMS_MAX, Writer};
 use super::{Batch, Batches};
-use crate::backend::{Change, Request, Start};
+use crate::backend::Start;
 use crate::error::BatchError;
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
 use crate::revision::RetryPolicy;
 
-/// The number of items in a full page. Tiny items take far more memory when decoded than when encoded.
-const PAGE_ITEMS_MAX: usize = 8_192;
-
-/// The most bytes that the encoding of a page has in addition to its items.
-const PAGE_OVERHEAD: usize = 8;
-
-type Tasks<'a, C> = Box<dyn Iterator<Item = <C as JobClass>::Task> + Send + 'a>;
-
-/// Returns the next page of items, and whether it is the last one.
-pub(super) type Source<'a> = Box<dyn FnMut() -> Result<(Items, bool), BatchError> + Send + 'a>;
+/// Encoded tasks, in portions of about one page.
+pub(super) type Source<'a> = BoxStream<'a, Result<Items, BatchError>>;
 
 /// Encodes tasks lazily.
-pub(super) struct Pages<'a, C: JobClass> {
-    tasks: Fuse<Tasks<'a, C>>,
-    taken: u64,
-    /// The item that did not fit into the last page.
-    next: Option<Item>,
+pub(super) fn encode_tasks<'a, C: JobClass>(tasks: impl Iterator<Item = C::Task> + Send + 'a) -> Source<'a> {
+    in_portions(Box::new(tasks.fuse().enumerate().map(|(index, task)| encode_task::<C>(index, &task))))
 }
 
-impl<'a, C: JobClass> Pages<'a, C> {
-    pub(super) fn new(tasks: Tasks<'a, C>) -> Self {
-        Self { tasks: tasks.fuse(), taken: 0, next: None }
-    }
+fn encode_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchError> {
+    let task = EncodedTask::<C>::new(task)
+        .map_err(|error| BatchError::invalid(format!("the item at index {index} is invalid: {error}")))?;
 
-    pub(super) fn into_source(mut self) -> Source<'a> {
-        Box::new(move || self.next())
+    let item = Item { values: vec![task.into_body()], file: None };
+    match encoded_len(&item) {
+        ..=ITEM_BYTES_MAX => Ok(item),
+        bytes => Err(BatchError::invalid(format!(
+            "the item at index {index} has {bytes} bytes, and the limit is {ITEM_BYTES_MAX}; \
+             store large inputs in a data set, and pass their names"
+        ))),
     }
+}
 
-    /// Returns the next page, and whether it is the last one.
-    pub(super) fn next(&mut self) -> Result<(Items, bool), BatchError> {
-        let (mut items, mut bytes) = (Vec::new(), PAGE_OVERHEAD);
-        while let Some(item) = self.next_item()? {
+fn in_portions<'a>(mut items: Box<dyn Iterator<Item = Result<Item, BatchError>> + Send + 'a>) -> Source<'a> {
+    let mut next = move || {
+        let mut portion = Vec::new();
+        let mut bytes = 0;
+        while bytes <= PAGE_BYTES_MAX
+            && portion.len() <= PAGE_ITEMS_MAX
+            && let Some(item) = items.next().transpose()?
+        {
             bytes += encoded_len(&item);
-            if bytes > PAGE_BYTES_MAX || items.len() == PAGE_ITEMS_MAX {
-                self.next = Some(item);
-                break;
-            }
-            items.push(item);
+            portion.push(item);
         }
-        Ok((Items::List(items), self.next.is_none()))
-    }
-
-    fn next_item(&mut self) -> Result<Option<Item>, BatchError> {
-        if self.next.is_some() {
-            return Ok(self.next.take());
-        }
-        let Some(task) = self.tasks.next() else { return Ok(None) };
-        let index = self.taken;
-        self.taken += 1;
-        let task = EncodedTask::<C>::new(&task)
-            .map_err(|error| BatchError::invalid(format!("the item at index {index} is invalid: {error}")))?;
-        let item = Item { values: vec![task.into_body()], file: None };
-        match encoded_len(&item) {
-            ..=ITEM_BYTES_MAX => Ok(Some(item)),
-            bytes => Err(BatchError::invalid(format!(
-                "the item at index {index} has {bytes} bytes, and the limit is {ITEM_BYTES_MAX}; \
-                 store large inputs in a data set, and pass their names"
-            ))),
-        }
-    }
+        Ok((!portion.is_empty()).then_some(Items::List(portion)))
+    };
+    stream::iter(std::iter::from_fn(move || next().transpose())).boxed()
 }
 
 /// A builder for a batch, created by [`Batches::batch`].
@@ -102,13 +80,14 @@ pub struct BatchBuilder<'a, C: JobClass> {
     pub(super) batches: Batches,
     pub(super) id: BatchId,
     pub(super) spec: Box<Spec>,
-    pub(super) pages: Pages<'a, C>,
+    pub(super) source: Source<'a>,
+    class: PhantomData<fn() -> C>,
     pub(super) start: Start,
     pub(super) after: Vec<String>,
 }
 
 impl<'a, C: JobClass> BatchBuilder<'a, C> {
-    pub(super) fn new(batches: Batches, tasks: Tasks<'a, C>) -> Self {
+    pub(super) fn new(batches: Batches, source: Source<'a>) -> Self {
         let id = BatchId(batches.entropy.bits64());
         let name = format!("{}-{id}", C::NAME.replace(|character| !is_name_character(character), "_"));
         let spec = Box::new(Spec::new(name, ClassId { name: C::NAME.into(), version: C::VERSION }));
@@ -116,7 +95,8 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
             batches,
             id,
             spec,
-            pages: Pages::new(tasks),
+            source,
+            class: PhantomData,
             start: Start { is_open: false },
             after: Vec::new(),
         }
@@ -227,40 +207,45 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
     /// Returns [`BatchError`] if the batch was refused. After [`Unavailable`](crate::BatchErrorKind::Unavailable)
     /// the batch may exist all the same. Use [`Batches::attach`] to check.
     pub async fn submit(self) -> Result<Batch<C>, BatchError> {
-        let Self { batches, id, spec, pages, start, after } = self;
+        let Self { batches, id, spec, source, start, after, .. } = self;
         if !after.is_empty() {
             return Err(BatchError::invalid("only a step of a pipeline can run after another one"));
         }
         let name = spec.name.clone();
-        batches.upload(id, spec, pages.into_source(), Some(start)).await?;
+        batches.submit_tasks(id, vec![(id, *spec, source)], Some(start)).await?;
         Ok(Batch::new(batches, id, name))
     }
 }
 
 impl Batches {
-    /// Creates a batch with all of its items, and starts it unless `start` is `None`.
-    pub(super) async fn upload(
+    /// Stores a batch or the steps of a pipeline with all their tasks, and applies `start`.
+    pub(super) async fn submit_tasks(
         &self,
-        id: BatchId,
-        spec: Box<Spec>,
-        mut pages: Source<'_>,
+        group: BatchId,
+        parts: Vec<(BatchId, Spec, Source<'_>)>,
         start: Option<Start>,
     ) -> Result<(), BatchError> {
-        let (items, is_last) = pages()?;
-        self.call(Request::Create { id, spec, items, start: start.filter(|_| is_last) }).await?;
-        if is_last {
-            return Ok(());
+        let mut writer = Writer::new(self, group, start);
+        let written = write_parts(&mut writer, parts).await;
+        if written.is_err() {
+            writer.discard().await;
         }
-        if let Err(error) = self.add_pages(id, &id.0.to_le_bytes(), pages).await {
-            // If this fails too, the incomplete batch expires.
-            let _ = self.backend.call(Request::Change(id, Change::Remove)).await;
-            return Err(error);
-        }
-        match start {
-            Some(start) => self.change(id, Change::Start(start)).await,
-            None => Ok(()),
-        }
+        written
     }
+}
+
+/// The future is boxed so that it is compiled once, and not in each crate that submits a batch.
+fn write_parts<'a, 's: 'a>(
+    writer: &'a mut Writer<'_>,
+    parts: Vec<(BatchId, Spec, Source<'s>)>,
+) -> BoxFuture<'a, Result<(), BatchError>> {
+    Box::pin(async move {
+        for (id, spec, mut source) in parts {
+            writer.create(id, spec, &mut source).await?;
+            writer.add(id, source, Addition::Submission).await?;
+        }
+        writer.finish().await
+    })
 }
 
 impl<'a, C: JobClass<Error: Debug>> IntoFuture for BatchBuilder<'a, C> {

@@ -1,47 +1,51 @@
 //! The typed client of a [`Backend`], which repeats requests while the cluster is unavailable.
+//!
+//! Every front end uses this retry policy, the [`Writer`] and the [`ResultReader`].
 
 mod batch;
 mod builder;
+mod chunks;
 mod link;
 mod pipeline;
 mod quotas;
+mod reader;
+mod requests;
 mod results;
 mod schedules;
 mod settings;
 mod summary;
+mod writer;
 
 use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use phalanx_base::{Entropy, Spawn};
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use phalanx_jobs::items::{BatchId, ChunkStore};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use crate::backend::{Backend, Request, Response};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::model::Status;
 use crate::storage_model::{CacheUsage, StorageRequest, StorageResponse};
 pub use batch::{Batch, BatchProgress};
 pub use builder::BatchBuilder;
+pub use chunks::Chunks;
 pub use pipeline::{Pipeline, PipelineBuilder, PipelineStep};
+pub use reader::{ResultPage, ResultReader, ResultSink, Until, read_results};
+pub use requests::{ALL_ITEMS, CLEANUP_TIMEOUT, TAIL_BYTES};
 pub use results::{BatchResults, ItemError};
 pub use schedules::Schedules;
 pub use settings::BatchSettings;
 pub use summary::BatchSummary;
+pub use writer::{Addition, Writer, Written};
 
-/// How long a request is repeated. It outlasts a failover.
+/// How long the first request of an operation is repeated. It outlasts a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long a wait for results survives an outage. It outlasts a restart of the whole cluster.
+/// How long a transfer, a wait or the rest of a submission survives an outage. It outlasts a restart of the whole cluster.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// How long a transfer is repeated before its wait is reported.
-const NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// The first and the longest backoff.
 const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
@@ -51,8 +55,8 @@ const BACKOFF: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1
 /// A batch is a list of tasks, called *items*, that the cluster stores and runs whether or not its submitter stays
 /// alive. An item may run more than once, and exactly one result is recorded for it.
 ///
-/// While no control node or no quorum is reachable, a call retries for 30 seconds and a wait for five minutes. It then
-/// fails with [`BatchErrorKind::Unavailable`], which does not affect the batch.
+/// While no control node or no quorum is reachable, a call retries for 30 seconds. A wait, a transfer and a submission
+/// that has begun retry for five minutes. The call then fails with [`BatchErrorKind::Unavailable`], which does not affect the batch.
 ///
 /// # Examples
 ///
@@ -77,12 +81,20 @@ pub struct Batches {
     backend: Arc<dyn Backend>,
     entropy: Arc<dyn Entropy>,
     spawn: Arc<dyn Spawn>,
+    retry_timeout: Duration,
 }
 
 impl Batches {
     #[doc(hidden)]
     pub fn new(backend: Arc<dyn Backend>, entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
-        Self { backend, entropy, spawn }
+        Self { backend, entropy, spawn, retry_timeout: RETRY_TIMEOUT }
+    }
+
+    /// Returns a handle for requests that continue earlier work, and therefore outlast an outage of five minutes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn persistent(&self) -> Self {
+        Self { retry_timeout: OUTAGE_TIMEOUT, ..self.clone() }
     }
 
     /// Returns a builder for a batch that runs each of `items` as a task of class `C`.
@@ -92,7 +104,7 @@ impl Batches {
         &self,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> BatchBuilder<'a, C> {
-        BatchBuilder::new(self.clone(), Box::new(items.into_iter()))
+        BatchBuilder::new(self.clone(), builder::encode_tasks::<C>(items.into_iter()))
     }
 
     /// Returns the batch with this name, which any process may have submitted.
@@ -136,45 +148,23 @@ impl Batches {
     }
 
     async fn cache(&self, is_for_all: bool, clears: bool) -> Result<Vec<CacheUsage>, BatchError> {
-        match self.call(Request::Storage(StorageRequest::Cache { is_for_all, clears })).await? {
-            Response::Storage(StorageResponse::Cache(users)) => Ok(users),
+        match self.storage(StorageRequest::Cache { is_for_all, clears }).await? {
+            Some(StorageResponse::Cache(users)) => Ok(users),
             _ => Err(unexpected()),
         }
     }
 
-    /// Returns the batch, step or pipeline with this name or ID.
-    #[doc(hidden)]
-    pub async fn find(&self, name: &str) -> Result<Status, BatchError> {
-        match self.call(Request::Find(name.to_owned())).await? {
-            Response::Status(status) => Ok(*status),
-            _ => Err(unexpected()),
-        }
-    }
-
-    /// Sends a request, and repeats it for 30 seconds while the cluster is unavailable.
+    /// Sends a request, and repeats it while the cluster is unavailable.
     #[doc(hidden)]
     pub async fn call(&self, request: Request) -> Result<Response, BatchError> {
-        self.repeat(request, RETRY_TIMEOUT).await
+        self.repeat(request, self.retry_timeout).await
     }
 
     /// Returns the chunks of a batch.
     #[doc(hidden)]
     #[must_use]
     pub fn chunks(&self, id: BatchId) -> Arc<dyn ChunkStore> {
-        self.chunks_with_outage(id, None, |_| ())
-    }
-
-    /// With `outage`, transfers retry for five minutes. The error that ends them is kept there, and fails later ones.
-    /// `on_wait` gets the error of each such transfer that has failed for a few seconds.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn chunks_with_outage(
-        &self,
-        id: BatchId,
-        outage: Option<Arc<OnceLock<BatchError>>>,
-        on_wait: fn(&BatchError),
-    ) -> Arc<dyn ChunkStore> {
-        Arc::new(Chunks { batches: self.clone(), id, outage, on_wait })
+        Arc::new(Chunks::new(self, id, |_| ()))
     }
 
     /// Wraps the chunks of a batch, so that those which its owner has stored before are not sent again.
@@ -191,12 +181,14 @@ impl Batches {
     }
 
     async fn repeat(&self, request: Request, limit: Duration) -> Result<Response, BatchError> {
-        let (mut deadline, mut backoff) = (None, BACKOFF[0]);
+        let mut deadline = None;
+        let mut backoff = BACKOFF[0];
         loop {
             let error = match self.backend.call(request.clone()).await {
                 Err(error) if error.kind() == BatchErrorKind::Unavailable => error,
                 response => return response,
             };
+
             let now = Instant::now();
             if now >= *deadline.get_or_insert(now + limit) || !self.sleep(backoff).await {
                 return Err(error);
@@ -224,49 +216,4 @@ impl fmt::Debug for Batches {
 
 fn unexpected() -> BatchError {
     BatchError::invalid("the control node sent an unexpected response; use the same version on both sides")
-}
-
-struct Chunks {
-    batches: Batches,
-    id: BatchId,
-    outage: Option<Arc<OnceLock<BatchError>>>,
-    on_wait: fn(&BatchError),
-}
-
-impl Chunks {
-    async fn outlast(&self, request: Request) -> Result<Response, BatchError> {
-        match self.batches.repeat(request.clone(), NOTICE_DELAY).await {
-            Err(error) if error.kind() == BatchErrorKind::Unavailable => (self.on_wait)(&error),
-            response => return response,
-        }
-        self.batches.repeat(request, OUTAGE_TIMEOUT.saturating_sub(NOTICE_DELAY)).await
-    }
-
-    async fn call(&self, request: Request) -> Result<Response, ContentError> {
-        let response = match self.outage.as_ref().map(|outage| (outage, outage.get())) {
-            None => self.batches.call(request).await,
-            Some((_, Some(error))) => Err(error.clone()),
-            Some((outage, None)) => self.outlast(request).await.inspect_err(|error| {
-                if error.kind() == BatchErrorKind::Unavailable {
-                    outage.get_or_init(|| error.clone());
-                }
-            }),
-        };
-        response.map_err(|error| ContentError(error.to_string()))
-    }
-}
-
-impl ChunkStore for Chunks {
-    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        Box::pin(async move { self.call(Request::PutChunk(self.id, chunk)).await.map(drop) })
-    }
-
-    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
-        Box::pin(async move {
-            match self.call(Request::GetChunk(self.id, hash)).await? {
-                Response::Chunk(chunk) => Ok(chunk),
-                _ => Err(ContentError(unexpected().to_string())),
-            }
-        })
-    }
 }

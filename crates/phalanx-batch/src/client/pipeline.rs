@@ -8,8 +8,8 @@ use phalanx_jobs::items::BatchId;
 
 use super::builder::Source;
 use super::schedules::template_name;
-use super::{Batch, BatchBuilder, BatchProgress, BatchSettings, Batches, unexpected};
-use crate::backend::{Change, Request, Response, Start};
+use super::{Batch, BatchBuilder, BatchProgress, BatchSettings, Batches};
+use crate::backend::{Change, Start};
 use crate::error::BatchError;
 use crate::model::BatchState;
 use crate::pipeline::{StepPlan, plan_pipeline};
@@ -78,9 +78,9 @@ impl<'a> PipelineBuilder<'a> {
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
         configure: impl FnOnce(BatchBuilder<'a, C>) -> BatchBuilder<'a, C>,
     ) -> PipelineStep<C::Output> {
-        let BatchBuilder { spec, pages, start, after, .. } = configure(self.batches.batch(items));
+        let BatchBuilder { spec, source, start, after, .. } = configure(self.batches.batch(items));
         self.steps.push(StepPlan { name: name.to_owned(), after, each: None, spec: *spec });
-        self.sources.push(pages.into_source());
+        self.sources.push(source);
         self.is_queue |= start.is_open;
         PipelineStep { name: name.to_owned(), output: PhantomData }
     }
@@ -107,10 +107,12 @@ impl<'a> PipelineBuilder<'a> {
     /// Returns [`BatchError`] if a step was refused. After [`Unavailable`](crate::BatchErrorKind::Unavailable) the
     /// pipeline may exist all the same. Use [`Batches::attach_pipeline`] to check.
     pub async fn submit(self) -> Result<Pipeline, BatchError> {
-        let (batches, name, is_open) = (self.batches.clone(), self.name.clone(), self.is_queue);
+        let batches = self.batches.clone();
+        let name = self.name.clone();
+        let start = Start { is_open: self.is_queue };
         let id = BatchId(batches.entropy.bits64());
-        self.store(id).await?;
-        batches.call(Request::Change(id, Change::Start(Start { is_open }))).await?;
+
+        self.store(id, Some(start)).await?;
         Ok(Pipeline { batches, id, name })
     }
 
@@ -121,26 +123,15 @@ impl<'a> PipelineBuilder<'a> {
     pub async fn schedule(self, schedule: Schedule) -> Result<ScheduleStatus, BatchError> {
         let (schedules, id) = (self.batches.schedules(), BatchId(self.batches.entropy.bits64()));
         let name = template_name(&schedule, id, self.is_queue)?;
-        Self { name, ..self }.store(id).await?;
+        Self { name, ..self }.store(id, None).await?;
         schedules.adopt(schedule, id).await
     }
 
-    /// Stores all steps without starting them.
-    async fn store(self, id: BatchId) -> Result<(), BatchError> {
-        let Self { batches, name, steps, sources, .. } = self;
-        let steps = plan_pipeline(&name, id, steps)?;
-        let stored = async {
-            for ((id, spec), source) in steps.into_iter().zip(sources) {
-                batches.upload(id, Box::new(spec), source, None).await?;
-            }
-            Ok::<_, BatchError>(())
-        };
-        if let Err(error) = stored.await {
-            // If this fails too, the incomplete pipeline expires.
-            let _ = batches.backend.call(Request::Change(id, Change::Remove)).await;
-            return Err(error);
-        }
-        Ok(())
+    async fn store(self, id: BatchId, start: Option<Start>) -> Result<(), BatchError> {
+        let steps = plan_pipeline(&self.name, id, self.steps)?;
+        let parts =
+            steps.into_iter().zip(self.sources).map(|((id, spec), source)| (id, spec, source)).collect();
+        self.batches.submit_tasks(id, parts, start).await
     }
 }
 
@@ -168,15 +159,11 @@ impl Batches {
     /// Returns [`NotFound`](crate::BatchErrorKind::NotFound) if nothing has the name, and
     /// [`Invalid`](crate::BatchErrorKind::Invalid) if a batch has it.
     pub async fn attach_pipeline(&self, name: &str) -> Result<Pipeline, BatchError> {
-        match self.call(Request::Find(name.to_owned())).await? {
-            Response::Status(status) if status.steps.is_empty() => {
-                Err(BatchError::invalid(format!("{name} is a batch, not a pipeline; use `attach`")))
-            }
-            Response::Status(status) => {
-                Ok(Pipeline { batches: self.clone(), id: status.id, name: status.spec.name })
-            }
-            _ => Err(unexpected()),
+        let status = self.find(name).await?;
+        if status.steps.is_empty() {
+            return Err(BatchError::invalid(format!("{name} is a batch, not a pipeline; use `attach`")));
         }
+        Ok(Pipeline { batches: self.clone(), id: status.id, name: status.spec.name })
     }
 }
 
@@ -219,17 +206,17 @@ impl Pipeline {
 
     /// Runs the failed items again, and then whatever depends on them. No success runs again.
     pub async fn retry(&self) -> Result<(), BatchError> {
-        self.batches.retry(self.id).await
+        self.retry_with(BatchSettings::new()).await
     }
 
     /// Like [`retry`](Self::retry), with new settings for the steps that have failed items.
     pub async fn retry_with(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, Some(Vec::new())).await
+        self.batches.apply_settings(self.id, settings, Some(Vec::new())).await
     }
 
     /// Changes the settings of all steps that have not succeeded. A retention applies to every step.
     pub async fn set(&self, settings: BatchSettings) -> Result<(), BatchError> {
-        self.batches.amend(self.id, settings, None).await
+        self.batches.apply_settings(self.id, settings, None).await
     }
 
     /// Deletes a finished pipeline with the results of all steps, and frees its name.

@@ -7,19 +7,16 @@ use std::task::{Context, Poll, ready};
 use futures_util::stream::{self, BoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx_base::NodeId;
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::{BatchId, Cause, ChunkStore, Item, ItemFailure};
+use phalanx_jobs::items::{BatchId, Cause, ItemFailure};
 use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 
-use super::{Batches, OUTAGE_TIMEOUT, unexpected};
-use crate::backend::{Filter, Request, Response, WAIT_MAX};
+use super::{Batches, Chunks, ResultReader};
+use crate::backend::Filter;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::ItemResult;
 
 /// The number of large outputs that are downloaded at a time.
 const DOWNLOADS: usize = 8;
-
-/// The number of items that one request asks for.
-const INDEXES_MAX: usize = 4_096;
 
 /// The reason why an item of a [`Batch`](crate::Batch) has no output.
 #[derive(Debug, thiserror::Error)]
@@ -52,9 +49,9 @@ type Arrival<C> =
 pub struct BatchResults<C: JobClass>(Option<BoxStream<'static, Arrival<C>>>);
 
 impl<C: JobClass> BatchResults<C> {
-    pub(super) fn new(batches: Batches, id: BatchId, cursor: u64) -> Self {
-        let store = batches.chunks(id);
-        let pages = batches.result_pages(id, cursor);
+    pub(super) fn new(batches: &Batches, id: BatchId, cursor: u64) -> Self {
+        let store = Arc::new(Chunks::new(batches, id, |_| ()));
+        let pages = ResultReader::new(batches, id, Filter::Final, cursor).follow();
         let results = pages.map_ok(|page| stream::iter(page).map(Ok::<_, BatchError>)).try_flatten();
         Self(Some(results.map(move |result| decode::<C>(store.clone(), result)).buffered(DOWNLOADS).boxed()))
     }
@@ -78,50 +75,7 @@ impl<C: JobClass> Stream for BatchResults<C> {
     }
 }
 
-impl Batches {
-    /// Returns the pages of final results from `cursor` on, until the batch is finished.
-    #[doc(hidden)]
-    pub fn result_pages(
-        self,
-        id: BatchId,
-        cursor: u64,
-    ) -> BoxStream<'static, Result<Vec<ItemResult>, BatchError>> {
-        stream::try_unfold(Some(cursor), move |cursor| page(self.clone(), id, cursor)).boxed()
-    }
-
-    /// Returns the items at these indexes, in the same order.
-    #[doc(hidden)]
-    pub async fn items(&self, id: BatchId, indexes: &[u64]) -> Result<Vec<Item>, BatchError> {
-        let mut items = Vec::new();
-        while items.len() < indexes.len() {
-            let wanted = indexes[items.len()..].iter().copied().take(INDEXES_MAX).collect();
-            match self.call(Request::Items(id, wanted)).await? {
-                Response::Items(page) if !page.is_empty() => items.extend(page),
-                _ => return Err(unexpected()),
-            }
-        }
-        Ok(items)
-    }
-}
-
-/// Returns the results at `cursor`, and the next cursor unless they are the last ones.
-async fn page(
-    batches: Batches,
-    id: BatchId,
-    cursor: Option<u64>,
-) -> Result<Option<(Vec<ItemResult>, Option<u64>)>, BatchError> {
-    let Some(cursor) = cursor else { return Ok(None) };
-    let request = Request::Results { id, cursor, filter: Filter::Final, wait: WAIT_MAX };
-    match batches.repeat(request, OUTAGE_TIMEOUT).await? {
-        Response::Results { results, cursor, is_end, .. } => Ok(Some((results, (!is_end).then_some(cursor)))),
-        _ => Err(unexpected()),
-    }
-}
-
-async fn decode<C: JobClass>(
-    store: Arc<dyn ChunkStore>,
-    result: Result<ItemResult, BatchError>,
-) -> Arrival<C> {
+async fn decode<C: JobClass>(store: Arc<Chunks>, result: Result<ItemResult, BatchError>) -> Arrival<C> {
     let ItemResult { index, worker, end, .. } = result?;
     let ended = |reason| Ok((index, Err(ItemError::Ended { worker: worker.clone(), reason })));
     if let Some(ItemFailure { cause, message, .. }) =
@@ -132,7 +86,12 @@ async fn decode<C: JobClass>(
     if end.output.size() > PAYLOAD_BYTES_MAX as u64 {
         return ended(format!("its output exceeds {PAYLOAD_BYTES_MAX} bytes"));
     }
-    let bytes = end.output.read(store.as_ref()).await.map_err(|error| {
+
+    let bytes = end.output.read(store.as_ref()).await;
+    if bytes.is_err() {
+        store.check()?;
+    }
+    let bytes = bytes.map_err(|error| {
         BatchError::new(BatchErrorKind::Storage, format!("cannot read the output at index {index}: {error}"))
     })?;
     let decoded = match end.failure {

@@ -4,7 +4,7 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::{BatchBuilder, Batches, unexpected};
-use crate::backend::{Change, Request, Response};
+use crate::backend::{Request, Response};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::schedule_model::{Schedule, ScheduleRequest, ScheduleRun, ScheduleStatus};
 
@@ -49,12 +49,12 @@ impl<C: JobClass> BatchBuilder<'_, C> {
     /// # Errors
     /// Returns [`BatchError`] if the schedule or the batch is refused.
     pub async fn schedule(self, schedule: Schedule) -> Result<ScheduleStatus, BatchError> {
-        let Self { batches, id, mut spec, pages, start, after } = self;
+        let Self { batches, id, mut spec, source, start, after, .. } = self;
         if !after.is_empty() {
             return Err(BatchError::invalid("only a step of a pipeline can run after another one"));
         }
         spec.name = template_name(&schedule, id, start.is_open)?;
-        batches.upload(id, spec, pages.into_source(), None).await?;
+        batches.submit_tasks(id, vec![(id, *spec, source)], None).await?;
         batches.schedules().adopt(schedule, id).await
     }
 }
@@ -80,7 +80,7 @@ impl Schedules {
         let applied = self.apply(schedule, id).await;
         if applied.as_ref().is_err_and(|error| error.kind() != BatchErrorKind::Unavailable) {
             // If this fails too, the template expires.
-            let _ = self.0.backend.call(Request::Change(id, Change::Remove)).await;
+            self.0.withdraw(id).await;
         }
         applied
     }
@@ -93,11 +93,20 @@ impl Schedules {
         let mut all: Vec<ScheduleStatus> = Vec::new();
         loop {
             let after = all.last().map(|last| last.schedule.name.clone()).unwrap_or_default();
-            match self.0.call(Request::Schedule(ScheduleRequest::List(after))).await? {
-                Response::Schedules(page) if page.is_empty() => return Ok(all),
-                Response::Schedules(page) => all.extend(page),
-                _ => return Err(unexpected()),
+            let page = self.list_after(after).await?;
+            if page.is_empty() {
+                return Ok(all);
             }
+            all.extend(page);
+        }
+    }
+
+    /// Returns some of the schedules whose names sort after `name`, or none at the end.
+    #[doc(hidden)]
+    pub async fn list_after(&self, name: String) -> Result<Vec<ScheduleStatus>, BatchError> {
+        match self.0.call(Request::Schedule(ScheduleRequest::List(name))).await? {
+            Response::Schedules(page) => Ok(page),
+            _ => Err(unexpected()),
         }
     }
 

@@ -1,7 +1,6 @@
 //! Lists and describes batches of any class.
 
-use super::{BatchProgress, Batches, unexpected};
-use crate::backend::{Request, Response};
+use super::{BatchProgress, Batches};
 use crate::error::BatchError;
 use crate::model::Status;
 
@@ -43,11 +42,11 @@ impl Batches {
         let mut all = Vec::<BatchSummary>::new();
         loop {
             let after = all.last().map(|last| last.name.clone()).unwrap_or_default();
-            match self.call(Request::List(after)).await? {
-                Response::List(page) if page.is_empty() => return Ok(all),
-                Response::List(page) => all.extend(page.into_iter().map(BatchSummary::new)),
-                _ => return Err(unexpected()),
+            let page = self.list_after(after).await?;
+            if page.is_empty() {
+                return Ok(all);
             }
+            all.extend(page.into_iter().map(BatchSummary::new));
         }
     }
 

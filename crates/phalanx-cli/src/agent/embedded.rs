@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx::{NodeStatus, OperatorRole, Permissions, Secret, SystemEntropy};
+use phalanx_commands::local_files::{LocalCache, LocalFiles, is_inherited};
 use phalanx_operator::{Client, Door, Server, Visitor};
 use tokio::sync::{Mutex, Notify, OnceCell};
 use tokio::time::{sleep, timeout};
@@ -18,7 +19,6 @@ use super::traces::Traces;
 use crate::credential::NodeCredential;
 use crate::dev_sockets::START_TIMEOUT;
 use crate::exit::Failure;
-use crate::local_files::{LocalCache, LocalFiles, is_inherited};
 
 /// The name of the cluster and of its node.
 const NAME: &str = "local";
@@ -129,7 +129,9 @@ impl Embedded {
     /// Makes a running cluster without `files` keep cached results in the user's cache directory.
     pub(crate) async fn open_cache(&self) -> Result<(), Failure> {
         if let Some((Node::Control(control), _)) = &*self.node.lock().await {
-            let files = Arc::new(LocalFiles::hashing(Some(crate::local_files::CacheDirectory::open()?)));
+            let files = Arc::new(LocalFiles::hashing(Some(
+                phalanx_commands::local_files::CacheDirectory::open(crate::output::warn)?,
+            )));
             LocalCache::of(&files).into_iter().for_each(|cache| control.set_result_store(Arc::new(cache)));
         }
         Ok(())

@@ -19,7 +19,7 @@ pub(super) struct Handlers {
         not(any(all(feature = "process", target_os = "linux"), feature = "docker")),
         allow(dead_code, reason = "no driver runs items")
     )]
-    pub(super) local_files: Option<std::sync::Arc<crate::local_files::LocalFiles>>,
+    pub(super) local_files: Option<std::sync::Arc<phalanx_commands::local_files::LocalFiles>>,
     pub(super) data: Option<phalanx::DataServer>,
     #[cfg(feature = "kv")]
     pub(super) kv: Option<drivers::kv::KvStore>,
@@ -414,7 +414,9 @@ macro_rules! with_jobs {
         if let Some(process) = handlers.process {
             use phalanx_drivers::process::Process;
             builder = match handlers.local_files.clone() {
-                Some(files) => builder.job::<Process>($crate::local_files::LocalHandler(process, files)),
+                Some(files) => {
+                    builder.job::<Process>(phalanx_commands::local_files::LocalHandler(process, files))
+                }
                 None => builder.job::<Process>(process),
             };
         }
@@ -426,7 +428,9 @@ macro_rules! with_jobs {
         if let Some(docker) = handlers.docker {
             use phalanx_drivers::docker::Docker;
             builder = match handlers.local_files.clone() {
-                Some(files) => builder.job::<Docker>($crate::local_files::LocalHandler(docker, files)),
+                Some(files) => {
+                    builder.job::<Docker>(phalanx_commands::local_files::LocalHandler(docker, files))
+                }
                 None => builder.job::<Docker>(docker),
             };
         }

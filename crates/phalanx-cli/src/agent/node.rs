@@ -12,6 +12,7 @@ use phalanx::{
     MemberEvent, Role, SecretChangeError, StartError, StoreError, SystemMeter, Worker,
 };
 use phalanx_batch::internal::Allocation;
+use phalanx_commands::local_files::LocalFiles;
 use phalanx_operator::Operated;
 use tokio::time::{sleep, timeout};
 
@@ -22,7 +23,6 @@ use super::traces::Traces;
 use crate::config::{Preset, Settings};
 use crate::credential::NodeCredential;
 use crate::exit::Failure;
-use crate::local_files::LocalFiles;
 
 /// File name of the node's store in the data directory.
 const STORE: &str = "node.redb";

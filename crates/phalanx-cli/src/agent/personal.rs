@@ -47,7 +47,7 @@ impl Personal {
         self.set("drivers.process.programs", "sh").set("drivers.process.programs-max", PROGRAMS_MAX);
         self.set("drivers.process.logs-bytes-max", "8GiB");
         self.set("drivers.process.roots", items.display()).set("drivers.process.roots", "/");
-        if let Ok(uv) = phalanx_operator::staging::uv::find() {
+        if let Ok(uv) = phalanx_commands::staging::uv::find() {
             self.set("drivers.python.uv", uv.display());
         }
         // Only the Python package submits functions to a node that lives inside one command.

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{Address, CertificateKey, CertificateKind, Entropy, Login, NodeId, SystemEntropy};
+use phalanx_commands::local_files::is_inherited;
 use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::{AskError, Client, FailureKind};
 use tokio::time::{Instant, sleep};
@@ -20,7 +21,6 @@ use crate::agent::{Personal, Scratch, docker_socket};
 use crate::compat::as_denial;
 use crate::config::Settings;
 use crate::exit::Failure;
-use crate::local_files::is_inherited;
 use crate::local_path::LocalPath;
 use crate::login::read_text;
 
@@ -151,7 +151,7 @@ impl Arguments {
         if self.allowance.allow_python {
             // The user of the programs may be unable to read the original's directory.
             let copy = scratch.path.join("uv");
-            fs::copy(phalanx_operator::staging::uv::find()?, &copy)?;
+            fs::copy(phalanx_commands::staging::uv::find()?, &copy)?;
             keys.set("drivers.python.uv", copy.display());
         }
         for program in &self.allowance.allow_programs {

@@ -210,3 +210,8 @@ fn write_out(text: &str) -> io::Result<()> {
     out.write_all(text.as_bytes())?;
     out.flush()
 }
+
+/// Prints a warning on standard error.
+pub(crate) fn warn(text: &str) {
+    errln!("phalanx: warning: {}", escape::line(text));
+}

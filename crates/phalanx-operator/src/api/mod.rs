@@ -34,7 +34,6 @@ mod snapshot;
 mod staged_chunks;
 pub mod state;
 pub mod tasks;
-mod text;
 pub mod topics;
 pub mod vault;
 #[cfg(test)]
@@ -45,8 +44,8 @@ pub mod wasm;
 pub use context::RefreshRecords;
 pub use context::{Context, Notice, State};
 pub use operation::{ApiOperation, Entry, Input, Method, Schemas, Spec, parse};
+pub use phalanx_commands::text::Text;
 pub use snapshot::{NodeRecords, Snapshot};
-pub use text::Text;
 
 pub use crate::permissions::Requirement;
 

@@ -2,11 +2,9 @@
 //!
 //! This module is only for crates of this workspace at the same version. Its API is not stable.
 
-pub mod batch;
 mod dedup;
 mod driver_error;
 mod error;
-pub mod escape;
 mod event;
 mod exit_status;
 mod health;
@@ -16,7 +14,6 @@ pub mod leaving;
 mod merge;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod output;
-mod parse;
 mod placement;
 mod program;
 mod resources;
@@ -24,8 +21,6 @@ mod resources;
 mod samples;
 mod signal_number;
 mod since;
-mod size;
-mod suggestion;
 mod task_lookup;
 mod task_name;
 mod task_row;
@@ -36,6 +31,10 @@ use phalanx::NodeStatus;
 use serde_json::Value;
 
 pub use phalanx_base::{TimeSpan, TimeSpanError};
+pub use phalanx_commands::text::{
+    MemoryLimit, Size, SizeError, distance, escape, nearest, plural, resource_entry, value_of,
+};
+pub(crate) use phalanx_commands::text::{check_memory_need, likely_meant};
 
 pub use crate::audit::entry::time;
 pub use crate::convert::class;
@@ -46,24 +45,18 @@ pub use event::{EventView, event, event_name};
 pub use exit_status::{Ending, UNJUDGED, exit_told_in};
 pub use health::{has_health_check, health};
 pub use job::{is_redacted, when};
-pub(crate) use job_file::{BATCH_SYNONYMS, Section};
 pub use job_file::{JobFile, file_of, job_of, job_warnings};
 #[cfg(feature = "docker")]
 pub use job_file::{MountWord, PortWord, PullWord};
 pub use merge::{Merge, ReorderBuffer, Window};
 #[cfg(any(feature = "process", feature = "docker"))]
 pub use output::{TaskLogEvent, Utf8Chunks, Why};
-pub use parse::value_of;
 pub use placement::{By, Choice, Object, Percent, Preferred, Rank};
 pub use program::program;
 pub(crate) use resources::job_classes;
-pub use resources::{ResourceView, ResourcesView, resource_entry};
+pub use resources::{ResourceView, ResourcesView};
 pub use signal_number::signal_number;
 pub use since::{Since, since};
-pub(crate) use size::check_memory_need;
-pub use size::{MemoryLimit, Size, SizeError};
-pub(crate) use suggestion::likely_meant;
-pub use suggestion::{distance, nearest};
 pub use task_lookup::{ASKED_AT_ONCE_MAX, WorkerTasks, asked, find, query_workers, unlisted};
 #[doc(hidden)]
 pub use task_name::instance_name;
@@ -72,13 +65,6 @@ pub use task_row::Row;
 pub(crate) use wait_reason::pause_reason;
 pub use wait_reason::{Waits, reason, reasons};
 pub use workers::{Workers, class_of};
-
-/// Formats a count followed by a noun whose plural ends in `s`, such as `1 object` or `2 objects`.
-pub fn plural(count: impl std::fmt::Display, noun: &str) -> String {
-    let count = count.to_string();
-    let suffix = if count == "1" { "" } else { "s" };
-    format!("{count} {noun}{suffix}")
-}
 
 /// Formats a node status as a single hyphenated word, such as `not-connected`.
 pub fn word(status: NodeStatus) -> String {

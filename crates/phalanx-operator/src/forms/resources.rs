@@ -8,10 +8,10 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, NodeId, Resources};
 use phalanx_base::sorted::SharedSort;
+use phalanx_commands::text::Size;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::size::Size;
 use super::task_lookup::ASKED_AT_ONCE_MAX;
 use crate::{Calls, Node};
 
@@ -103,20 +103,6 @@ impl fmt::Display for ResourcesView {
         });
         f.write_str(&amounts.collect::<Vec<_>>().join(", "))
     }
-}
-
-/// Converts one entry of a TOML table of resources to the text `NAME=AMOUNT`, which the caller must parse.
-///
-/// # Errors
-/// Fails unless the value is a number or a string, or if the entry would parse as several.
-pub fn resource_entry(name: &str, value: &toml::Value) -> Result<String, String> {
-    let entry = match value {
-        toml::Value::String(amount) => format!("{name}={amount}"),
-        toml::Value::Integer(amount) => format!("{name}={amount}"),
-        toml::Value::Float(amount) => format!("{name}={amount}"),
-        _ => return Err(format!("invalid amount of {name}: use a number, or a size such as \"2GiB\"")),
-    };
-    if entry.contains(',') { Err(format!("{entry:?} must not contain a comma")) } else { Ok(entry) }
 }
 
 #[cfg(test)]

@@ -151,8 +151,8 @@ class Template:
             "needs": self.options.needs_text,
             "timeout": None if timeout is None else duration(timeout),
         }
-        response, _ = _await(bridge.send({"Create": settings}, list(uploads.values())))
-        for warning in response["Warnings"]:
+        warnings, _ = _await(bridge.send({"Create": settings}, list(uploads.values())))
+        for warning in warnings:
             logger.warning("phalanx: %s", warning)
         Holder(batch).add(bridge, self, self.blobs)
 
@@ -256,15 +256,15 @@ class ResultReader:
             self._quiet_since = now
         elif now - self._quiet_since >= _STALL_INTERVAL and (self._request is None or self._request.done()):
             self._quiet_since = now
-            self._request = self.bridge.send({"Call": {"Status": {"id": self.batch, "wait": duration(0)}}})
+            self._request = self.bridge.send({"Call": {"Status": self.batch}})
             self._request.add_done_callback(self._log_reasons)
             if now >= self._start_check_due:
                 self._start_check_due = now + _SLOW_START_TIME / 2
-                request = {"RunningItems": [self.batch, {"start": 0, "end": 1 << 62}]}
+                request = {"RunningItems": self.batch}
                 self.bridge.send({"Call": request}).add_done_callback(self._log_slow_starts)
 
     def _log_slow_starts(self, reply: Reply) -> None:
-        items = [] if reply.exception() else reply.result()[0]["RunningItems"]["items"]
+        items = [] if reply.exception() else reply.result()[0]
         # An attempt has no output sizes until its interpreter runs.
         starting = (it for it in items if it["live"] and it["live"]["sizes"] is None)
         if workers := {it["worker"] for it in starting if it["live"]["age_us"] >= _SLOW_START_TIME * 1e6}:
@@ -277,7 +277,7 @@ class ResultReader:
     def _log_reasons(self, reply: Reply) -> None:
         if reply.exception() is not None:
             return
-        status = reply.result()[0]["Status"]
+        status = reply.result()[0]
         waiting = status["activity"]["waiting"] if status["activity"] else []
         is_paused = status["state"] == "Paused"
         reasons = {reason["text"] for reason in waiting if reason["is_stalled"] or is_paused}

@@ -242,7 +242,7 @@ def batch(
     check_trust(trust_workers)
     flags = connection_flags(cluster, address, socket, secret_file)
     with _connect(flags) as bridge:
-        status = bridge.call({"Find": name})["Status"]
+        status = bridge.call({"Find": name})
     is_unnamed = status["spec"]["lease"] is not None
     shape = (status["items"], 1) if is_unnamed else _shape(status["spec"]["columns"])
     if status["spec"]["class"]["name"] != "python" or shape is None:

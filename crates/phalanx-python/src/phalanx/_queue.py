@@ -295,7 +295,7 @@ class Queue:
             request = {"id": self._id, "indexes": indexes, "kills": kills, "cursor": self._cursor}
         if not indexes:
             return
-        for span in self.bridge.call({"CancelItems": request}, _CANCEL_TIMEOUT)["Indexes"]:
+        for span in self.bridge.call({"CancelItems": request}, _CANCEL_TIMEOUT):
             for index in range(span["start"], span["end"]):
                 futures[index]._set_cancelled()
                 self._forget(index)
@@ -306,7 +306,7 @@ class Queue:
         if time.monotonic() >= self._running[0]:
             spans = self._running[1]
             with suppress(ClusterError, concurrent.futures.TimeoutError):
-                spans = self.bridge.call({"Running": self._id}, 1)["Indexes"]
+                spans = self.bridge.call({"Running": self._id}, 1)
             self._running = (time.monotonic() + _RUNNING_CACHE_TIME, spans)
         return any(span["start"] <= index < span["end"] for span in self._running[1])
 

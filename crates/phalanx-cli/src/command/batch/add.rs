@@ -3,16 +3,15 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use phalanx_batch::internal::{Change, Request};
+use phalanx_batch::internal::{Change, Written};
+use phalanx_commands::staging::source::{LIST, SourceOptions, check_separators};
+use phalanx_commands::staging::submission::Appender;
 use phalanx_operator::api::batches::find;
-use phalanx_operator::staging::source::{LIST, SourceOptions, check_separators};
-use phalanx_operator::staging::submission::Submission;
 use serde_json::json;
 
 use super::connection::Connection;
 use super::progress::Progress;
 use super::source::SourceArguments;
-use super::submit::MeteredUplink;
 use super::warnings::{self, Warnings};
 use crate::exit::Failure;
 use crate::output::{FormatArguments, plural, print};
@@ -50,25 +49,29 @@ impl Add {
         if self.values.first().is_some_and(|first| first != LIST) {
             self.values.insert(0, LIST.into());
         }
-        // With a key, the same input must yield the same pages.
-        let (is_streamed, warnings) = (self.key.is_none(), warnings::sink().strict(self.warnings.strict));
+
+        // With a key, only full pages are sent.
+        let is_streamed = self.key.is_none();
+        let warnings = warnings::sink().strict(self.warnings.strict);
         let options = SourceOptions { is_streamed, warnings, ..self.source.clone().into() };
         let source = options.open(&self.values, self.close)?;
+
         let connection = Connection::open(&self.target).await?;
         let status = find(&connection.cx, &self.batch).await?;
         if status.spec.columns.is_empty() {
             source.check_header(&options.warnings).map_err(Failure::usage)?;
         }
+
         let progress = Progress::new(self.format.output);
-        let uplink = MeteredUplink { connection: &connection, progress: &progress };
-        let mut submission = Submission::new(&uplink, &options.warnings, status.id);
+        let mut appender = Appender::new(connection.uplink(&progress), &status, self.key.as_deref());
         let is_finite = options.is_finite() || !self.values.is_empty();
-        let adding =
-            Box::pin(submission.append(&status.spec, self.key.as_deref(), (source, &options), is_finite));
-        let first = progress.transfer("uploaded", adding).await;
-        let (items, already) = (submission.items, self.already_added(&submission));
+        let outcome =
+            progress.transfer("uploaded", Box::pin(appender.append(source, Some(&options), is_finite))).await;
+        let Written { items, repeated: already, first } = appender.written();
+        drop(appender);
         drop(progress);
-        let first = first.map_err(Failure::from).map_err(|failure| {
+
+        outcome.map_err(Failure::from).map_err(|failure| {
             let added = plural(items, "item");
             match (items - already, &self.key) {
                 (0, _) => failure,
@@ -80,9 +83,11 @@ impl Add {
             }
         })?;
         if self.close {
-            connection.call(Request::Change(status.id, Change::Close)).await?;
+            connection.batches.change(status.id, Change::Close).await?;
         }
-        let (name, first) = (&status.spec.name, first.map(|index| index + 1));
+
+        let name = &status.spec.name;
+        let first = first.map(|index| index + 1);
         let added = items - already;
         self.format.print(
             &json!({"name": name, "first": first, "added": added, "already_added": already}),
@@ -101,10 +106,5 @@ impl Add {
                 })
             },
         )
-    }
-
-    /// Returns the number of items that an earlier command had added. Without a key, a repetition is a retry.
-    fn already_added(&self, submission: &Submission<'_>) -> u64 {
-        if self.key.is_some() { submission.repeated } else { 0 }
     }
 }

@@ -15,20 +15,19 @@ use clap::Args;
 use futures_util::future::join_all;
 use futures_util::{TryStreamExt, stream};
 use memmap2::MmapMut;
-use phalanx::{BatchError, BatchErrorKind, JobClass, NodeStatus};
+use phalanx::{BatchError, BatchErrorKind, Batches, JobClass, NodeStatus};
 use phalanx_base::Resources;
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{
-    CacheSalt, Change, Feature, Filter, ItemKeys, Items, Patch, Request, Response, Spec, Start, WAIT_MAX,
-    WorkIdentity,
+    ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Feature, Filter, ItemKeys, Items, Patch, ResultReader,
+    Spec, Start, Status, WorkIdentity, Writer,
 };
+use phalanx_commands::staging::content::Discard;
 use phalanx_jobs::internal::{SecretRef, infer_release};
 use phalanx_jobs::items::{
     BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
 };
 use phalanx_jobs::wire::ClassId;
-use phalanx_operator::staging::content::Discard;
-use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
 use phalanx_placement::Selector;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -38,7 +37,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call_output;
-use super::connection::{Connection, unexpected};
+use super::connection::Connection;
 use super::earlier_batches::{Unfinished, attach};
 use super::held_items::{HeldItems, Python};
 use super::interpreters::Interpreters;
@@ -103,7 +102,7 @@ impl Arguments {
 #[derive(Deserialize)]
 enum Operation {
     /// Sends a request that has no bulk data.
-    Call(Box<Request>),
+    Call(Call),
     /// Creates a batch. The payload holds its uploads.
     Create(Box<Settings>),
     /// Stores or holds the payload, and returns the `Part` that refers to it.
@@ -136,6 +135,17 @@ enum Operation {
     Results { id: BatchId, cursor: u64, wait: Duration },
     /// Returns how many items with these needs the matching workers can run at once.
     Capacity { needs: String, selector: String },
+}
+
+/// A request without bulk data.
+#[derive(Deserialize)]
+enum Call {
+    Change(BatchId, Change),
+    Find(String),
+    Status(BatchId),
+    CancelItems { id: BatchId, indexes: Vec<u64>, kills: bool, cursor: u64 },
+    Running(BatchId),
+    RunningItems(BatchId),
 }
 
 /// The next bytes of the payload, stored content, or the key of a held item.
@@ -186,6 +196,8 @@ type Reply = Result<(Value, Vec<Bytes>), BatchError>;
 
 struct Bridge {
     connection: Connection,
+    /// The handle for all requests, because each one continues the work of a running script.
+    batches: Batches,
     embedded: Option<Arc<Embedded>>,
     /// The leased batches and those that have not been started, each with what happens to it when this process ends.
     owned: Mutex<SortedMap<BatchId, Change>>,
@@ -197,7 +209,8 @@ struct Bridge {
 async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
     let connection = Connection::open(target).await?;
     let bridge = Bridge {
-        held: HeldItems::new(connection.renewed()),
+        held: HeldItems::new(connection.clone()),
+        batches: connection.batches.persistent(),
         interpreters: Interpreters::default(),
         connection,
         embedded: target.embedded(),
@@ -223,7 +236,8 @@ async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
         () = bridge.renew_leases() => Ok(()),
     };
     if !bridge.connection.is_local {
-        tokio::join!(bridge.for_each_owned(Request::Change), bridge.interpreters.dismiss(&bridge.connection));
+        let ending = bridge.for_each_owned(|id, end| bridge.batches.change(id, end));
+        tokio::join!(ending, bridge.interpreters.dismiss(&bridge.connection));
     }
     match ended {
         Err(error) if error.kind() == io::ErrorKind::InvalidData => Err(error.into()),
@@ -279,8 +293,29 @@ fn storage(error: ContentError) -> BatchError {
 }
 
 async fn store(to: &Connection, id: BatchId, payload: &Bytes) -> Result<Value, BatchError> {
-    let chunks = if payload.len() > CHUNK_BYTES { to.chunks(id).linked() } else { to.chunks(id) };
-    Ok(json!(Content::write(&chunks, payload).await.map_err(storage)?))
+    let chunks = if payload.len() > CHUNK_BYTES { to.uplink(&()).linked_store(id) } else { to.chunks(id) };
+    Ok(json!(Content::write(&chunks, payload).await.map_err(|error| chunks.explain(storage(error)))?))
+}
+
+async fn load(from: &Connection, id: BatchId, content: &Content) -> Result<Vec<Bytes>, BatchError> {
+    let chunks = from.chunks(id);
+    content.stream(&chunks).try_collect().await.map_err(|error| chunks.explain(storage(error)))
+}
+
+fn status_json(mut status: Status) -> Result<Value, BatchError> {
+    // Python logs only the stalled reasons, and a quota is always the first reason.
+    if let Some(activity) = &mut status.activity
+        && activity.is_at_quota()
+        && let Some(reason) = activity.waiting.first_mut()
+    {
+        reason.is_stalled = true;
+    }
+
+    // JSON cannot hold a critical field.
+    status.spec.template.clear();
+    status.spec.fields = Default::default();
+    status.steps.clear();
+    serde_json::to_value(status).map_err(invalid)
 }
 
 /// Removes and returns the first `len` bytes of a payload.
@@ -294,9 +329,8 @@ impl Bridge {
     }
 
     /// Sends a request for each owned batch. Readers of the batch report its errors.
-    async fn for_each_owned(&self, request: fn(BatchId, Change) -> Request) {
-        let requests: Vec<_> =
-            self.owned().iter().map(|(id, end)| self.connection.call(request(*id, *end))).collect();
+    async fn for_each_owned<F: Future>(&self, request: impl Fn(BatchId, Change) -> F) {
+        let requests: Vec<_> = self.owned().iter().map(|(id, end)| request(*id, *end)).collect();
         let _ = timeout(CLEANUP_TIMEOUT, join_all(requests)).await;
     }
 
@@ -304,7 +338,7 @@ impl Bridge {
     async fn renew_leases(&self) {
         loop {
             sleep(RENEWAL_INTERVAL).await;
-            self.for_each_owned(|id, _| Request::Renew(id)).await;
+            self.for_each_owned(|id, _| self.batches.renew(id)).await;
         }
     }
 
@@ -312,8 +346,7 @@ impl Bridge {
     async fn persist(&self, operation: Value, payload: Bytes) -> Reply {
         let deadline = Instant::now() + LEASE;
         loop {
-            let (connection, operation) =
-                (self.connection.renewed(), Operation::deserialize(&operation).map_err(invalid)?);
+            let operation = Operation::deserialize(&operation).map_err(invalid)?;
             let persists = matches!(
                 operation,
                 Operation::Add { .. }
@@ -322,19 +355,19 @@ impl Bridge {
                     | Operation::Put(_)
                     | Operation::Store(_)
             );
-            let reply = self.run(&connection, operation, payload.clone()).await;
-            let is_outage = |error: &BatchError| {
-                error.kind() == BatchErrorKind::Unavailable || connection.check().is_err()
-            };
+
+            let reply = self.run(operation, payload.clone()).await;
+            let is_outage = |error: &BatchError| error.kind() == BatchErrorKind::Unavailable;
             if !(persists && reply.as_ref().is_err_and(is_outage) && Instant::now() < deadline) {
                 return reply;
             }
         }
     }
 
-    async fn run(&self, connection: &Connection, operation: Operation, payload: Bytes) -> Reply {
+    async fn run(&self, operation: Operation, payload: Bytes) -> Reply {
+        let connection = &self.connection;
         let value = match operation {
-            Operation::Call(request) => self.call(*request).await?,
+            Operation::Call(request) => self.call(request).await?,
             Operation::Create(settings) => self.create(connection, *settings, payload).await?,
             Operation::Put(id) => match self.held.hold(id, &payload) {
                 Some(key) => json!({ "held": key }),
@@ -343,11 +376,7 @@ impl Bridge {
             Operation::Store(id) => store(connection, id, &payload).await?,
             Operation::Hash => json!(Content::write(&Discard, &payload).await.map_err(storage)?),
             Operation::CanShare => json!(self.can_share().await),
-            Operation::Get(id, content) => {
-                let chunks = connection.chunks(id);
-                let pieces = content.stream(&chunks).try_collect().await.map_err(storage)?;
-                return Ok((Value::Null, pieces));
-            }
+            Operation::Get(id, content) => return Ok((Value::Null, load(connection, id, &content).await?)),
             Operation::Add { id, first, items, keys } => {
                 json!(self.add((id, first), items, keys, payload).await?)
             }
@@ -409,11 +438,9 @@ impl Bridge {
             // The second value is reserved for the size of a held item.
             item.values.extend([Bytes::new(), key.into()]);
         }
-        let request = Request::Add { id, key: first.into(), items: Items::List(items), is_last: false };
-        match self.connection.retry(request).await? {
-            Response::Added { first, .. } => Ok(first),
-            _ => Err(invalid(unexpected())),
-        }
+
+        // Python cuts the pages, because it must know the index of each call before it sends it.
+        Writer::new(&self.batches, id, None).add_page(id, first.into(), Items::List(items), false).await
     }
 
     /// Turns the result cache on for a batch.
@@ -426,35 +453,39 @@ impl Bridge {
 
     /// Returns the pieces of one of a batch's uploads, or none if there is no such upload.
     async fn upload(&self, from: &Connection, id: BatchId, path: &str) -> Result<Vec<Bytes>, BatchError> {
-        let Response::Status(status) = from.retry(Request::Status { id, wait: Duration::ZERO }).await? else {
-            return Err(invalid(unexpected()));
-        };
+        let status = self.batches.status(id, Duration::ZERO).await?;
         let Command { uploads, .. } = postcard::from_bytes(&status.spec.template).map_err(invalid)?;
         let content = uploads.into_iter().find(|it| it.path == path).map(|it| it.content).unwrap_or_default();
-        content.stream(&from.chunks(id)).try_collect().await.map_err(storage)
+        load(from, id, &content).await
     }
 
-    async fn call(&self, request: Request) -> Result<Value, BatchError> {
-        let (started, removed) = match request {
-            Request::Change(id, Change::Start(_)) => (Some(id), None),
-            Request::Change(id, Change::Remove | Change::Cancel) => (None, Some(id)),
-            _ => (None, None),
-        };
-        removed.inspect(|id| self.held.close(*id)).inspect(|id| self.interpreters.forget_batch(*id));
-        let response = self.connection.retry(request).await;
+    async fn call(&self, call: Call) -> Result<Value, BatchError> {
+        let batches = &self.batches;
+        match call {
+            Call::Change(id, change) => self.change(id, change).await.map(|()| Value::Null),
+            Call::Find(name) => status_json(batches.find(&name).await?),
+            Call::Status(id) => status_json(batches.status(id, Duration::ZERO).await?),
+            Call::CancelItems { id, indexes, kills, cursor } => {
+                Ok(json!(batches.cancel_items(id, indexes, kills, cursor).await?))
+            }
+            Call::Running(id) => Ok(json!(batches.running_indexes(id).await?)),
+            Call::RunningItems(id) => Ok(json!(batches.running_items(id, ALL_ITEMS).await?.items)),
+        }
+    }
+
+    async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {
+        let is_end = matches!(change, Change::Remove | Change::Cancel);
+        if is_end {
+            self.held.close(id);
+            self.interpreters.forget_batch(id);
+        }
+
         // The lease of a batch that could not be removed must expire.
-        if let Some(id) = removed.or(started.filter(|_| response.is_ok())) {
+        let outcome = self.batches.change(id, change).await;
+        if is_end || (matches!(change, Change::Start(_)) && outcome.is_ok()) {
             self.owned().remove(&id);
         }
-        let mut response = response?;
-        if let Response::Status(status) = &mut response {
-            // Python logs only the stalled reasons, and a quota is always the first reason.
-            let at_quota = status.activity.iter_mut().filter(|it| it.is_at_quota());
-            at_quota.flat_map(|it| it.waiting.first_mut()).for_each(|reason| reason.is_stalled = true);
-            // JSON cannot hold a critical field.
-            (status.spec.template, status.spec.fields, status.steps) = Default::default();
-        }
-        serde_json::to_value(response).map_err(invalid)
+        outcome
     }
 
     async fn create(
@@ -505,22 +536,24 @@ impl Bridge {
         if let Some(salt) = &settings.salt {
             self.use_cache(&mut spec, salt).await?;
         }
+
         // An open batch accepts chunks, and gets no items until its uploads are stored.
-        let (items, start) = (Items::List(Vec::new()), is_leased.then_some(Start { is_open: true }));
+        let mut writer = Writer::new(&self.batches, id, is_leased.then_some(Start { is_open: true }));
         self.owned().insert(id, if outlasts { Change::Close } else { Change::Remove });
-        let response = to.retry(Request::Create { id, spec, items, start }).await?;
+        let warnings = writer.create(id, *spec, &mut stream::empty()).await?;
         for bytes in large {
             store(to, id, &bytes).await?;
         }
-        serde_json::to_value(response).map_err(invalid)
+        Ok(json!(warnings))
     }
 
     async fn results(&self, id: BatchId, cursor: u64, wait: Duration) -> Reply {
-        let request = Request::Results { id, cursor, filter: Filter::Final, wait: wait.min(WAIT_MAX) };
-        let Response::Results { results, cursor, is_end, .. } = self.connection.retry(request).await? else {
-            return Err(invalid(unexpected()));
-        };
-        let (mut rows, mut pieces) = (Vec::new(), Vec::new());
+        let mut reader = ResultReader::new(&self.batches, id, Filter::Final, cursor);
+        reader.wait = wait;
+        let page = reader.next().await?.expect("a new reader returns at least one page");
+
+        let mut rows = Vec::new();
+        let mut pieces = Vec::new();
         let mut part = |content| match content {
             Content::Inline(bytes) => {
                 let len = bytes.len();
@@ -529,14 +562,14 @@ impl Bridge {
             }
             stored => json!(stored),
         };
-        for result in results {
+        for result in page.results {
             self.held.release(id, result.index);
             self.interpreters.note_result(id, &result.worker);
             let (cause, message) = result.end.failure.map(|it| (it.cause.to_string(), it.message)).unzip();
             let (output, log) = (part(result.end.output), part(result.end.log));
             rows.push(json!([result.index, cause, message, result.worker.as_str(), output, log]));
         }
-        Ok((json!([rows, cursor, is_end]), pieces))
+        Ok((json!([rows, reader.cursor(), page.is_end]), pieces))
     }
 
     async fn can_share(&self) -> bool {

@@ -1,12 +1,12 @@
 //! `phalanx batch cache`: shows and clears the result cache.
 
 use clap::{Args, Subcommand};
+use phalanx_commands::local_files::CacheDirectory;
 use phalanx_operator::api::batches::{CacheView, ClearBatchCache, ListBatchCache};
 use serde_json::json;
 
 use super::{Common, warnings};
 use crate::exit::Failure;
-use crate::local_files::CacheDirectory;
 use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
 
@@ -64,7 +64,7 @@ fn print_users(users: &[CacheView]) -> Result<(), Failure> {
 }
 
 fn run_locally(clears: bool, format: FormatArguments) -> Result<(), Failure> {
-    let mut cache = CacheDirectory::open()?;
+    let mut cache = CacheDirectory::open(crate::output::warn)?;
     let directory = cache.root.display().to_string();
     let failed = |error| Failure::failed(format!("cannot access the cache in {directory}: {error}"));
     let (entries, bytes) = cache.measure().map_err(failed)?;

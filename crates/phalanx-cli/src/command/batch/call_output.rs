@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use phalanx_batch::internal::{Request, Response, RunningItem};
+use phalanx_batch::internal::{ALL_ITEMS, RunningItem};
 use phalanx_jobs::items::BatchId;
-use phalanx_operator::api::batches::{ALL_ITEMS, running_items};
 use serde_json::{Value, json};
 
 use super::connection::Connection;
@@ -39,13 +38,13 @@ pub(super) async fn poll(
     id: BatchId,
     offsets: &BTreeMap<String, u64>,
 ) -> (Vec<Value>, Vec<Bytes>) {
-    let running = running_items(&connection.cx.batches(), id, ALL_ITEMS).await.unwrap_or_default();
+    let running = connection.batches.running_items(id, ALL_ITEMS).await.unwrap_or_default();
     let read = |RunningItem { index, worker, live, .. }| async move {
         let (run, [_, size]) = (live?.run, live?.sizes?);
         let attempt = json!([index, worker.as_str(), format!("{run:?}")]).to_string();
         let offset = Some(offsets.get(&attempt).copied().unwrap_or(0)).filter(|offset| *offset < size)?;
-        match connection.call(Request::Output { id, worker, run, offsets: [0, offset] }).await {
-            Ok(Response::Output(Some([_, log]))) => Some((json!([index, attempt, log.len()]), log)),
+        match connection.batches.live_output(id, worker, run, [0, offset]).await {
+            Ok(Some([_, log])) => Some((json!([index, attempt, log.len()]), log)),
             _ => None,
         }
     };

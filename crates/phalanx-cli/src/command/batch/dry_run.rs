@@ -1,10 +1,10 @@
 //! `phalanx batch run --dry-run`: prints the command of each item, and runs nothing.
 
 use phalanx_batch::internal::Spec;
+use phalanx_commands::form::placeholders::show_word;
+use phalanx_commands::staging::part::{Part, expand_command};
 use phalanx_jobs::items::{Command, Feed, Item, ItemLayout, Word};
 use phalanx_operator::api::batches::FileTotals;
-use phalanx_operator::forms::batch::show_word;
-use phalanx_operator::staging::part::{Part, expand_command};
 use serde_json::{Value, json};
 
 use super::connection::Connection;

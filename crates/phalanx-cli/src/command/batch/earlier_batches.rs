@@ -6,11 +6,10 @@ use std::time::Duration;
 use phalanx::{BatchError, BatchErrorKind, BatchState};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{
-    Activity, Amendment, CacheSalt, Filter, Patch, Request, Response, Status, WorkIdentity,
+    Activity, Amendment, CacheSalt, Filter, Patch, ResultReader, Status, WorkIdentity,
 };
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::access::GetIdentity;
-use phalanx_operator::api::batches::items;
 use serde::{Deserialize, Serialize};
 
 use super::connection::Connection;
@@ -25,8 +24,8 @@ pub(super) async fn attach(
     identity: WorkIdentity,
     patch: Patch,
 ) -> Result<Option<Status>, BatchError> {
-    let status = match connection.retry(Request::Find(name.to_owned())).await {
-        Ok(Response::Status(status)) if status.state != BatchState::Submitting => *status,
+    let status = match connection.batches.persistent().find(name).await {
+        Ok(status) if status.state != BatchState::Submitting => status,
         Err(error) if error.kind() != BatchErrorKind::NotFound => return Err(error),
         _ => return Ok(None),
     };
@@ -53,7 +52,7 @@ async fn resume(connection: &Connection, status: &Status, mut patch: Patch) -> R
     patch.max_running = patch.max_running.or(status.spec.max_running.and(Some(u32::MAX)));
     let (id, amendment) = (status.id, Amendment::new(status, patch, Some(Vec::new()))?);
     if status.state != BatchState::Succeeded
-        && let Err(error) = connection.retry(Request::Amend(id, Box::new(amendment))).await
+        && let Err(error) = connection.batches.persistent().amend(id, amendment).await
         && !connection.status(id, Duration::ZERO).await.is_ok_and(|it| it.state == BatchState::Succeeded)
     {
         return Err(error);
@@ -81,7 +80,7 @@ impl Unfinished {
     /// Returns the batches that share their results with the batch `id`, except for this client's `own`.
     pub(super) async fn find(connection: &Connection, id: BatchId, own: BTreeSet<BatchId>) -> Vec<Self> {
         let (mut leased, mut after, mut found) = (SortedMap::new(), String::new(), Vec::new());
-        while let Ok(Response::List(page)) = connection.call(Request::List(after)).await
+        while let Ok(page) = connection.batches.list_after(after).await
             && let Some(last) = page.last()
         {
             after = last.spec.name.clone();
@@ -101,7 +100,7 @@ impl Unfinished {
         let all = (0..count).map(|index| (index, String::new())).collect();
         let mut this = Self { id, name: spec.name, cursor: 0, items: all }.update(connection).await?;
         let indexes = Vec::from_iter(this.items.iter().map(|(index, _)| *index));
-        let stored = items(&connection.cx.batches(), id, &indexes).await.ok()?;
+        let stored = connection.batches.items(id, &indexes).await.ok()?;
         for ((_, key), item) in this.items.iter_mut().zip(stored) {
             *key = String::from_utf8_lossy(item.values.last()?).into_owned();
         }
@@ -110,20 +109,15 @@ impl Unfinished {
 
     /// Removes the items that have finished. Returns `None` if none is worth waiting for.
     pub(super) async fn update(mut self, connection: &Connection) -> Option<Self> {
-        let (id, wait) = (self.id, Duration::ZERO);
-        connection.status(id, wait).await.ok().filter(is_progressing)?;
-        loop {
-            let request = Request::Results { id, cursor: self.cursor, filter: Filter::Timings, wait };
-            let Ok(Response::Results { results, cursor, is_caught_up, .. }) = connection.retry(request).await
-            else {
-                return None;
-            };
-            let finished = SortedSet::from_iter(results.iter().filter(|it| it.is_final).map(|it| it.index));
+        connection.status(self.id, Duration::ZERO).await.ok().filter(is_progressing)?;
+
+        let mut reader = ResultReader::new(&connection.batches, self.id, Filter::Timings, self.cursor);
+        while let Some(page) = reader.next().await.ok()? {
+            let finished =
+                SortedSet::from_iter(page.results.iter().filter(|it| it.is_final).map(|it| it.index));
             self.items.retain(|(index, _)| !finished.contains(index));
-            self.cursor = cursor;
-            if is_caught_up {
-                return (!self.items.is_empty()).then_some(self);
-            }
         }
+        self.cursor = reader.cursor();
+        (!self.items.is_empty()).then_some(self)
     }
 }

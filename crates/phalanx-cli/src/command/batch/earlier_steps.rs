@@ -3,10 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::internal::Spec;
-use phalanx_operator::staging::directory::{Directory, REPLACED, STEPS, STEPS_MARKER, Totals};
-use phalanx_operator::staging::part::Part;
+use phalanx_commands::staging::directory::{Directory, REPLACED, STEPS, STEPS_MARKER, Totals};
+use phalanx_commands::staging::part::Part;
 
-use super::follow::is_final;
 use super::views::quote;
 use crate::exit::Failure;
 use crate::output::plural;
@@ -30,7 +29,7 @@ pub(super) fn create(out: &Path) -> Result<PathBuf, Failure> {
 
 /// Returns the steps that are neither final nor temporary.
 pub(super) fn select(parts: &[Part]) -> impl Iterator<Item = &Part> {
-    let is_earlier = |spec: &Spec| !is_final(spec, parts.iter().map(|other| &other.spec));
+    let is_earlier = |spec: &Spec| !spec.is_final(parts.iter().map(|other| &other.spec));
     parts.iter().filter(move |part| is_earlier(&part.spec) && !part.spec.is_temporary())
 }
 

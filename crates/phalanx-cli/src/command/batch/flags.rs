@@ -6,12 +6,12 @@ use clap::{Args, ValueEnum, value_parser};
 use phalanx::{BatchError, Selector};
 use phalanx_base::{Resources, ResourcesError};
 use phalanx_batch::internal::Timetable;
+use phalanx_commands::form::placeholders::check_memory_unit;
+use phalanx_commands::form::{BatchForm, LocalFiles, PoolFraming};
+use phalanx_commands::staging::definition::Definition;
 use phalanx_jobs::internal::SecretRef;
 use phalanx_operator::api::Text;
-use phalanx_operator::api::batches::{BatchForm, LocalFiles, PoolFraming};
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::forms::batch::check_memory_unit;
-use phalanx_operator::staging::definition::Definition;
 
 use crate::exit::Failure;
 use crate::local_path::{LocalPath, to_path_bufs};

@@ -1,50 +1,31 @@
 //! Reads the results of a batch or a pipeline in the order of their recording, prints them and saves their files.
 
 use std::future::pending;
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::try_join;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use phalanx::BatchErrorKind;
-use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Spec, Status};
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, NamedFile, transfer_files};
-use phalanx_operator::api::batches::{ALL_ITEMS, ItemView, expiry_warning, items};
-use phalanx_operator::forms::ApiError;
-use phalanx_operator::staging::directory::{Directory, Listed, is_name_taken};
-use tokio::time::sleep;
+use phalanx::{BatchError, BatchErrorKind};
+use phalanx_batch::internal::{
+    ALL_ITEMS, Filter, ItemResult, ResultPage, ResultReader, ResultSink, Status, Until, read_results,
+};
+use phalanx_commands::local_files::Use;
+use phalanx_commands::results::{Destination, STEP_CONCURRENCY, SaveError, Saver, expiry_warning};
+use phalanx_commands::staging::directory::Directory;
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content};
+use phalanx_operator::api::batches::ItemView;
 
-use super::connection::{Connection, unexpected};
+use super::connection::Connection;
 use super::live::LiveReader;
 use super::order::{HELD_BYTES_MAX, ReorderBuffer};
 use super::printer::{Printer, Stream};
-use super::progress::{INTERVAL, Progress, is_settled};
+use super::progress::Progress;
 use crate::exit::Failure;
-use crate::local_files::Use;
-use crate::output::{Format, escape, json_line};
-
-/// How long one request waits for results.
-const POLL: Duration = Duration::from_secs(10);
+use crate::output::{Format, json_line};
 
 /// The number of results whose short outputs are downloaded before any of them is printed.
 const GROUP: usize = 64;
-
-/// The number of steps that are followed at once.
-const CONCURRENCY: usize = 8;
-
-fn stored_size((_, file): &Listed) -> u64 {
-    if let Ok((NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file { *len } else { 0 }
-}
-
-fn with_prefix(prefix: &str, file: &NamedFile) -> NamedFile {
-    NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file.clone() }
-}
-
-/// Returns whether a batch is not a step on which one of `steps` depends.
-pub(super) fn is_final<'a>(spec: &Spec, steps: impl Iterator<Item = &'a Spec>) -> bool {
-    let mut needed = steps.flat_map(|other| &other.step).flat_map(|other| other.upstream());
-    spec.step.as_ref().is_none_or(|step| !needed.any(|name| *name == step.name))
-}
 
 /// A reader of the results of a batch, or of a pipeline. It saves the files of a pipeline's final steps, each in a
 /// directory with the step's name.
@@ -56,10 +37,6 @@ pub(super) struct Reader<'a> {
     pub(super) upstream: Option<Filter>,
     /// The name of the step, if this reader is part of a pipeline's.
     pub(super) step: Option<String>,
-    /// Whether the batch is a step, even if it is read alone.
-    pub(super) is_step: bool,
-    /// The first page that has not been read.
-    pub(super) cursor: u64,
     /// The index below which results may have expired.
     pub(super) intact_from: u64,
     pub(super) keeps_order: bool,
@@ -67,6 +44,8 @@ pub(super) struct Reader<'a> {
     /// The reader of running items, if their output is printed too.
     pub(super) live: Option<LiveReader<'a>>,
     pub(super) directory: Option<&'a Directory>,
+    /// The saver into `directory`, once the reading has begun.
+    pub(super) saver: Option<Saver<'a>>,
     /// The directory for the files of the steps that are neither final nor temporary, if those are saved too.
     pub(super) earlier_steps: Option<&'a Directory>,
     /// Whether this reader saves such a step. It then reads all results, but prints only the failures.
@@ -79,20 +58,18 @@ pub(super) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Creates a reader of all final results that neither prints nor saves them.
     pub(super) fn new(connection: &'a Connection, id: BatchId, progress: &'a Progress) -> Self {
-        let (printer, directory) = (None, None);
         Self {
             connection,
             id,
             filter: Filter::Final,
             upstream: None,
             step: None,
-            is_step: false,
-            cursor: 0,
             intact_from: 0,
             keeps_order: false,
             live: None,
-            printer,
-            directory,
+            printer: None,
+            directory: None,
+            saver: None,
             earlier_steps: None,
             is_earlier_step: false,
             progress,
@@ -102,7 +79,7 @@ impl<'a> Reader<'a> {
 
     /// Reads until the batch is finished, while showing its progress, and returns its last status.
     pub(super) async fn follow(&mut self) -> Result<Status, Failure> {
-        let (connection, id, progress) = (self.connection, self.id, self.progress);
+        let Self { connection, id, progress, .. } = *self;
         let watch = async {
             // The reader meets and reports the same errors.
             let _ = progress.watch(connection, id).await;
@@ -133,51 +110,58 @@ impl<'a> Reader<'a> {
 
     /// Reads at least the results that `status` counts. If `follows` is set, reads until the end.
     pub(super) async fn read(&mut self, status: &Status, follows: bool) -> Result<Status, Failure> {
+        let batches = &self.connection.batches;
         if status.steps.is_empty() {
-            self.is_step = status.spec.step.is_some();
-            self.skip_expired(status);
-            return self.read_batch((!follows).then_some(status)).await;
+            let cursor = self.open(status).await?;
+            return read_results(batches, status, follows, 1, vec![(cursor, self)]).await;
         }
-        let mut readers: Vec<_> = status.steps.iter().map(|step| self.of_step(step, status)).collect();
-        for (reader, step) in readers.iter_mut().zip(&status.steps) {
-            reader.iter_mut().for_each(|reader| reader.skip_expired(step));
-        }
-        let mut status = status.clone();
-        if follows {
-            let following = stream::iter(readers.iter_mut().flatten()).map(|reader| reader.read_batch(None));
-            let concurrency = if self.keeps_order { 1 } else { CONCURRENCY };
-            following.buffer_unordered(concurrency).map_ok(drop).try_collect::<()>().await?;
-            status = self.connection.status(self.id, Duration::ZERO).await?;
-            while !is_settled(&status) {
-                sleep(INTERVAL).await;
-                status = self.connection.status(self.id, Duration::ZERO).await?;
+
+        let mut cursors = Vec::new();
+        let mut readers = Vec::new();
+        for step in &status.steps {
+            if let Some(mut reader) = self.of_step(step, status) {
+                cursors.push(reader.open(step).await?);
+                readers.push(reader);
             }
         }
-        // After following, a step has more results only if it was retried when its reader had ended.
-        for (reader, step) in readers.iter_mut().zip(&status.steps) {
-            let Some(reader) = reader else { continue };
-            if reader.cursor < step.pages {
-                reader.read_batch(Some(step)).await?;
-            }
-            self.errors += reader.errors;
-        }
-        Ok(status)
+
+        let concurrency = if self.keeps_order { 1 } else { STEP_CONCURRENCY };
+        let sinks = cursors.into_iter().zip(&mut readers).collect();
+        let last = read_results(batches, status, follows, concurrency, sinks).await?;
+        self.errors += readers.iter().map(|reader| reader.errors).sum::<u64>();
+        Ok(last)
     }
 
-    /// Starts at a queue's first retained result, with a warning. The node does that itself for a single item.
-    fn skip_expired(&mut self, status: &Status) {
-        if self.cursor == 0 && !matches!(self.filter, Filter::Item(_)) {
-            let expired = status.totals.expired();
-            (self.cursor, self.intact_from) = (expired.pages, expired.intact_from);
+    /// Prepares to read a batch or step. Starts at a queue's first retained result, with a warning.
+    async fn open(&mut self, status: &Status) -> Result<ResultReader, Failure> {
+        if !matches!(self.filter, Filter::Item(_)) {
+            self.intact_from = status.totals.expired().intact_from;
             if let Some(warning) = expiry_warning(status) {
                 self.progress.suspend(|| super::warnings::print(&warning));
             }
         }
+
+        if let Some(directory) = self.directory {
+            let destination = match self.step.clone() {
+                None => Destination::Top,
+                Some(step) if self.is_earlier_step => Destination::EarlierStep(step),
+                Some(step) => Destination::FinalStep(step),
+            };
+            let saver = Saver::new(self.connection.uplink(self.progress), self.id, directory, destination);
+            self.saver = Some(saver.with_step_outputs(&status.spec).await?);
+        }
+        Ok(ResultReader::retained(&self.connection.batches, status, self.filter))
+    }
+
+    /// Saves the files of one attempt.
+    pub(super) async fn save_attempt(&mut self, status: &Status, attempt: ItemResult) -> Result<(), Failure> {
+        self.open(status).await?;
+        self.save(&[attempt], 0.0).await
     }
 
     /// Returns the reader of one step, unless the step is skipped.
     fn of_step(&self, step: &Status, pipeline: &Status) -> Option<Self> {
-        let is_final = is_final(&step.spec, pipeline.steps.iter().map(|step| &step.spec));
+        let is_final = step.spec.is_final(pipeline.steps.iter().map(|step| &step.spec));
         let is_earlier_step = !is_final && self.earlier_steps.is_some() && !step.spec.is_temporary();
         let (filter, directory) = if is_final {
             (self.filter, self.directory)
@@ -191,7 +175,6 @@ impl<'a> Reader<'a> {
         Some(Self {
             filter,
             step: step.spec.step.as_ref().map(|step| step.name.clone()),
-            is_step: true,
             keeps_order: self.keeps_order,
             printer: self.printer.as_ref().map(Printer::fork),
             live: is_live.then(|| LiveReader::new(self.connection, step.id, self.progress)),
@@ -199,69 +182,6 @@ impl<'a> Reader<'a> {
             is_earlier_step,
             ..Self::new(self.connection, step.id, self.progress)
         })
-    }
-
-    /// Reads at least the results that `snapshot` counts, or else until the batch is finished.
-    async fn read_batch(&mut self, snapshot: Option<&Status>) -> Result<Status, Failure> {
-        let (id, filter, wait) =
-            (self.id, self.filter, if snapshot.is_some() { Duration::ZERO } else { POLL });
-        let (mut cursor, mut order) =
-            (self.cursor, self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX)));
-        order.iter_mut().filter(|_| snapshot.is_none()).for_each(|order| order.start_at(self.intact_from));
-        let (mut is_item_done, printing_step) = (false, self.printing_step().await?);
-        self.note_caught_up(false);
-        loop {
-            let response = self.next_results(cursor, wait).await?;
-            let Response::Results { mut results, cursor: next, is_caught_up, is_end } = response else {
-                return Err(unexpected());
-            };
-            if is_caught_up || is_end {
-                self.note_caught_up(is_end);
-            }
-            if let (Filter::Item(_), Some(last)) = (filter, results.last()) {
-                is_item_done = last.is_final && !self.is_reopened(last, cursor).await;
-            }
-            let last = match snapshot {
-                Some(status) => (next >= status.pages).then(|| status.clone()),
-                None if is_item_done && is_caught_up => {
-                    Some(self.connection.status(id, Duration::ZERO).await?)
-                }
-                // The node may have no quorum, or the batch may have been retried since.
-                None if is_end => Some(self.connection.status(id, Duration::ZERO).await?)
-                    .filter(|status| is_settled(status) && next >= status.pages),
-                None => None,
-            };
-            if let Some(live) = self.live.as_ref().filter(|_| filter == Filter::Final) {
-                // A failed attempt that is retried is printed only if a part of it already was.
-                let mut retried: Vec<_> = results
-                    .extract_if(.., |result| !result.is_final)
-                    .filter(|it| live.has_printed(it))
-                    .collect();
-                self.print(&mut retried).await?;
-            }
-            let (mut results, again) = match &mut order {
-                Some(order) => order.push(cursor, results, last.is_some()),
-                None => (results, None),
-            };
-            let rest = snapshot
-                .map_or(0.0, |it| it.pages.saturating_sub(next) as f64 / next.abs_diff(cursor).max(1) as f64);
-            self.save(&results, printing_step.as_ref(), rest).await?;
-            if self.is_earlier_step {
-                results.retain(|result| result.end.failure.is_some());
-            }
-            self.print(&mut results).await?;
-            if snapshot.is_none() && again.is_none() && is_caught_up {
-                self.print_live(order.as_ref().map(|order| order.next), last.as_ref()).await?;
-            }
-            match (again, last) {
-                (None, Some(status)) => {
-                    self.cursor = next;
-                    return Ok(status);
-                }
-                (None, None) if next == cursor && (is_end || snapshot.is_some()) => sleep(INTERVAL).await,
-                _ => cursor = again.unwrap_or(next),
-            }
-        }
     }
 
     /// Lets the items of a local run continue, which wait while their reader is far behind.
@@ -281,32 +201,24 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns whether a retry has superseded a result that was read from `cursor`.
-    async fn is_reopened(&self, result: &ItemResult, cursor: u64) -> bool {
-        let filter = Filter::Summaries { first: result.index, end: result.index + 1, only_failed: false };
-        let response = self
-            .connection
-            .call(Request::Results { id: self.id, cursor, filter, wait: Duration::ZERO })
-            .await;
-        matches!(response, Ok(Response::Results { results, .. }) if !results.iter().any(|it| it.is_final && it.round == result.round))
-    }
+    async fn next_page(&mut self, cursor: &mut ResultReader) -> Result<Option<ResultPage>, BatchError> {
+        let Some(live) = &mut self.live else { return cursor.next().await };
 
-    async fn next_results(&mut self, cursor: u64, wait: Duration) -> Result<Response, Failure> {
-        let (id, filter) = (self.id, self.filter);
-        if let Some(live) = &mut self.live {
-            let filter = if filter == Filter::Final { Filter::Attempts } else { filter };
-            match self
-                .connection
-                .retry(Request::Results { id, cursor, filter, wait: wait.min(live.wait()) })
-                .await
-            {
-                Err(error) if error.kind() == BatchErrorKind::Unsupported => {
-                    live.note_delay("the control node is too old".to_owned())
-                }
-                response => return Ok(response.map_err(ApiError::from)?),
-            }
+        // Live output is polled between the pages, and needs the attempts that were retried too.
+        let wait = cursor.wait;
+        cursor.wait = wait.min(live.wait());
+        if self.filter == Filter::Final {
+            cursor.filter = Filter::Attempts;
         }
-        Ok(self.connection.persist(Request::Results { id, cursor, filter, wait }).await?)
+        let page = cursor.next().await;
+        cursor.wait = wait;
+        cursor.filter = self.filter;
+
+        if page.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Unsupported) {
+            live.note_delay("the control node is too old".to_owned());
+            return cursor.next().await;
+        }
+        page
     }
 
     /// Prints the output of the running items, or only of the one whose `turn` it is. `last` is the final status.
@@ -324,107 +236,40 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns the spec of a step whose standard output is its file, if files are saved.
-    async fn printing_step(&self) -> Result<Option<Spec>, Failure> {
-        if !self.is_step || self.directory.is_none() {
-            return Ok(None);
-        }
-        // The status of a pipeline has no commands.
-        let spec = self.connection.status(self.id, Duration::ZERO).await?.spec;
-        Ok(spec.command().is_some_and(|command| !command.writes_files()).then_some(spec))
-    }
-
-    /// Returns the outputs of a step's successful items, under the names that a later step would see.
-    async fn outputs(&self, results: &[ItemResult], spec: &Spec) -> Result<Vec<(u64, NamedFile)>, Failure> {
-        let printed =
-            results.iter().filter(|result| result.end.failure.is_none() && result.end.files.is_empty());
-        let indexes: Vec<u64> = printed.clone().map(|result| result.index).collect();
-        let (inputs, layout) =
-            (items(&self.connection.cx.batches(), self.id, &indexes).await?, spec.layout());
-        let files = printed.zip(inputs).map(|(ItemResult { index, end, .. }, item)| {
-            let path = item.name(*index, &layout);
-            (*index, NamedFile { path, is_executable: false, content: end.output.clone() })
-        });
-        Ok(files.collect())
-    }
-
     /// Saves the files of some results. About `rest` times as many follow.
-    pub(super) async fn save(
-        &mut self,
-        results: &[ItemResult],
-        printing_step: Option<&Spec>,
-        rest: f64,
-    ) -> Result<(), Failure> {
-        let (Some(directory), progress) = (self.directory, self.progress) else { return Ok(()) };
-        let lists = &self.connection.chunks(self.id);
-        let outputs = match printing_step {
-            Some(spec) => self.outputs(results, spec).await?,
-            None => Vec::new(),
-        };
-        let files = || {
-            let files = directory.list(results, lists);
-            files.chain(stream::iter(&outputs).map(|(index, file)| (*index, Ok((file.clone(), None)))))
-        };
-        if progress.is_shown() {
-            let bytes = files().fold(0, async |sum, file| stored_size(&file).saturating_add(sum)).await;
-            let mut counts = progress.meter.counts();
-            (counts.total, counts.unlisted) =
-                (counts.total.saturating_add(bytes), (bytes as f64 * rest) as u64);
+    async fn save(&mut self, results: &[ItemResult], rest: f64) -> Result<(), Failure> {
+        let Some(saver) = &self.saver else { return Ok(()) };
+        let files = saver.files(results).await?;
+        if self.progress.is_shown() {
+            let bytes = saver.size(&files).await;
+            let mut counts = self.progress.meter.counts();
+            counts.total = counts.total.saturating_add(bytes);
+            counts.unlisted = (bytes as f64 * rest) as u64;
         }
-        progress.transfer("saved", Box::pin(self.download(directory, files()))).await?;
-        results.iter().for_each(|result| Self::release(self.connection, self.id, Use::Save, result));
-        Ok(())
-    }
 
-    async fn download(
-        &mut self,
-        directory: &Directory,
-        files: impl stream::Stream<Item = Listed>,
-    ) -> Result<(), Failure> {
-        let (meter, is_local) = (&self.progress.meter, self.connection.is_local);
-        let chunks = &self.connection.chunks(self.id).counted(meter);
-        let prefix = &self.step.as_ref().map(|step| format!("{step}/")).unwrap_or_default();
-        let earlier_step = if self.is_earlier_step { self.step.as_deref() } else { None };
-        let mut saved = transfer_files(files.map(|listed| {
-            let (size, (index, file)) = (stored_size(&listed), listed);
-            (size, async move {
-                let (file, time) =
-                    file.map_err(|error| (index + 1, "the files".into(), io::Error::other(error)))?;
-                let mut target = with_prefix(prefix, &file);
-                let mut outcome = directory.save(index, &target, time, chunks).await;
-                // The items of an earlier step may share names, because the next step can take each item alone.
-                if let Some(step) = earlier_step
-                    && outcome.as_ref().is_err_and(is_name_taken)
-                {
-                    target = with_prefix(&format!("{step}@{}/", index + 1), &file);
-                    outcome = directory.save(index, &target, time, chunks).await;
-                }
-
-                let was_present = outcome.map_err(|error| (index + 1, target.path, error))?;
-                if was_present || is_local {
-                    meter.counts().done += size;
-                }
-                Ok::<_, (u64, bytes::Bytes, io::Error)>(())
-            })
-        }));
-        while let Some(outcome) = saved.next().await {
-            tokio::task::consume_budget().await;
-            let Err((item, path, error)) = outcome else { continue };
-            self.connection.check()?;
+        let is_local = self.connection.is_local;
+        let mut on_error = |error: SaveError| {
             self.errors += 1;
-            let path = escape::bytes(&path);
-            // A local run keeps no results, so all further work would be lost.
-            if is_local && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
-                let message =
-                    format!("cannot save {path} of item {item}: {error}; free space, or use another --out");
-                return Err(Failure::failed(message));
-            }
-            let hint = match error.kind() == ErrorKind::AlreadyExists && !self.connection.is_local {
-                true => format!(", or fetch this one with `phalanx batch get BATCH OTHER_DIR --item {item}`"),
-                false => String::new(),
+            let hint = match error.cause.kind() {
+                // A local run keeps no results, so all further work would be lost.
+                ErrorKind::StorageFull | ErrorKind::QuotaExceeded if is_local => {
+                    let message = format!("{error}; free space, or use another --out");
+                    return Err(BatchError::new(BatchErrorKind::Storage, message));
+                }
+                ErrorKind::AlreadyExists if !is_local => {
+                    format!(
+                        ", or fetch this one with `phalanx batch get BATCH OTHER_DIR --item {}`",
+                        error.item
+                    )
+                }
+                _ => String::new(),
             };
-            self.progress.suspend(|| errln!("phalanx: cannot save {path} of item {item}: {error}{hint}"));
-        }
+            self.progress.suspend(|| errln!("phalanx: {error}{hint}"));
+            Ok(())
+        };
+        self.progress.transfer("saved", Box::pin(saver.save(&files, &mut on_error))).await?;
+
+        results.iter().for_each(|result| Self::release(self.connection, self.id, Use::Save, result));
         Ok(())
     }
 
@@ -433,10 +278,13 @@ impl<'a> Reader<'a> {
         let chunks = &self.connection.chunks(self.id);
         let indexes: Vec<u64> = results.iter().map(|result| result.index).collect();
         let needs_inputs = printer.format == Format::Json || printer.tags;
-        let mut inputs =
-            items(&self.connection.cx.batches(), self.id, if needs_inputs { &indexes } else { &[] })
-                .await?
-                .into_iter();
+        let mut inputs = self
+            .connection
+            .batches
+            .persistent()
+            .items(self.id, if needs_inputs { &indexes } else { &[] })
+            .await?
+            .into_iter();
         for group in results.chunks_mut(GROUP) {
             let contents = group.iter_mut().flat_map(|result| [&mut result.end.output, &mut result.end.log]);
             let short = contents.filter(
@@ -458,15 +306,20 @@ impl<'a> Reader<'a> {
                     (inputs.next(), self.live.as_mut().map_or([0; 2], |live| live.take(result)));
                 let tag = item.as_ref().map(|item| Printer::tag(result.index, item)).unwrap_or_default();
                 if let Some(item) = item.filter(|_| printer.format == Format::Json) {
-                    let unread = |error| Failure::failed(format!("cannot list the files of {name}: {error}"));
+                    let unread = |error| {
+                        BatchError::new(
+                            BatchErrorKind::Storage,
+                            format!("cannot list the files of {name}: {error}"),
+                        )
+                    };
                     let view = ItemView::load(result, &item, chunks).await;
-                    let mut view = view.or_else(|error| self.connection.check().and(Err(unread(error))))?;
+                    let mut view = view.map_err(|error| chunks.explain(unread(error)))?;
                     view.attempt.step.clone_from(&self.step);
                     printer.push(Stream::Out, json_line(&view).as_bytes(), self.progress)?;
                 } else if let Err(error) =
                     printer.print(result, (offsets, &tag), chunks, self.progress).await?
                 {
-                    self.connection.check()?;
+                    chunks.check()?;
                     self.errors += 1;
                     printer.note(&format!("the output of {name} is incomplete: {error}"), self.progress)?;
                 } else {
@@ -476,6 +329,58 @@ impl<'a> Reader<'a> {
                 Self::release(self.connection, self.id, Use::Print, result);
             }
             printer.flush(self.progress)?;
+        }
+        Ok(())
+    }
+}
+
+impl ResultSink for Reader<'_> {
+    type Error = Failure;
+
+    async fn consume(&mut self, cursor: &mut ResultReader) -> Result<(), Failure> {
+        let follows = cursor.until() == Until::Finished;
+        let mut order = self.keeps_order.then(|| ReorderBuffer::new(HELD_BYTES_MAX));
+        if let Some(order) = &mut order
+            && follows
+        {
+            order.start_at(self.intact_from);
+        }
+
+        self.note_caught_up(false);
+        while let Some(mut page) = self.next_page(cursor).await? {
+            if page.is_caught_up || page.is_end {
+                self.note_caught_up(page.is_end);
+            }
+
+            // A failed attempt that is retried is printed only if a part of it already was.
+            if let Some(live) = &self.live
+                && self.filter == Filter::Final
+            {
+                let retried = page.results.extract_if(.., |result| !result.is_final);
+                let mut printed = Vec::from_iter(retried.filter(|result| live.has_printed(result)));
+                self.print(&mut printed).await?;
+            }
+
+            // The buffer drops results that are far ahead of their turn, and has them read again later.
+            let (mut results, again) = match &mut order {
+                Some(order) => order.push(page.cursor, page.results, cursor.is_done()),
+                None => (page.results, None),
+            };
+
+            let next = cursor.cursor();
+            let pages_left =
+                if let Until::Pages(count) = cursor.until() { count.saturating_sub(next) } else { 0 };
+            self.save(&results, pages_left as f64 / next.abs_diff(page.cursor).max(1) as f64).await?;
+            if self.is_earlier_step {
+                results.retain(|result| result.end.failure.is_some());
+            }
+            self.print(&mut results).await?;
+
+            if let Some(earlier) = again {
+                cursor.rewind(earlier);
+            } else if follows && page.is_caught_up {
+                self.print_live(order.as_ref().map(|order| order.next), cursor.final_status()).await?;
+            }
         }
         Ok(())
     }

@@ -2,20 +2,18 @@
 
 use std::sync::Arc;
 
-use phalanx_batch::internal::{Filter, Request, Response, Spec, Start, Status, WAIT_MAX};
+use phalanx_batch::internal::{Filter, ResultReader, Spec, Start, Status, Until};
+use phalanx_commands::local_files::LocalFiles;
+use phalanx_commands::staging::forecast::{finished, is_complete, make_temporary};
+use phalanx_commands::staging::part::Part;
 use phalanx_jobs::items::Command;
-use phalanx_operator::api::batches::items;
-use phalanx_operator::staging::forecast::{finished, is_complete, make_temporary};
-use phalanx_operator::staging::part::Part;
-use phalanx_operator::staging::submission::withdraw;
 use serde_json::json;
 
-use super::connection::{Connection, unexpected};
+use super::connection::Connection;
 use super::dry_run::print_item;
 use super::submit::submit;
 use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::Failure;
-use crate::local_files::LocalFiles;
 use crate::output::{Format, plural, print_json_while_read, print_while_read};
 
 pub(super) async fn run(
@@ -30,8 +28,7 @@ pub(super) async fn run(
     submit(&connection, (id, &name), (parts, start), format, &mut interrupts).await?;
     let report = async {
         let status = finished(&connection.batches, id).await?;
-        let steps = if status.steps.is_empty() { std::slice::from_ref(&status) } else { &status.steps };
-        for (step, (spec, command)) in steps.iter().zip(&commands) {
+        for (step, (spec, command)) in status.parts().iter().zip(&commands) {
             print_step(&connection, step, (spec, command), format).await?;
         }
         Ok(())
@@ -41,7 +38,7 @@ pub(super) async fn run(
         signal = interrupts.next() => Err(signalled(signal, "the dry run was interrupted")),
         result = report => result,
     };
-    if !connection.is_local && !withdraw(&connection.batches, id).await {
+    if !connection.is_local && !connection.batches.withdraw(id).await {
         errln!("phalanx: warning: cannot remove the temporary batch; run `phalanx batch rm {name}`");
     }
     result
@@ -69,17 +66,14 @@ async fn print_step(
         (Format::Table, Some(step)) => print_while_read(&format!("# {step}: {text}\n"))?,
         (Format::Table, None) => errln!("phalanx: {text}"),
     }
-    let mut cursor = 0;
-    while cursor < status.pages {
-        let request = Request::Results { id, cursor, filter: Filter::Failed, wait: WAIT_MAX };
-        let Response::Results { results, cursor: next, .. } = connection.persist(request).await? else {
-            return Err(unexpected());
-        };
-        let indexes: Vec<_> = results.iter().map(|result| result.index).collect();
-        for (index, item) in indexes.iter().zip(items(&connection.cx.batches(), id, &indexes).await?) {
+
+    let mut reader = ResultReader::retained(&connection.batches, status, Filter::Failed);
+    reader.read_until(Until::Pages(status.pages));
+    while let Some(page) = reader.next().await? {
+        let indexes: Vec<_> = page.results.iter().map(|result| result.index).collect();
+        for (index, item) in indexes.iter().zip(connection.batches.items(id, &indexes).await?) {
             print_item(spec, command, *index, &item, format)?;
         }
-        cursor = next;
     }
     Ok(())
 }

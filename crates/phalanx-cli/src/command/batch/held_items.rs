@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use phalanx::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_batch::internal::{Request, Response, send_input};
+use phalanx_batch::internal::send_input;
 use phalanx_jobs::items::{BatchId, InputRequest, Item};
 use phalanx_jobs::job_class;
 use phalanx_jobs::wire::CHUNK_BYTES_MAX;
@@ -137,9 +137,7 @@ impl HeldItems {
     /// Answers a batch's requests while it has held items.
     async fn serve(self: Arc<Self>, batch: BatchId) {
         while self.keeps_serving(batch) {
-            let Ok(Response::InputRequests(requests)) =
-                self.connection.retry(Request::InputRequests(batch)).await
-            else {
+            let Ok(requests) = self.connection.batches.input_requests(batch).await else {
                 // The reader of the results reports the batch's errors.
                 sleep(BACKOFF).await;
                 continue;
@@ -183,8 +181,8 @@ impl HeldItems {
         if self.state().relayed.contains_key(worker) {
             return false;
         }
-        let is_sent = match self.connection.call(Request::InputRoute(batch, worker.clone(), token)).await {
-            Ok(Response::Route(route)) => send_input(&route, bytes).await.is_some(),
+        let is_sent = match self.connection.batches.input_route(batch, worker.clone(), token).await {
+            Ok(Some(route)) => send_input(&route, bytes).await.is_some(),
             _ => false,
         };
         self.state().relayed.extend((!is_sent).then(|| (worker.clone(), Instant::now())));

@@ -1,7 +1,8 @@
 //! `phalanx batch items`: the table of a batch's items.
 
 use clap::{Args, ValueEnum};
-use phalanx_operator::api::batches::{ITEM_STATES, ItemLister, ItemRow, ListBatchItems};
+use phalanx_commands::results::ItemState;
+use phalanx_operator::api::batches::{ItemRow, ListBatchItems};
 
 use super::views::usage_cells;
 use crate::exit::Failure;
@@ -34,7 +35,7 @@ pub(crate) struct Items {
     /// Name or ID of the batch, or PIPELINE:STEP
     batch: String,
     /// Only the items in these states; failed includes cancelled
-    #[arg(long, value_delimiter = ',', value_parser = ITEM_STATES)]
+    #[arg(long, value_delimiter = ',', value_parser = ItemState::ALL.map(ItemState::name))]
     state: Vec<String>,
     /// Only the items whose latest attempt is on this worker
     #[arg(long, value_name = "NAME")]
@@ -56,8 +57,8 @@ impl Items {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let Self { batch: name, state, worker, after, limit, target, output } = self;
         let query = ListBatchItems { name, state, worker, after, limit };
-        let mut lister = ItemLister::open(&target.context().await?, query).await?;
-        let (mut rows, mut is_first) = (lister.next_page().await?, true);
+        let mut lister = query.open(&target.context().await?).await?;
+        let (mut rows, mut is_first) = (ItemRow::next_page(&mut lister).await?, true);
         let (names, width) = (lister.batch.spec.columns.clone(), lister.batch.spec.values);
         let width = width.or(rows.first().map(|row| row.values.len())).unwrap_or(0).max(names.len());
         let spec = &lister.batch.spec;
@@ -84,7 +85,7 @@ impl Items {
                     ))?;
                 }
             }
-            (rows, is_first) = (lister.next_page().await?, false);
+            (rows, is_first) = (ItemRow::next_page(&mut lister).await?, false);
         }
         if output == Format::Json {
             print_while_read("\n]\n")?;

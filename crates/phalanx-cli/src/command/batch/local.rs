@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::BoxFuture;
-use phalanx_batch::internal::{Change, Request, Status};
+use phalanx_batch::internal::{Change, Status};
+use phalanx_commands::form::BatchForm;
+use phalanx_commands::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
+use phalanx_commands::staging::content::Discard;
+use phalanx_commands::staging::part::Part;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
-use phalanx_operator::api::batches::BatchForm;
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::staging::content::Discard;
-use phalanx_operator::staging::part::Part;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
 use tokio::runtime::{Builder, Handle};
@@ -25,7 +26,6 @@ use crate::agent::{Embedded, docker_socket};
 use crate::command::hosts::{Host, SshArguments, Workers, allocated_nodes};
 use crate::command::interrupts::Interrupts;
 use crate::exit::{Exit, Failure};
-use crate::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
 use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
@@ -111,7 +111,11 @@ impl HostArguments {
             true => (allocated_nodes()?, Ipv4Addr::UNSPECIFIED),
             false => (self.ssh.hosts()?, Ipv4Addr::LOCALHOST),
         };
-        let cache = options.has_cache.then(CacheDirectory::open).transpose()?.and_then(LocalCache::remote);
+        let cache = options
+            .has_cache
+            .then(|| CacheDirectory::open(crate::output::warn))
+            .transpose()?
+            .and_then(LocalCache::remote);
         let cluster = Arc::new(Embedded::for_workers(listen, cache));
         target.embed(cluster.clone());
         Ok(Local { cluster, hosts, ..Local::default() })
@@ -138,7 +142,7 @@ impl Local {
         let docker = options.has_image.then(docker_socket).transpose();
         let docker = docker.map_err(|why| Failure::usage(format!("cannot run the image: {why}")))?;
         let files = match options.has_cache {
-            true => LocalFiles::hashing(Some(CacheDirectory::open()?)),
+            true => LocalFiles::hashing(Some(CacheDirectory::open(crate::output::warn)?)),
             false => LocalFiles::default(),
         };
         let cluster = Arc::new(Embedded::new(
@@ -163,7 +167,7 @@ impl Local {
         workers.ready().await?;
         for part in parts {
             // A slower host may be the only one that fits.
-            if connection.call(Request::Check(Box::new(part.spec.clone()))).await.is_err() {
+            if connection.batches.check(part.spec.clone()).await.is_err() {
                 workers.all_tried().await;
             }
         }
@@ -184,7 +188,8 @@ impl Local {
             result = &mut following => return result,
             failure = workers.lost() => failure,
         };
-        match tokio::try_join!(biased; connection.call(Request::Change(id, Change::Cancel)), following) {
+        let cancel = async { Ok(connection.batches.change(id, Change::Cancel).await?) };
+        match tokio::try_join!(biased; cancel, following) {
             Ok(_) => Ok(()),
             Err(summary) => Err(failure.with_hint(&summary.to_string())),
         }

@@ -1,11 +1,8 @@
 //! Runs a batch that is submitted on a Slurm login node in the user's directory, as `sbatch` would.
 
-use phalanx::BatchErrorKind;
-use phalanx_batch::internal::{Request, Response};
+use phalanx_commands::staging::part::{Part, resolve_directory};
+use phalanx_commands::staging::uploads::as_path;
 use phalanx_jobs::items::Piece;
-use phalanx_operator::forms::ApiError;
-use phalanx_operator::staging::part::{Part, resolve_directory};
-use phalanx_operator::staging::uploads::as_path;
 
 use super::connection::Connection;
 use crate::exit::Failure;
@@ -17,14 +14,10 @@ pub(super) async fn pin_directory(
     connection: &Connection,
     parts: &mut [Part],
 ) -> Result<(), Failure> {
-    if !target.is_socket() {
-        return Ok(());
+    if target.is_socket() && connection.batches.shares_files().await? {
+        parts.iter_mut().try_for_each(pin)?;
     }
-    match connection.retry(Request::SharesFiles).await {
-        Ok(Response::SharesFiles(true)) => parts.iter_mut().try_for_each(pin),
-        Err(error) if error.kind() != BatchErrorKind::Unsupported => Err(ApiError::from(error).into()),
-        _ => Ok(()),
-    }
+    Ok(())
 }
 
 fn pin(part: &mut Part) -> Result<(), Failure> {

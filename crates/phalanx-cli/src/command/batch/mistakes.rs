@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use clap::{Arg, Args, Command};
+use phalanx_commands::staging::part::Part;
+use phalanx_commands::staging::uploads::as_path;
 use phalanx_jobs::items::Piece;
-use phalanx_operator::staging::part::Part;
-use phalanx_operator::staging::uploads::as_path;
 
 use super::views::quote;
 

@@ -6,7 +6,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
-use phalanx_batch::internal::{BatchState, Status};
+use phalanx_batch::internal::Status;
+use phalanx_commands::staging::uplink::TransferMeter;
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::BatchView;
 use tokio::sync::Mutex;
@@ -16,7 +17,7 @@ use super::connection::Connection;
 use super::meter::Meter;
 use super::views::{brief_counts, step_labels};
 use crate::exit::Failure;
-use crate::output::{Format, escape, width_of};
+use crate::output::{Format, escape, plural, width_of};
 
 /// The interval between two updates.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
@@ -115,7 +116,7 @@ impl Progress {
     }
 
     /// Adds the files below `root` to the meter's total, in the background.
-    pub(super) fn expect_directory(&self, root: Option<&Path>) {
+    fn expect_directory(&self, root: Option<&Path>) {
         if let Some(root) = root.filter(|_| self.is_shown()) {
             let (meter, root) = (self.meter.clone(), root.to_owned());
             drop(std::thread::Builder::new().spawn(move || meter.add_directory(&root)));
@@ -162,7 +163,7 @@ impl Progress {
                     request.await?
                 }
             };
-            if is_settled(&status) {
+            if status.is_settled() {
                 self.bar.unset_length();
                 return Ok(status);
             }
@@ -180,9 +181,21 @@ impl Progress {
     }
 }
 
-/// Returns whether a batch is known to be finished. Without a quorum, a node may have missed a retry.
-pub(super) fn is_settled(status: &Status) -> bool {
-    status.state == BatchState::Succeeded || status.state.is_finished() && !status.is_stale
+impl TransferMeter for Progress {
+    fn expect(&self, bytes: u64, directory: Option<&Path>) {
+        self.meter.counts().total += bytes;
+        self.expect_directory(directory);
+    }
+
+    fn add_bytes(&self, bytes: u64) {
+        self.meter.counts().done += bytes;
+    }
+
+    fn note_items(&self, count: u64) {
+        if self.meter.counts().total == 0 {
+            self.note(&format!("submitted {}", plural(count, "item")));
+        }
+    }
 }
 
 fn wait_reason(batch: &BatchView) -> String {

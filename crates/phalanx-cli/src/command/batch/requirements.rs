@@ -1,7 +1,7 @@
 //! The hidden command through which the Python package pins its requirements.
 
 use clap::Args;
-use phalanx_operator::staging::requirements::pin_for;
+use phalanx_commands::staging::requirements::pin_for;
 
 use crate::exit::Failure;
 use crate::output::print;

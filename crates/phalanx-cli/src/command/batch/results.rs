@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
+use phalanx_commands::staging::directory::{Directory, REPLACED, Totals};
+use phalanx_commands::staging::pattern::Patterns;
+use phalanx_commands::staging::walk::{Selection, Walk};
 use phalanx_jobs::items::Cause;
-use phalanx_operator::api::batches::{BatchView, attempts, find, item_index, items};
+use phalanx_operator::api::batches::{BatchView, attempts, find, item_index};
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::staging::directory::{Directory, REPLACED, Totals};
-use phalanx_operator::staging::pattern::Patterns;
-use phalanx_operator::staging::walk::{Selection, Walk};
 use serde_json::json;
 use tokio::time::timeout;
 
@@ -129,8 +129,8 @@ async fn failures(connection: &Connection, status: &Status) -> Vec<String> {
     let indexes: Vec<u64> =
         status.totals.failures.iter().flat_map(|group| &group.examples).copied().collect();
     // An operator who may not read the items still gets their numbers.
-    let inputs = items(&connection.cx.batches(), status.id, &indexes).await.unwrap_or_default();
-    let is_text = matches!(&*status.spec.class.name, "process" | "docker");
+    let inputs = connection.batches.items(status.id, &indexes).await.unwrap_or_default();
+    let is_text = status.spec.runs_commands();
     let label = |item: u64| match indexes.iter().zip(&inputs).find(|(index, _)| **index + 1 == item) {
         Some((_, input)) if is_text && !input.values.is_empty() => {
             format!("{item} ({})", escape::truncate(&escape::bytes(&input.values.join(&b' ')), LABEL_WIDTH))
@@ -274,7 +274,7 @@ impl Logs {
         let status = if self.follow { reader.follow().await? } else { reader.read(&status, false).await? };
         match (self.item, reader.live.as_mut().zip(reader.printer.as_mut())) {
             (Some(item), _) if status.state.is_finished() => {
-                let mut stopped = attempts(&connection.cx.batches(), &status, item).await?;
+                let mut stopped = attempts(&connection.batches, &status, item).await?;
                 stopped.retain(|attempt| attempt.is_cancelled() && !attempt.is_final);
                 reader.print(&mut stopped).await?;
             }
@@ -322,7 +322,7 @@ pub(crate) struct Get {
 
 /// Returns an item's last failed attempt that has left files.
 async fn failed_attempt(connection: &Connection, status: &Status, item: u64) -> Result<ItemResult, Failure> {
-    for mut attempt in attempts(&connection.cx.batches(), status, item).await?.into_iter().rev() {
+    for mut attempt in attempts(&connection.batches, status, item).await?.into_iter().rev() {
         attempt
             .end
             .load_partial_files(&connection.chunks(status.id))
@@ -338,17 +338,17 @@ async fn failed_attempt(connection: &Connection, status: &Status, item: u64) -> 
 impl Get {
     pub(super) async fn run(self) -> Result<(), Failure> {
         let connection = Connection::open(&self.target).await?;
-        connection.prepare_transfers();
+        connection.batches.prepare_transfers();
         let status = find(&connection.cx, &self.batch).await?;
         let filter = self.item.map_or(Ok(Filter::Final), |item| item_filter(&status, item))?;
         let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
         let mut reader =
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
         let status = match self.item.filter(|_| self.failed) {
-            Some(item) => reader
-                .save(&[failed_attempt(&connection, &status, item).await?], None, 0.0)
-                .await
-                .map(|()| status)?,
+            Some(item) => {
+                reader.save_attempt(&status, failed_attempt(&connection, &status, item).await?).await?;
+                status
+            }
             None if self.follow => reader.follow().await?,
             None => reader.read(&status, false).await?,
         };

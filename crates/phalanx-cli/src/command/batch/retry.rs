@@ -3,16 +3,15 @@
 use clap::Args;
 use phalanx::{Resources, Selector};
 use phalanx_batch::internal::Status;
+use phalanx_commands::staging::upload_overlay::replace_uploads;
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::staging::upload_overlay::replace_uploads;
 
 use super::connection::Connection;
 use super::flags::ResourceArguments;
 use super::progress::Progress;
-use super::submit::MeteredUplink;
 use super::{Named, views, warnings};
 use crate::exit::Failure;
 use crate::local_path::{LocalPath, to_path_bufs};
@@ -99,7 +98,7 @@ impl Set {
         let mut amendment = form.amendment(&status, retry)?;
         if !self.upload.is_empty() || !self.share.is_empty() {
             let (progress, warnings) = (Progress::new(common.format.output), warnings::sink());
-            let uplink = MeteredUplink { connection: &connection, progress: &progress };
+            let uplink = connection.uplink(&progress);
             let uploads = to_path_bufs(&self.upload);
             let shared = to_path_bufs(&self.share);
             let paths = [&uploads[..], &shared];

@@ -8,14 +8,15 @@ use std::sync::Arc;
 
 use clap::Args;
 use phalanx::{Entropy, SystemEntropy};
-use phalanx_batch::internal::{Change, Filter, Request, Start, Status};
+use phalanx_batch::internal::{CLEANUP_TIMEOUT, Change, Filter, Start, Status};
+use phalanx_commands::form::{BatchForm, CacheSetting};
+use phalanx_commands::local_files::LocalFiles;
+use phalanx_commands::staging::definition::{Definition, LocalAccess};
+use phalanx_commands::staging::directory::{Directory, check_step_output};
+use phalanx_commands::staging::part::Part;
+use phalanx_commands::staging::source::SourceOptions;
 use phalanx_jobs::items::BatchId;
-use phalanx_operator::api::batches::{BatchForm, BatchView, CacheSetting};
-use phalanx_operator::staging::definition::Definition;
-use phalanx_operator::staging::directory::{Directory, is_same_directory};
-use phalanx_operator::staging::part::Part;
-use phalanx_operator::staging::source::SourceOptions;
-use phalanx_operator::staging::submission::CLEANUP_TIMEOUT;
+use phalanx_operator::api::batches::BatchView;
 use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
@@ -24,7 +25,7 @@ use super::connection::Connection;
 use super::flags::{
     ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments, read_definition,
 };
-use super::follow::{Reader, is_final};
+use super::follow::Reader;
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
 use super::login_node::pin_directory;
@@ -40,7 +41,6 @@ use super::warnings::{self, Warnings};
 use super::{dry_run, earlier_steps};
 use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::{Exit, Failure};
-use crate::local_files::LocalFiles;
 use crate::local_path::LocalPath;
 use crate::output::{Format, FormatArguments, RawArguments, plural, print, print_json_line};
 use crate::target::Target;
@@ -235,7 +235,8 @@ impl Run {
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
         let store = PlanningStore(self.target.local_files());
-        let mut parts = definition.prepare(&name, id, self.out.as_deref(), &store).await?;
+        let access = LocalAccess { out: self.out.as_deref(), store: &store };
+        let mut parts = definition.prepare(&name, id, Some(access)).await?;
         if let Some(files) = &store.0 {
             for part in &parts {
                 let is_saved = self.destination(part, &parts).is_some();
@@ -285,7 +286,7 @@ impl Run {
     /// Returns the directory below which the files of a batch or step are saved, if they are.
     fn destination(&self, part: &Part, parts: &[Part]) -> Option<PathBuf> {
         let out = self.out.as_deref()?;
-        if is_final(&part.spec, parts.iter().map(|other| &other.spec)) {
+        if part.spec.is_final(parts.iter().map(|other| &other.spec)) {
             return Some(out.to_owned());
         }
         (self.local && !part.spec.is_temporary()).then(|| earlier_steps::path(out))
@@ -310,27 +311,17 @@ impl Run {
 
     /// Checks that the files of the batch, or of the pipeline's saved steps, have a destination that holds no input.
     fn check_out(&self, definition: &Definition, parts: &[Part]) -> Result<(), Failure> {
-        let mut last =
-            parts.iter().filter(|part| is_final(&part.spec, parts.iter().map(|other| &other.spec)));
+        let mut last = parts.iter().filter(|part| part.spec.is_final(parts.iter().map(|other| &other.spec)));
         let steps = &definition.form.steps;
-        let inputs = steps.values().flat_map(|step| &step.local.each);
-        let inputs: Vec<_> = inputs.flat_map(|each| definition.directory.join(each).canonicalize()).collect();
+        let inputs = definition.step_inputs();
         for part in parts {
             if let Some(step) = &part.spec.step
-                && let Some(path) = self.destination(part, parts).map(|top| top.join(&step.name))
-                && let Ok(real) = path.canonicalize()
-                && inputs
-                    .iter()
-                    .flat_map(|input| input.ancestors())
-                    .any(|above| is_same_directory(above, &real))
+                && let Some(out) = self.destination(part, parts)
             {
-                return Err(Failure::usage(format!(
-                    "the results of step {} would replace the inputs in {}: use another --out, or rename the step",
-                    step.name,
-                    path.display()
-                )));
+                check_step_output(&inputs, &step.name, &out)?;
             }
         }
+
         let writes_files = last.any(|part| part.command.writes_files());
         match (&self.out, self.detach) {
             (Some(_), true) => Err(Failure::usage(
@@ -445,7 +436,7 @@ pub(super) async fn follow_until_signal(
         status = &mut following => Ok(status),
         failure = Box::pin(stalled(connection, id)) => Ok(Err(failure)),
     };
-    let cancel = connection.call(Request::Change(id, Change::Cancel));
+    let cancel = connection.batches.change(id, Change::Cancel);
     match (&outcome, connection.is_local) {
         (Err(_), true) => drop(tokio::join!(biased; cancel, following)),
         (Ok(Err(_)), true) => drop(timeout(CLEANUP_TIMEOUT, cancel).await),
@@ -463,8 +454,8 @@ pub(super) async fn cancel(
 ) -> String {
     let is_cancelled = tokio::select! {
         biased;
-        response = timeout(CLEANUP_TIMEOUT, connection.call(Request::Change(id, Change::Cancel))) => {
-            matches!(response, Ok(Ok(_)))
+        response = timeout(CLEANUP_TIMEOUT, connection.batches.change(id, Change::Cancel)) => {
+            matches!(response, Ok(Ok(())))
         }
         _ = interrupts.next() => false,
     };

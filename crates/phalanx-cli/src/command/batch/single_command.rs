@@ -6,15 +6,16 @@ use std::path::{self, Path};
 
 use clap::{ArgAction, Args};
 use phalanx::{Entropy, Selector, SystemEntropy};
-use phalanx_batch::internal::{BatchState, Items, Start};
+use phalanx_batch::internal::{BatchState, Start};
+use phalanx_commands::form::BatchForm;
+use phalanx_commands::staging::part::Part;
+use phalanx_commands::staging::source::Source;
+use phalanx_commands::staging::uploads::UploadPlan;
 use phalanx_jobs::internal::SecretRef;
-use phalanx_jobs::items::{BatchId, Cause, Command, Item, Piece, Word};
+use phalanx_jobs::items::{BatchId, Cause, Command, Piece, Word};
 use phalanx_operator::api::Text;
-use phalanx_operator::api::batches::{BatchForm, BatchView};
+use phalanx_operator::api::batches::BatchView;
 use phalanx_operator::forms::TimeSpan;
-use phalanx_operator::staging::part::Part;
-use phalanx_operator::staging::source::Source;
-use phalanx_operator::staging::uploads::UploadPlan;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -157,7 +158,7 @@ impl Submit {
         let mut spec = form.spec(name, &command, form.values(0, &[], false)).map_err(Failure::usage)?;
         let secrets = self.secrets.iter().map(|text| text.parse::<SecretRef>()).collect::<Result<_, _>>();
         spec.secrets = secrets.map_err(|error| Failure::usage(format!("--secret: {error}")))?;
-        let source = Source::of_pages(vec![Items::List(vec![Item::default()])], 0)?;
+        let source = Source::single();
         Ok(Part { id, spec, command, uploads: UploadPlan::default(), source, is_local: false })
     }
 

@@ -1,7 +1,7 @@
 //! The flags that select a batch's items.
 
 use clap::Args;
-use phalanx_operator::staging::source::SourceOptions;
+use phalanx_commands::staging::source::SourceOptions;
 
 use crate::local_path::LocalPath;
 

@@ -1,15 +1,12 @@
 //! Applies a schedule: submits its batch or pipeline as a template, which each tick copies.
 
-use phalanx::{BatchErrorKind, Entropy, SystemEntropy, SystemWallClock, WallClock};
-use phalanx_batch::internal::{ReadsTick, TICK_VARIABLE, Timetable};
-use phalanx_jobs::items::BatchId;
-use phalanx_operator::api::batches::{BatchForm, FormError};
+use phalanx::{BatchErrorKind, SystemWallClock, WallClock};
+use phalanx_batch::internal::{TICK_VARIABLE, Timetable};
+use phalanx_commands::form::BatchForm;
+use phalanx_commands::staging::definition::{Definition, LocalAccess};
+use phalanx_commands::staging::schedule::Template;
 use phalanx_operator::api::schedules::ScheduleView;
 use phalanx_operator::forms::{ApiError, time};
-use phalanx_operator::staging::content::Discard;
-use phalanx_operator::staging::definition::Definition;
-use phalanx_operator::staging::part::Part;
-use phalanx_operator::staging::submission::withdraw;
 use serde_json::json;
 
 use super::connection::Connection;
@@ -32,37 +29,33 @@ pub(crate) async fn apply_schedule(
     format: FormatArguments,
     is_dry_run: bool,
 ) -> Result<(), Failure> {
-    let missing = FormError::new("every", r#"missing: say when to run, as in every = "30 2 * * *""#);
-    let schedule = definition.form.schedule().and_then(|schedule| schedule.ok_or(missing));
-    let schedule = schedule.map_err(|error| definition.locate(&error))?;
-    let (name, timetable) = (schedule.name.clone(), schedule.check().map_err(ApiError::from)?);
+    let out = definition.out();
+    let Template { schedule, id, name: template, mut parts } =
+        Template::prepare(definition, Some(LocalAccess::new(out.as_deref()))).await?;
+    let name = schedule.name.clone();
+    let timetable = schedule.check()?;
     check_zone(definition, &schedule.every, &timetable)?;
-    let id = BatchId(SystemEntropy::new().bits64());
-    let template = format!("template-{id}");
-    let out = definition.form.local.out.as_ref().map(|out| definition.directory.join(out));
-    let mut parts = definition.prepare(&template, id, out.as_deref(), &Discard).await?;
-    check_cache(&definition.form, &parts)?;
+
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;
         return dry_run::run(target, parts, false, format.output).await;
     }
+
     let connection = Connection::open(target).await?;
     pin_directory(target, &connection, &mut parts).await?;
     submit(&connection, (id, &template), (parts, None), format.output, &mut Interrupts::listen()?).await?;
-    let previous = connection.cx.batches().schedules().describe(&name).await.map(|status| status.schedule);
-    let status = match connection.cx.batches().schedules().apply(schedule, id).await {
+    let previous = connection.batches.schedules().describe(&name).await.map(|status| status.schedule);
+    let status = match connection.batches.schedules().adopt(schedule, id).await {
         Ok(status) => status,
         Err(error) if error.kind() == BatchErrorKind::Unavailable => {
             let hint =
                 format!("the schedule may have been applied: check with `phalanx schedule describe {name}`");
             return Err(Failure::from(ApiError::from(error)).with_hint(&hint));
         }
-        Err(error) => {
-            withdraw(&connection.batches, id).await;
-            return Err(ApiError::from(error).into());
-        }
+        Err(error) => return Err(error.into()),
     };
+
     if let Ok(previous) = previous {
         let timetable = format!("{} ({})", previous.every, previous.time_zone);
         errln!(
@@ -99,26 +92,6 @@ pub(super) fn set_trial_tick(form: &mut BatchForm) {
     };
     form.steps.values_mut().for_each(set);
     set(form);
-}
-
-/// Warns of a cached batch or step whose inputs are the same at every tick, unless the step itself sets `cache`.
-fn check_cache(form: &BatchForm, parts: &[Part]) -> Result<(), Failure> {
-    for Part { spec, command, .. } in parts {
-        let is_fed = spec.step.as_ref().is_some_and(|step| step.each.is_some());
-        let can_change = is_fed || command.reads_inputs() || spec.has::<ReadsTick>();
-        let text = match spec.step.as_ref().map(|step| &step.name) {
-            _ if can_change || !spec.is_cached() => continue,
-            Some(name) if form.steps.get(name).is_some_and(|step| step.cache.is_some()) => continue,
-            Some(name) => format!(
-                "step {name} is cached and its inputs never change, so it runs only at the first tick: set \
-                 cache = false in the step, or cache = true if that is intended"
-            ),
-            None => "the inputs never change, so cached items run only at the first tick: remove --cache"
-                .to_owned(),
-        };
-        Warnings { strict: form.strict }.input(&text).map_err(Failure::usage)?;
-    }
-    Ok(())
 }
 
 /// Warns if a schedule has no time zone, and would run at other times in that of this machine.

@@ -1,11 +1,11 @@
 //! Warnings about input and results that may not be what the user meant.
 
 use clap::Args;
+use phalanx_commands::staging::warnings::WarningSink;
 use phalanx_operator::api::batches::BatchView;
-use phalanx_operator::staging::warnings::WarningSink;
 
 use crate::exit::Failure;
-use crate::output::escape;
+pub(super) use crate::output::warn as print;
 
 /// The option that decides whether a warning is a failure
 #[derive(Debug, Clone, Copy, Default, Args)]
@@ -35,8 +35,4 @@ impl Warnings {
 
 pub(super) fn sink() -> WarningSink {
     WarningSink::new(print)
-}
-
-pub(super) fn print(text: &str) {
-    errln!("phalanx: warning: {}", escape::line(text));
 }

@@ -5,9 +5,9 @@ use std::path::Path;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use phalanx_base::sorted::{SharedSort, SortedMap};
+use phalanx_commands::staging::directory::Directory;
 use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use phalanx_operator::api::data::{DataPath, ObjectView};
-use phalanx_operator::staging::directory::Directory;
 
 use super::connect;
 use crate::command::progress::Bars;

@@ -7,7 +7,7 @@ use std::num::{NonZeroU16, NonZeroU32};
 use std::path::PathBuf;
 
 use clap::Args;
-use phalanx_operator::staging::lines::Lines;
+use phalanx_commands::staging::lines::Lines;
 
 use super::host::{Host, Route};
 use crate::exit::Failure;

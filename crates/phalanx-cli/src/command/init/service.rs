@@ -119,7 +119,7 @@ fn program() -> Result<PathBuf, Failure> {
 
 /// Returns a path of uv that the node's programs can run. Those of a system installation cannot read home directories.
 pub(super) fn uv(paths: &Installation) -> Result<PathBuf, Failure> {
-    let found = phalanx_operator::staging::uv::find()?;
+    let found = phalanx_commands::staging::uv::find()?;
     let real = found.canonicalize()?;
     if !paths.is_system {
         Ok(found)

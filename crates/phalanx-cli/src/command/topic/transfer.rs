@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_base::sorted::SortedMap;
+use phalanx_commands::staging::lines::Lines;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::topics::{ExportRetained, RetainedRecord, import_retained};
-use phalanx_operator::staging::lines::Lines;
 use phalanx_topics::{Filter, MESSAGE_BYTES_MAX, TopicName};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};

@@ -5,6 +5,7 @@ mod client;
 mod conformance;
 mod data;
 mod drivers;
+mod front_ends;
 mod generated_client;
 mod jobs;
 mod messaging;

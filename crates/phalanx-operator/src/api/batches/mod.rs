@@ -3,15 +3,9 @@
 //! All of them run in the caller, on top of [`Context::batches`]. The node authorizes and audits each request.
 
 mod cache;
-mod file;
-mod form;
-mod layout;
 mod listing;
-mod params;
-mod plan;
 mod results;
 mod running;
-mod script;
 mod settings;
 mod storage;
 mod submit;
@@ -20,36 +14,28 @@ mod views;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Run;
-use phalanx::{BatchError, BatchErrorKind, BatchState, Batches};
-use phalanx_batch::internal::{Change, Request, Response, Status};
+use phalanx::{BatchError, BatchErrorKind};
+use phalanx_batch::internal::{ALL_ITEMS, Change, Status};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-pub use self::cache::{CacheSetting, CacheView, ClearBatchCache, ListBatchCache};
-pub use self::file::{BATCH_FILE_BYTES_MAX, BatchFile};
-pub use self::form::{BatchForm, FormError, ItemValues, LocalFiles, PoolFraming, pages};
-pub use self::layout::{check_names, naming_step};
-pub use self::listing::{ITEM_STATES, ItemLister, ItemRow, ListBatchItems};
+pub use self::cache::{CacheView, ClearBatchCache, ListBatchCache};
+pub use self::listing::{ItemRow, ListBatchItems};
 pub use self::results::{
-    GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, expiry_warning, item_index,
-    items,
+    GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, item_index,
 };
 pub(super) use self::running::worker_items;
-pub use self::running::{ALL_ITEMS, CancelBatchItems, WorkerItemView, running_items, stopped_attempts};
+pub use self::running::{CancelBatchItems, WorkerItemView};
 pub use self::settings::{SettingsForm, SettingsView, amend};
 pub use self::storage::StorageView;
 pub(super) use self::storage::describe as describe_files;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
-pub(super) use self::submit::{Submission, discard};
 pub use self::views::{
     AttemptView, BatchView, FailureView, FileTotals, FileView, ItemView, WarningView, state_name,
 };
 pub(super) use self::views::{command_of, stalled_batches};
-#[cfg(feature = "commands")]
-pub(crate) use self::{results::check_not_pipeline, running::live_tails};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
-use crate::AskError;
 use crate::forms::{ApiError, Code, TimeSpan};
 
 pub(super) const OPERATIONS: &[Entry] = &[
@@ -92,23 +78,12 @@ impl From<BatchError> for ApiError {
     }
 }
 
-pub(super) fn unexpected() -> ApiError {
-    AskError::Unexpected.into()
-}
-
-async fn status(batches: &Batches, request: Request) -> Result<Status, ApiError> {
-    match batches.call(request).await? {
-        Response::Status(status) => Ok(*status),
-        _ => Err(unexpected()),
-    }
-}
-
 /// Returns the batch with this name or ID, after a [`Notice::Stale`] if the node has no quorum.
 ///
 /// # Errors
 /// Fails if the batch does not exist, or the node is unreachable.
 pub async fn find(cx: &Context, name: &str) -> Result<Status, ApiError> {
-    let status = status(&cx.batches(), Request::Find(name.to_owned())).await;
+    let status = cx.batches().find(name).await.map_err(ApiError::from);
     if status.as_ref().is_err_and(|error| error.code == Code::NotFound)
         && let Ok(schedule) = Box::pin(cx.batches().schedules().describe(name)).await
     {
@@ -123,11 +98,6 @@ pub async fn find(cx: &Context, name: &str) -> Result<Status, ApiError> {
         cx.notify(Notice::Stale);
     }
     Ok(status)
-}
-
-/// Returns the steps of a pipeline, or else the batch itself.
-fn parts(batch: &Status) -> &[Status] {
-    if batch.steps.is_empty() { std::slice::from_ref(batch) } else { &batch.steps }
 }
 
 /// List the batches and pipelines, sorted by name.
@@ -163,9 +133,7 @@ impl ApiOperation for ListBatches {
         let has_prefix = |view: &BatchView| view.name.starts_with(&prefix);
         let has_owner = |view: &BatchView| self.owner.as_ref().is_none_or(|owner| *owner == view.owner);
         while let Some(cursor) = after.filter(|_| views.len() <= limit) {
-            let Response::List(page) = batches.call(Request::List(cursor)).await? else {
-                return Err(unexpected());
-            };
+            let page = batches.list_after(cursor).await?;
             let page: Vec<_> = page.iter().map(BatchView::from).collect();
             is_stale |= page.iter().any(|view| view.stale);
             after = page.last().filter(|last| has_prefix(last)).map(|last| last.name.clone());
@@ -201,8 +169,8 @@ impl ApiOperation for DescribeBatch {
         let mut view = BatchView::from(&batch);
         view.storage = storage::describe(cx, batch.id).await;
         let views = if view.steps.is_empty() { std::slice::from_mut(&mut view) } else { &mut view.steps[..] };
-        for (view, part) in views.iter_mut().zip(parts(&batch)).filter(|(view, _)| view.running > Some(0)) {
-            view.add_running(&running_items(&cx.batches(), part.id, ALL_ITEMS).await?);
+        for (view, part) in views.iter_mut().zip(batch.parts()).filter(|(view, _)| view.running > Some(0)) {
+            view.add_running(&cx.batches().running_items(part.id, ALL_ITEMS).await?);
         }
         Ok(view)
     }
@@ -225,12 +193,9 @@ impl ApiOperation for WaitBatch {
     async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
         let (start, timeout) = (Instant::now(), self.timeout.map_or(POLL_MAX, |Text(span)| span.0));
         let (batches, mut batch) = (cx.batches(), find(cx, &self.name).await?);
-        // Without a quorum, a failed or cancelled batch may have been retried already.
-        while !(batch.state.is_finished() && !batch.is_stale || batch.state == BatchState::Succeeded)
-            && start.elapsed() < timeout
-        {
+        while !batch.is_settled() && start.elapsed() < timeout {
             let wait = timeout.saturating_sub(start.elapsed()).min(POLL_MAX);
-            batch = status(&batches, Request::Status { id: batch.id, wait }).await?;
+            batch = batches.status(batch.id, wait).await?;
         }
         Ok(BatchView::from(&batch))
     }
@@ -239,15 +204,17 @@ impl ApiOperation for WaitBatch {
 /// Changes a batch, and returns its state afterwards.
 async fn apply(cx: &Context, name: &str, change: Change) -> Result<BatchView, ApiError> {
     let batch = find(cx, name).await?;
-    match Request::Change(batch.id, change) {
-        request @ Request::Change(_, Change::Cancel) => running::cancel(cx, &batch, request).await?,
-        request => cx.batches().call(request).await?,
-    };
+    let batches = cx.batches();
+    let changing = batches.change(batch.id, change);
+    match change {
+        Change::Cancel => running::cancel(cx, &batch, None, Box::pin(changing)).await?,
+        _ => changing.await?,
+    }
     current(cx, &batch).await
 }
 
 async fn current(cx: &Context, batch: &Status) -> Result<BatchView, ApiError> {
-    Ok(BatchView::from(&status(&cx.batches(), Request::Status { id: batch.id, wait: Duration::ZERO }).await?))
+    Ok(BatchView::from(&cx.batches().status(batch.id, Duration::ZERO).await?))
 }
 
 /// Declares an operation that applies a [`Change`] to a batch.
@@ -312,7 +279,7 @@ impl ApiOperation for RemoveBatch {
 
     async fn run(self, cx: &Context) -> Result<RemovedBatch, ApiError> {
         let batch = find(cx, &self.name).await?;
-        cx.batches().call(Request::Change(batch.id, Change::Remove)).await?;
+        cx.batches().change(batch.id, Change::Remove).await?;
         Ok(RemovedBatch { name: batch.spec.name, removed: true })
     }
 }

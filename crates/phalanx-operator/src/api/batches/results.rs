@@ -1,33 +1,25 @@
 //! Operations that read the recorded attempts of a batch.
 
-use std::collections::VecDeque;
 use std::future::ready;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx::Batches;
 use phalanx::OperatorRole::Logs;
 use phalanx_base::sorted::SharedSort;
-use phalanx_batch::internal::{Filter, ItemResult, Request, Response, Status};
-use phalanx_jobs::items::{BatchId, ChunkStore, Content, Item};
+use phalanx_batch::internal::{ALL_ITEMS, Filter, ItemResult, ResultPage, ResultReader, Status, TAIL_BYTES};
+use phalanx_commands::results::{check_not_pipeline, expiry_warning};
+use phalanx_jobs::items::{ChunkStore, Content};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-use super::running::{ALL_ITEMS, running_items, stopped_attempts};
+use super::find;
 use super::views::{AttemptView, ItemView};
-use super::{find, parts, unexpected};
 use crate::api::{ApiOperation, Context, Method, Notice, Spec};
 use crate::forms::{ApiError, Code};
-
-/// The number of an item's latest attempts that are returned.
-const ATTEMPTS_MAX: usize = 20;
-
-/// The size of the end of a log that is returned as text.
-pub(super) const TAIL_BYTES: usize = 64 << 10;
 
 /// The size of the largest log that is read to find its end.
 const SCAN_BYTES_MAX: u64 = 16 << 20;
@@ -35,72 +27,12 @@ const SCAN_BYTES_MAX: u64 = 16 << 20;
 /// The size of the trees of files after which a page of results ends early.
 const TREES_BYTES_MAX: u64 = 4 << 20;
 
-/// Returns the attempts from `cursor` on that fit one response, and the next cursor if more are recorded.
-pub(super) async fn page(
-    batches: &Batches,
-    id: BatchId,
-    cursor: u64,
-    filter: Filter,
-) -> Result<(Vec<ItemResult>, Option<u64>), ApiError> {
-    match batches.call(Request::Results { id, cursor, filter, wait: Duration::ZERO }).await? {
-        Response::Results { results, cursor, is_caught_up, .. } => {
-            Ok((results, (!is_caught_up).then_some(cursor)))
-        }
-        _ => Err(unexpected()),
-    }
-}
-
-/// Returns the last `count` attempts from the page `first` on, up to at least the end that `batch` shows.
-async fn latest(
-    batches: &Batches,
-    batch: &Status,
-    first: u64,
-    filter: Filter,
-    count: usize,
-) -> Result<Vec<ItemResult>, ApiError> {
-    let (mut all, mut next) = (VecDeque::new(), Some(first));
-    while let Some(cursor) = next {
-        let (results, after) = page(batches, batch.id, cursor, filter).await?;
-        all.extend(results);
-        all.drain(..all.len().saturating_sub(count));
-        next = after.filter(|after| *after < batch.pages);
-    }
-    Ok(all.into())
-}
-
-/// Returns the items at these indexes, in the same order.
-///
-/// # Errors
-/// Fails if the caller may not run the batch's class, or the node is unreachable.
-pub async fn items(batches: &Batches, id: BatchId, indexes: &[u64]) -> Result<Vec<Item>, ApiError> {
-    Ok(batches.items(id, indexes).await?)
-}
-
 /// Returns the latest recorded attempts of the item with this number, oldest first.
 ///
 /// # Errors
 /// Fails if the batch has no such item, the caller may not run its class, or the node is unreachable.
 pub async fn attempts(batches: &Batches, batch: &Status, number: u64) -> Result<Vec<ItemResult>, ApiError> {
-    let index = item_index(batch, number)?;
-    let mut attempts = latest(batches, batch, 0, Filter::Item(index), ATTEMPTS_MAX).await?;
-    for stopped in stopped_attempts(batches, batch.id, index..number).await? {
-        let has_result = attempts.last().is_some_and(|last| last.is_final && last.round >= stopped.round);
-        attempts.extend((!has_result).then_some(stopped));
-    }
-    Ok(attempts)
-}
-
-/// Returns the warning for a reader that starts after the expired results of a queue.
-#[must_use]
-pub fn expiry_warning(batch: &Status) -> Option<String> {
-    let (count, Status { items, spec, .. }) = (batch.totals.expired().results, batch);
-    (count > 0).then(|| format!("the results of {count} of {items} items of {} have expired", spec.name))
-}
-
-pub(crate) fn check_not_pipeline(batch: &Status) -> Result<(), ApiError> {
-    let Some(step) = batch.steps.first() else { return Ok(()) };
-    let (name, step) = (&batch.spec.name, &step.spec.name);
-    Err(ApiError::usage(format!("each step of {name} numbers its own items: name one, such as {step}")))
+    Ok(batches.attempts(batch, item_index(batch, number)?).await?)
 }
 
 /// Returns the index of the item with this number.
@@ -226,20 +158,32 @@ impl ApiOperation for ListBatchResults {
     async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
         let invalid = || ApiError::usage("after: expected the cursor of the previous page");
         let after = self.after.map(|text| parse_cursor(&text).ok_or_else(invalid)).transpose()?;
-        let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
-        let (id, first) = (batch.id, after.map_or(batch.totals.expired().pages, |after| after.0));
-        expiry_warning(&batch).filter(|_| after.is_none()).into_iter().for_each(|text| cx.warn(text));
+        let batches = cx.batches();
+        let batch = find(cx, &self.name).await?;
+        let id = batch.id;
+        if after.is_none()
+            && let Some(warning) = expiry_warning(&batch)
+        {
+            cx.warn(warning);
+        }
+
         let filter = if self.failed { Filter::Failed } else { Filter::Final };
-        let (limit, mut rows) = (self.limit.unwrap_or(usize::MAX), Vec::new());
-        let (mut next, mut seen) = (Some(first), after.map(|after| after.1));
-        while let Some(cursor) = next.filter(|_| rows.len() <= limit) {
-            let (results, following) = page(&batches, id, cursor, filter).await?;
+        let mut reader = match after {
+            Some((cursor, _)) => ResultReader::new(&batches, id, filter, cursor),
+            None => ResultReader::retained(&batches, &batch, filter),
+        };
+        let limit = self.limit.unwrap_or(usize::MAX);
+        let mut seen = after.map(|after| after.1);
+        let mut rows = Vec::new();
+        while rows.len() <= limit
+            && let Some(ResultPage { results, cursor, .. }) = reader.next().await?
+        {
             // If a retry has superseded the last result, some are repeated, but none is skipped.
             let last =
                 seen.take().and_then(|seen| results.iter().position(|it| (it.index, it.round) == seen));
             rows.extend(results.into_iter().skip(last.map_or(0, |last| last + 1)).map(|it| (cursor, it)));
-            next = following;
         }
+
         let mut bytes = 0_u64;
         let full = rows.iter().position(|(_, result)| {
             bytes = bytes.saturating_add(result.end.tree().map_or(0, |tree| tree.size()));
@@ -251,8 +195,9 @@ impl ApiOperation for ListBatchResults {
         let last = rows.last().filter(|_| has_more);
         let next = last.map(|(cursor, result)| format!("{cursor}.{}.{}", result.index, result.round));
         cx.notify(Notice::Page { total: None, next });
+
         let indexes: Vec<u64> = rows.iter().map(|(_, result)| result.index).collect();
-        let items = items(&batches, id, &indexes).await?;
+        let items = batches.items(id, &indexes).await?;
         let (store, mut views) = (batches.chunks(id), Vec::new());
         for ((_, result), item) in rows.iter().zip(&items) {
             views.push(ItemView::load(result, item, &*store).await.map_err(ApiError::failed)?);
@@ -278,7 +223,7 @@ impl ApiOperation for GetBatchLogs {
     async fn run(self, cx: &Context) -> Result<Vec<ItemView>, ApiError> {
         let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
         let results = attempts(&batches, &batch, self.item).await?;
-        let item = items(&batches, batch.id, &[self.item - 1]).await?.pop().unwrap_or_default();
+        let item = batches.items(batch.id, &[self.item - 1]).await?.pop().unwrap_or_default();
         let (store, mut views) = (batches.chunks(batch.id), Vec::new());
         for mut result in results {
             let mut view = ItemView::load(&result, &item, &*store).await.map_err(ApiError::failed)?;
@@ -328,11 +273,11 @@ impl ApiOperation for GetBatchTimeline {
         let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
         let (limit, mut attempts) = (self.limit.unwrap_or(100), Vec::new());
         let mut running = Vec::new();
-        for status in parts(&batch) {
+        for status in batch.parts() {
             let step =
                 status.spec.step.as_ref().filter(|_| status.id != batch.id).map(|step| step.name.clone());
             if self.running && status.activity.is_some() {
-                let found = running_items(&batches, status.id, ALL_ITEMS).await?;
+                let found = batches.running_items(status.id, ALL_ITEMS).await?;
                 let views = found.items.iter().filter_map(|item| AttemptView::running(item, found.now_ms));
                 running.extend(views.map(|view| AttemptView { step: step.clone(), ..view }));
             }
@@ -353,7 +298,8 @@ async fn timings(batches: &Batches, batch: &Status, limit: usize) -> Result<Vec<
     let (mut pages, oldest) = (4_u64, batch.totals.expired().pages);
     loop {
         let first = batch.pages.saturating_sub(pages).max(oldest);
-        let results = latest(batches, batch, first, Filter::Timings, limit).await?;
+        let results =
+            ResultReader::new(batches, batch.id, Filter::Timings, first).latest(batch, limit).await?;
         if first == oldest || results.len() >= limit {
             return Ok(results);
         }

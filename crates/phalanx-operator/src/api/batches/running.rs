@@ -1,90 +1,40 @@
 //! Operations on the running items of a batch: reading their output, and cancelling them.
 
-use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use phalanx::OperatorRole::{Logs, Run};
-use phalanx::{BatchError, BatchErrorKind, Batches, NodeId};
+use phalanx::{BatchError, NodeId};
 use phalanx_base::sorted::SortedSet;
-use phalanx_batch::internal::{ItemResult, Request, Response, RunningItem, RunningItems, Status};
-use phalanx_jobs::items::{BatchId, STOP_GRACE};
+use phalanx_batch::internal::{ALL_ITEMS, RunningItem, RunningItems, Status};
+use phalanx_jobs::items::STOP_GRACE;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
-use super::results::{TAIL_BYTES, item_index};
+use super::results::item_index;
 use super::views::{AttemptView, BatchView, seconds};
-use super::{current, find, parts, unexpected};
+use super::{current, find};
 use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::ApiError;
-
-/// The indexes of all items.
-pub const ALL_ITEMS: Range<u64> = 0..u64::MAX;
 
 /// How long a cancellation waits for the output of its attempts, and how often it looks.
 const OUTPUT_WAIT: Duration = Duration::from_secs(3);
 const OUTPUT_POLL: Duration = Duration::from_millis(50);
 
-/// Sends a request that 0.1.13 lacks, and returns `None` if the control node is that old.
-async fn call_if_supported(batches: &Batches, request: Request) -> Result<Option<Response>, BatchError> {
-    match batches.call(request).await {
-        Err(error) if error.kind() == BatchErrorKind::Unsupported => Ok(None),
-        response => response.map(Some),
-    }
-}
-
-/// Returns all running items among `indexes`.
-///
-/// # Errors
-/// Fails if the batch does not exist, or the node is unreachable.
-pub async fn running_items(
-    batches: &Batches,
-    id: BatchId,
-    indexes: Range<u64>,
-) -> Result<RunningItems, ApiError> {
-    let mut all = RunningItems { next: Some(indexes.start), is_known: true, ..RunningItems::default() };
-    while let Some(first) = all.next {
-        let page = match call_if_supported(batches, Request::RunningItems(id, first..indexes.end)).await? {
-            Some(Response::RunningItems(page)) => page,
-            _ => RunningItems::default(),
-        };
-        all.items.extend(page.items);
-        (all.next, all.is_known, all.now_ms) =
-            (page.next, all.is_known && page.is_known, all.now_ms.max(page.now_ms));
-    }
-    Ok(all)
-}
-
-/// Returns the attempts among `indexes` that a cancellation has stopped.
-///
-/// # Errors
-/// Fails like [`running_items`].
-pub async fn stopped_attempts(
-    batches: &Batches,
-    id: BatchId,
-    mut indexes: Range<u64>,
-) -> Result<Vec<ItemResult>, ApiError> {
-    let mut all = Vec::new();
-    while !indexes.is_empty()
-        && let Some(Response::Stopped(page)) =
-            call_if_supported(batches, Request::Stopped(id, indexes.clone())).await?
-        && let Some(last) = page.last()
-    {
-        indexes.start = last.index + 1;
-        all.extend(page);
-    }
-    Ok(all)
-}
-
-/// Sends a cancellation, and waits until the attempts that it stops have exited and their output can be read. A retry
-/// that follows then does not overlap them.
-pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Result<Response, ApiError> {
-    let (batches, mut awaited) = (cx.batches(), Vec::new());
-    let is_selected =
-        |index: &u64| !matches!(&request, Request::CancelItems { indexes, .. } if !indexes.contains(index));
-    for part in parts(batch).iter().filter(|part| part.spec.lease.is_none() && part.activity.is_some()) {
-        let mut running = running_items(&batches, part.id, ALL_ITEMS).await?.items;
+/// Sends the `cancellation` of a batch or of the `selected` items. Then waits until the attempts that it stops have exited
+/// and their output can be read, so that a retry does not overlap them.
+pub(super) async fn cancel<T>(
+    cx: &Context,
+    batch: &Status,
+    selected: Option<&[u64]>,
+    cancellation: BoxFuture<'_, Result<T, BatchError>>,
+) -> Result<T, ApiError> {
+    let batches = cx.batches();
+    let is_selected = |index: &u64| selected.is_none_or(|indexes| indexes.contains(index));
+    let mut awaited = Vec::new();
+    for part in batch.parts().iter().filter(|part| part.spec.lease.is_none() && part.activity.is_some()) {
+        let mut running = batches.running_items(part.id, ALL_ITEMS).await?.items;
         running.retain(|item| is_selected(&item.index));
         for worker in SortedSet::from_iter(running.iter().filter(|it| it.live.is_none()).map(|it| &it.worker))
         {
@@ -97,13 +47,14 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
         running.retain(|item| item.live.is_some_and(|it| it.sizes.is_some() && it.age_us > mean_us));
         awaited.extend(running.into_iter().map(|item| (part.id, item)));
     }
-    let response = batches.call(request).await?;
+
+    let response = cancellation.await?;
+
     let exited = async {
         let runs =
             SortedSet::from_iter(awaited.iter().filter_map(|(_, it)| Some((&it.worker, it.live?.run))));
         for worker in SortedSet::from_iter(runs.iter().map(|(worker, _)| *worker)) {
-            while let Ok(Response::WorkerItems(Some(left))) =
-                batches.call(Request::WorkerItems(worker.clone())).await
+            while let Ok(Some(left)) = batches.worker_items(worker.clone()).await
                 && left.iter().any(|(.., live)| runs.contains(&(worker, live.run)))
             {
                 sleep(OUTPUT_POLL).await;
@@ -113,7 +64,7 @@ pub(super) async fn cancel(cx: &Context, batch: &Status, request: Request) -> Re
     let _ = timeout(STOP_GRACE + OUTPUT_WAIT, exited).await;
     let collected = async {
         for (id, RunningItem { index, .. }) in awaited {
-            while stopped_attempts(&batches, id, index..index + 1).await.is_ok_and(|found| found.is_empty()) {
+            while batches.stopped_attempts(id, index..index + 1).await.is_ok_and(|found| found.is_empty()) {
                 sleep(OUTPUT_POLL).await;
             }
         }
@@ -143,10 +94,10 @@ impl ApiOperation for CancelBatchItems {
     async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
         let batch = find(cx, &self.name).await?;
         let indexes = item_indexes(&batch, &self.item)?;
-        let request = Request::CancelItems { id: batch.id, indexes: indexes.clone(), kills: true, cursor: 0 };
-        let Response::Indexes(cancelled) = cancel(cx, &batch, request).await? else {
-            return Err(unexpected());
-        };
+        let batches = cx.batches();
+        let cancellation = batches.cancel_items(batch.id, indexes.clone(), true, 0);
+        let cancelled = cancel(cx, &batch, Some(&indexes), Box::pin(cancellation)).await?;
+
         let missed = indexes.iter().filter(|index| !cancelled.iter().any(|range| range.contains(index)));
         match missed.map(|index| (index + 1).to_string()).collect::<Vec<_>>().join(", ").as_str() {
             "" => current(cx, &batch).await,
@@ -186,34 +137,18 @@ impl ApiOperation for GetBatchLiveOutput {
         let (batches, batch) = (cx.batches(), find(cx, &self.name).await?);
         let (id, index) = (batch.id, item_index(&batch, self.item)?);
         // This checks the permission even if the item does not run.
-        batches.call(Request::Items(id, Vec::new())).await?;
+        batches.check_readable(id).await?;
         let RunningItems { mut items, is_known, now_ms, .. } =
-            running_items(&batches, id, index..index + 1).await?;
+            batches.running_items(id, index..index + 1).await?;
         let mut view =
             LiveOutputView { running: is_known.then_some(false), attempt: None, output: None, log: None };
         let Some(item) = items.pop() else { return Ok(view) };
         (view.running, view.attempt) =
             ((!item.is_unreachable).then_some(true), AttemptView::running(&item, now_ms));
-        if let Some(pieces) = live_tails(&batches, id, item).await? {
+        if let Some(pieces) = batches.live_tails(id, item).await? {
             [view.output, view.log] = pieces.map(|piece| Some(String::from_utf8_lossy(&piece).into_owned()));
         }
         Ok(view)
-    }
-}
-
-/// Returns the ends of a running item's standard output and standard error, if its worker provides them.
-pub(crate) async fn live_tails(
-    batches: &Batches,
-    id: BatchId,
-    item: RunningItem,
-) -> Result<Option<[Bytes; 2]>, BatchError> {
-    let Some((run, sizes)) = item.live.and_then(|live| Some((live.run, live.sizes?))) else {
-        return Ok(None);
-    };
-    let offsets = sizes.map(|size| size.saturating_sub(TAIL_BYTES as u64));
-    match batches.call(Request::Output { id, worker: item.worker, run, offsets }).await? {
-        Response::Output(pieces) => Ok(pieces),
-        _ => Ok(None),
     }
 }
 
@@ -232,9 +167,7 @@ pub struct WorkerItemView {
 
 /// Returns the items that a worker runs, or `None` if they are unknown.
 pub(in crate::api) async fn worker_items(cx: &Context, worker: NodeId) -> Option<Vec<WorkerItemView>> {
-    let Ok(Response::WorkerItems(items)) = cx.batches().call(Request::WorkerItems(worker)).await else {
-        return None;
-    };
+    let items = cx.batches().worker_items(worker).await.ok()?;
     let views = items?.into_iter().map(|(batch, index, live)| WorkerItemView {
         batch,
         item: index.saturating_add(1),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use phalanx::OperatorRole::Run;
 use phalanx::Resources;
-use phalanx_batch::internal::{Amendment, AttemptSettings, Change, Patch, Request, Response, Status};
+use phalanx_batch::internal::{Amendment, AttemptSettings, Patch, Status};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -72,19 +72,17 @@ impl SettingsForm {
     }
 }
 
-/// Sends an amendment, and returns the batch's state afterwards. A plain retry also works with older control nodes.
+/// Sends an amendment, and returns the batch's state afterwards.
 ///
 /// # Errors
 /// Fails if the amendment is empty, or the cluster refuses it.
 pub async fn amend(cx: &Context, batch: &Status, amendment: Amendment) -> Result<BatchView, ApiError> {
-    let request = match amendment.retry {
-        _ if amendment.patch != Patch::default() => Request::Amend(batch.id, Box::new(amendment)),
-        Some((round, indexes)) if indexes.is_empty() => Request::Change(batch.id, Change::Retry(round)),
-        Some((round, indexes)) => Request::RetryItems { id: batch.id, round, indexes },
-        None => return Err(ApiError::usage("nothing to change: give a setting, such as the priority")),
-    };
-    if let Response::Warnings(warnings) = cx.batches().call(request).await? {
-        warnings.into_iter().for_each(|warning| cx.warn(warning));
+    if amendment.patch == Patch::default() && amendment.retry.is_none() {
+        return Err(ApiError::usage("nothing to change: give a setting, such as the priority"));
+    }
+
+    for warning in cx.batches().amend(batch.id, amendment).await? {
+        cx.warn(warning);
     }
     current(cx, batch).await
 }

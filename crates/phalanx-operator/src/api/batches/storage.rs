@@ -1,6 +1,6 @@
 //! The size and the condition of a batch's stored files.
 
-use phalanx_batch::internal::{Request, Response, StorageRequest, StorageResponse};
+use phalanx_batch::internal::{StorageRequest, StorageResponse};
 use phalanx_jobs::items::BatchId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -24,8 +24,8 @@ pub struct StorageView {
 
 /// Returns `None` if the batch has no stored files, or the control node cannot say.
 pub(in crate::api) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
-    let response = cx.batches().call(Request::Storage(StorageRequest::Describe(id))).await;
-    let Ok(Response::Storage(StorageResponse::Files(files))) = response else { return None };
+    let response = cx.batches().storage(StorageRequest::Describe(id)).await;
+    let Ok(Some(StorageResponse::Files(files))) = response else { return None };
     (files.bytes > 0 || files.is_short || files.is_lost).then_some(StorageView {
         bytes: files.bytes,
         nodes: files.nodes,

@@ -8,13 +8,14 @@ use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_batch::internal::{
     FailureGroup, ItemResult, KillWhenLost, RunningItem, RunningItems, Spec, Status, Strict, WarningGroup,
 };
+use phalanx_commands::results::describe_warning;
 use phalanx_jobs::items::{ChunkStore, Command, Content, ContentError, Item, NamedFile, WarningKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::SettingsView;
-use crate::forms::batch::show_word;
 use crate::forms::{TimeSpan, class, hex, time};
+use phalanx_commands::form::placeholders::show_word;
 
 /// A straggler has run for this many times the run time per succeeded item, and for at least this many seconds.
 const STRAGGLER_FACTOR: f64 = 3.0;
@@ -203,15 +204,10 @@ pub struct WarningView {
 }
 
 impl WarningView {
-    fn new(WarningGroup { first, count, examples }: WarningGroup, spec: &Spec) -> Self {
-        let mut items: Vec<u64> = examples.iter().map(|index| index + 1).collect();
+    fn new(group: &WarningGroup, spec: &Spec) -> Self {
+        let mut items: Vec<u64> = group.examples.iter().map(|index| index + 1).collect();
         items.shared_sort();
-        let numbers = items.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
-        let more = if count > items.len() as u64 { " and others" } else { "" };
-        let step = spec.step.as_ref().map(|step| format!(" of step {}", step.name)).unwrap_or_default();
-        let plural = if count == 1 { "" } else { "s" };
-        let message = first.describe(&format!("{count} item{plural}{step} (number{plural} {numbers}{more})"));
-        Self { kind: first.kind, count, items, message }
+        Self { kind: group.first.kind, count: group.count, items, message: describe_warning(group, spec) }
     }
 }
 
@@ -226,7 +222,7 @@ pub fn state_name(state: BatchState) -> String {
 
 /// Returns the command of a batch of programs or containers, unless its template is withheld.
 pub(in crate::api) fn command_of(spec: &Spec) -> Option<Command> {
-    matches!(&*spec.class.name, "process" | "docker").then(|| postcard::from_bytes(&spec.template).ok())?
+    spec.runs_commands().then(|| postcard::from_bytes(&spec.template).ok())?
 }
 
 impl From<&Status> for BatchView {
@@ -353,7 +349,7 @@ impl BatchView {
             stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
             unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),
-            warnings: totals.warnings().into_iter().map(|group| WarningView::new(group, spec)).collect(),
+            warnings: totals.warnings().iter().map(|group| WarningView::new(group, spec)).collect(),
             strict: spec.has::<Strict>(),
             command: command_of(spec).map(words),
             columns: spec.columns.clone(),
@@ -365,7 +361,7 @@ impl BatchView {
             max_failures: spec.max_failures,
             priority: spec.priority,
             retention: spec.retention().map(|period| TimeSpan(period).to_string()),
-            expired: super::parts(status).iter().map(|part| part.totals.expired().results).sum(),
+            expired: status.parts().iter().map(|part| part.totals.expired().results).sum(),
             lost_after: TimeSpan(spec.lost_after).to_string(),
             kill_when_lost: spec.has::<KillWhenLost>(),
             data_set: spec.data_set.clone(),

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use phalanx::OperatorRole::Read;
 use phalanx::{JobName, JobSpec};
 use phalanx_base::saved_text;
+use phalanx_commands::text::{file_table, locate_errors};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::toml_file::{file_table, locate_errors};
 use super::{JobOwnership, check_version};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};

@@ -3,9 +3,7 @@
 mod changes;
 mod file;
 mod history;
-mod json_file;
 mod stability;
-mod toml_file;
 mod views;
 mod wait;
 
@@ -23,8 +21,6 @@ pub use self::file::{
     DiffJob, FILE_BYTES_MAX, JobDiff, JobEffect, ShowJob, parse_job_file, parse_job_file_with,
 };
 pub use self::history::{GetJobHistory, JobHistoryEntry, RollBackJob};
-pub use self::toml_file::toml_table;
-pub(super) use self::toml_file::{file_table, locate_errors};
 pub use self::views::{
     HealthCheckView, JobCount, JobDescription, JobInstance, JobOwnership, JobSummary, RunTimes,
 };
@@ -32,6 +28,7 @@ pub use self::wait::{JobGoal, WaitForJob};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::forms::{ApiError, reason, reasons};
 use crate::{Calls, JobDetails, JobLine};
+pub use phalanx_commands::text::toml_table;
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListJobs>(),

@@ -2,9 +2,7 @@
 
 use phalanx::NodeId;
 use phalanx::OperatorRole::Admin;
-use phalanx_batch::internal::{
-    Request, Response, StorageRequest, StorageResponse, WorkerChange, is_storage_worker,
-};
+use phalanx_batch::internal::{StorageRequest, StorageResponse, WorkerChange, is_storage_worker};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -39,8 +37,8 @@ impl ApiOperation for ListStorageWorkers {
     type Response = StorageWorkers;
 
     async fn run(self, cx: &Context) -> Result<StorageWorkers, ApiError> {
-        let response = cx.batches().call(Request::Storage(StorageRequest::Workers)).await?;
-        let Response::Storage(StorageResponse::Workers(workers, in_use)) = response else {
+        let response = cx.batches().storage(StorageRequest::Workers).await?;
+        let Some(StorageResponse::Workers(workers, in_use)) = response else {
             return Err(AskError::Unexpected.into());
         };
         let workers = workers.into_iter().map(|worker| {
@@ -107,6 +105,6 @@ pub(super) fn retirement_warning(cx: &Context, node: &NodeId) -> Option<String> 
 
 /// Changes the list as a part of an operation that is authorized and audited already.
 pub(crate) async fn change(cx: &Context, node: &NodeId, change: WorkerChange) -> Result<(), ApiError> {
-    cx.control()?.batches().call(Request::Storage(StorageRequest::Change(node.clone(), change))).await?;
+    cx.control()?.batches().storage(StorageRequest::Change(node.clone(), change)).await?;
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind, Batches};
-use phalanx_batch::internal::{Request, Response};
+use phalanx_batch::internal::Request;
 use phalanx_jobs::items::{BatchId, Content, TreeEntry, read_tree};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -45,17 +45,13 @@ impl ApiOperation for ListSchedulesWithLostFiles {
 
 /// Reads the first chunk of the smallest stored file of a template. A template's files are lost together.
 async fn read_one_file(batches: &Batches, template: BatchId) -> Result<(), BatchError> {
-    let status = async |id| match batches.call(Request::Status { id, wait: Duration::ZERO }).await? {
-        Response::Status(status) => Ok::<_, BatchError>(Some(status)),
-        _ => Ok(None),
-    };
-    let Some(whole) = status(template).await? else { return Ok(()) };
+    let whole = batches.status(template, Duration::ZERO).await?;
     let ids = match whole.steps.is_empty() {
         true => vec![template],
         false => whole.steps.iter().map(|step| step.id).collect(),
     };
     for id in ids {
-        let Some(batch) = status(id).await? else { continue };
+        let batch = batches.status(id, Duration::ZERO).await?;
         let uploads = command_of(&batch.spec).map(|command| command.uploads).unwrap_or_default();
         let mut files: Vec<Content> = uploads.into_iter().map(|file| file.content).collect();
         for tree in batch.spec.uploads().into_iter().flat_map(|it| it.shared.into_iter().chain([it.tree])) {
@@ -69,11 +65,9 @@ async fn read_one_file(batches: &Batches, template: BatchId) -> Result<(), Batch
             }
             files.push(tree);
         }
-        if let Response::Items(items) =
-            batches.call(Request::Items(id, (0..batch.items.min(ITEMS_MAX)).collect())).await?
-        {
-            files.extend(items.iter().flat_map(|item| batch.spec.layout().contents(item)));
-        }
+        let items = batches.items(id, &Vec::from_iter(0..batch.items.min(ITEMS_MAX))).await?;
+        files.extend(items.iter().flat_map(|item| batch.spec.layout().contents(item)));
+
         let stored = files.into_iter().filter(|file| matches!(file, Content::Stored { .. }));
         if let Some(Content::Stored { hash, .. }) = stored.min_by_key(Content::size) {
             return batches.call(Request::GetChunk(id, hash)).await.map(drop);

@@ -8,15 +8,15 @@ mod views;
 use std::time::Duration;
 
 use phalanx::OperatorRole::Run;
-use phalanx::{BatchErrorKind, Entropy, RunOutcome, SystemEntropy};
-use phalanx_batch::internal::{Request, Response, ScheduleRequest};
-use phalanx_jobs::items::BatchId;
+use phalanx::{BatchErrorKind, RunOutcome};
+use phalanx_commands::form::BatchForm;
+use phalanx_commands::server::apply_schedule;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::lost_files::ListSchedulesWithLostFiles;
 pub use self::views::{ScheduleProblemView, ScheduleRunView, ScheduleTotalsView, ScheduleView};
-use super::batches::{BatchForm, BatchView, Submission, discard, unexpected};
+use super::batches::BatchView;
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec};
 use crate::forms::ApiError;
 
@@ -48,16 +48,13 @@ impl ApiOperation for ListSchedules {
         let (limit, mut views) = (self.limit.unwrap_or(usize::MAX), Vec::<ScheduleView>::new());
         while views.len() <= limit {
             let after = views.last().map(|last| &last.name).or(self.after.as_ref()).cloned();
-            match cx
-                .batches()
-                .call(Request::Schedule(ScheduleRequest::List(after.unwrap_or_default())))
-                .await?
-            {
-                Response::Schedules(page) if page.is_empty() => break,
-                Response::Schedules(page) => views.extend(page.iter().map(ScheduleView::from)),
-                _ => return Err(unexpected()),
+            let page = cx.batches().schedules().list_after(after.unwrap_or_default()).await?;
+            if page.is_empty() {
+                break;
             }
+            views.extend(page.iter().map(ScheduleView::from));
         }
+
         if views.iter().any(|view| view.stale) {
             cx.notify(Notice::Stale);
         }
@@ -86,10 +83,8 @@ impl ApiOperation for DescribeSchedule {
         if status.is_stale {
             cx.notify(Notice::Stale);
         }
-        let request = Request::Status { id: status.template, wait: Duration::ZERO };
-        let template = match cx.batches().call(request).await {
-            Ok(Response::Status(template)) => Some(BatchView::from(&*template)),
-            Ok(_) => return Err(unexpected()),
+        let template = match cx.batches().status(status.template, Duration::ZERO).await {
+            Ok(template) => Some(BatchView::from(&template)),
             // The schedule has just been replaced or removed.
             Err(error) if error.kind() == BatchErrorKind::NotFound => None,
             Err(error) => return Err(error.into()),
@@ -114,20 +109,8 @@ impl ApiOperation for ApplySchedule {
     type Response = AppliedSchedule;
 
     async fn run(self, cx: &Context) -> Result<AppliedSchedule, ApiError> {
-        let (Self(form), batches, template) = (self, cx.batches(), BatchId(SystemEntropy::new().bits64()));
-        let missing = || ApiError::usage("every: give a cron expression, or an interval such as 15m");
-        let schedule = form.schedule()?.ok_or_else(missing)?;
-        let submission = Submission::new(&form, template, &format!("template-{template}"))?;
-        let warnings = submission.send(&batches, None, form.dry_run).await?;
-        if form.dry_run {
-            return Ok(AppliedSchedule { schedule: None, warnings });
-        }
-        let applied = batches.schedules().apply(schedule, template).await;
-        // If the outcome is unknown, the schedule may have the template.
-        if applied.as_ref().is_err_and(|error| error.kind() != BatchErrorKind::Unavailable) {
-            discard(&batches, template).await;
-        }
-        Ok(AppliedSchedule { schedule: Some(ScheduleView::from(&applied?)), warnings })
+        let (status, warnings) = apply_schedule(cx.batches(), self.0).await?;
+        Ok(AppliedSchedule { schedule: status.as_ref().map(ScheduleView::from), warnings })
     }
 }
 

@@ -1,10 +1,9 @@
 //! The key `artifacts` of a job file. The CLI replaces local paths with references before the file is parsed.
 
 use phalanx::JobSpec;
+use phalanx_commands::text::Section;
 use phalanx_jobs::items::artifact::{ARTIFACTS_MAX, Artifact, SEPARATOR};
 use toml::Value;
-
-use super::section::Section;
 
 const KEY: &str = "artifacts";
 

@@ -1,9 +1,9 @@
 //! The `[docker]` table of a job file.
 
+use phalanx_commands::text::Section;
 use phalanx_drivers::docker::{Limits, Run};
 
 use super::container_options::{MountWord, PortWord, PullWord};
-use super::section::Section;
 use super::writer::{Lines, size};
 use crate::forms::MemoryLimit;
 

@@ -3,13 +3,13 @@
 use std::str::FromStr;
 
 use phalanx::JobSpec;
+use phalanx_commands::text::Section;
 use phalanx_drivers::health::{HealthCheck, HealthError, Probe};
 use phalanx_drivers::ports::PortRequest;
 #[cfg(feature = "process")]
 use phalanx_drivers::process::Process;
 
 use super::policies::duration;
-use super::section::Section;
 
 /// Reads the `[health]` table, if there is one.
 pub(super) fn health(section: &mut Section) -> Option<HealthCheck> {

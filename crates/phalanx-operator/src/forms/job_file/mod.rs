@@ -14,9 +14,8 @@ mod ports;
 mod process;
 #[cfg(any(feature = "process", feature = "docker"))]
 mod secrets;
-mod section;
 mod shutdown_delay;
-mod unknown_keys;
+mod synonyms;
 mod warnings;
 mod work;
 mod writer;
@@ -24,18 +23,17 @@ mod writer;
 use std::str::FromStr;
 
 use phalanx::{Count, JobName, JobSpec, Metric, Preferences, Resources, SpecError};
+use phalanx_commands::text::{Section, check_memory_need};
 use phalanx_placement::LabelPath;
 
+use self::synonyms::JOB_SYNONYMS;
 use super::placement::{By, Choice, Object, Percent, Preferred};
-use super::resources::resource_entry;
-use super::size::check_memory_need;
+use super::resource_entry;
 #[cfg(feature = "docker")]
 pub use container_options::{MountWord, PortWord, PullWord};
 #[cfg(any(feature = "process", feature = "docker"))]
 pub(super) use health::check_of;
 use policies::{duration, on_lost, restart, update};
-pub(crate) use section::Section;
-pub(crate) use unknown_keys::BATCH_SYNONYMS;
 pub use warnings::job_warnings;
 use work::work;
 pub use writer::{JobFile, file_of};
@@ -45,7 +43,7 @@ pub use writer::{JobFile, file_of};
 /// # Errors
 /// Returns all errors in the file, each prefixed with its key.
 pub fn job_of(table: toml::Table) -> Result<JobSpec, Vec<String>> {
-    let mut section = Section::new(table, unknown_keys::JOB_SYNONYMS);
+    let mut section = Section::new(table, JOB_SYNONYMS);
     let name = section.one::<JobName>("name");
     if name.is_none() {
         section.missing("name", "give the job a name");

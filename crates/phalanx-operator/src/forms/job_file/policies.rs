@@ -4,8 +4,8 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use phalanx::{LostPolicy, RestartPolicy, RestartWhen, UpdatePolicy};
+use phalanx_commands::text::Section;
 
-use super::section::Section;
 use crate::forms::TimeSpan;
 
 /// The value of the key `restart.when`.

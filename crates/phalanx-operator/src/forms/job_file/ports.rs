@@ -1,10 +1,9 @@
 //! The key `ports` of a job file.
 
 use phalanx::{JobSpec, Jobs};
+use phalanx_commands::text::Section;
 use phalanx_drivers::health::HealthCheck;
 use phalanx_drivers::ports::{PortError, PortRequest, check};
-
-use super::section::Section;
 
 /// Reads the named ports, and checks that they include the one that the health check probes.
 pub(super) fn read(section: &mut Section, health: Option<&HealthCheck>) -> Vec<PortRequest> {

@@ -1,8 +1,8 @@
 //! The `[process]` table of a job file.
 
+use phalanx_commands::text::Section;
 use phalanx_drivers::process::{Limits, Run, WhenAgentEnds};
 
-use super::section::Section;
 use super::writer::{Lines, size};
 use crate::forms::MemoryLimit;
 

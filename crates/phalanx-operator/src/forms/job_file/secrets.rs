@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use phalanx::JobSpec;
 use phalanx_base::sorted::SharedSort;
+use phalanx_commands::text::Section;
 use phalanx_jobs::internal::SecretRef;
-
-use super::section::Section;
 
 pub(super) fn read(section: &mut Section) -> Vec<SecretRef> {
     let mut references = Vec::new();

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use phalanx::{JobSpec, Requirements};
+use phalanx_commands::text::Section;
 use phalanx_jobs::internal::SHUTDOWN_DELAY;
 
-use super::section::Section;
 use crate::forms::TimeSpan;
 
 const DELAY_MAX: Duration = Duration::from_secs(3_600);

@@ -5,6 +5,7 @@ use std::time::Duration;
 #[cfg(any(feature = "process", feature = "docker"))]
 use phalanx::Jobs;
 use phalanx::{Count, JobName, JobSpec, SpecError};
+use phalanx_commands::text::Section;
 #[cfg(feature = "docker")]
 use phalanx_drivers::docker::Docker;
 #[cfg(feature = "process")]
@@ -12,7 +13,6 @@ use phalanx_drivers::process::Process;
 
 use phalanx_jobs::items::artifact::Artifact;
 
-use super::section::Section;
 use super::writer::Lines;
 use crate::forms::{TimeSpan, is_redacted};
 

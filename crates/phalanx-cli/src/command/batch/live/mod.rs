@@ -11,9 +11,8 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use phalanx::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_batch::internal::{ItemResult, LiveAttempt, Request, Response, RunningItem};
+use phalanx_batch::internal::{ItemResult, LiveAttempt, RunningItem};
 use phalanx_jobs::items::{BatchId, LIVE_BYTES_MAX, STOP_GRACE};
-use phalanx_operator::api::batches::{items, running_items, stopped_attempts};
 use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
@@ -143,8 +142,7 @@ impl<'a> LiveReader<'a> {
     pub(super) async fn poll(&mut self, indexes: Range<u64>, printer: &mut Printer) -> Result<(), Failure> {
         self.next_poll = Instant::now() + INTERVAL;
         self.print_stopped(printer).await?;
-        let running =
-            running_items(&self.connection.cx.batches(), self.id, indexes).await.unwrap_or_default();
+        let running = self.connection.batches.running_items(self.id, indexes).await.unwrap_or_default();
         if running.is_known {
             self.known_at = Instant::now();
         } else if Instant::now() >= self.known_at + SCHEDULER_WAIT {
@@ -180,15 +178,15 @@ impl<'a> LiveReader<'a> {
         let (connection, id) = (self.connection, self.id);
         let requests = due.into_iter().map(|key| {
             let Followed { live, printed, .. } = self.followed[&key];
-            let request = Request::Output { id, worker: key.2.clone(), run: live.run, offsets: printed };
-            async move { (key, connection.call(request).await) }
+            let request = connection.batches.live_output(id, key.2.clone(), live.run, printed);
+            async move { (key, request.await) }
         });
         let requests: Vec<_> = requests.collect();
         self.load_tags(printer).await;
         let mut responses = stream::iter(requests).buffer_unordered(CONCURRENCY);
         let _turn = self.progress.output.lock().await;
         while let Some((key, response)) = responses.next().await {
-            if let Ok(Response::Output(Some([output, log]))) = response {
+            if let Ok(Some([output, log])) = response {
                 self.print(&key, Stream::Out, &output, printer)?;
                 self.print(&key, Stream::Err, &log, printer)?;
             }
@@ -225,7 +223,7 @@ impl<'a> LiveReader<'a> {
         let untagged: Vec<_> =
             self.followed.iter_mut().filter(|(_, it)| printer.tags && it.tag.is_none()).collect();
         let indexes: Vec<u64> = untagged.iter().map(|(key, _)| key.0).collect();
-        let inputs = items(&self.connection.cx.batches(), self.id, &indexes).await.unwrap_or_default();
+        let inputs = self.connection.batches.items(self.id, &indexes).await.unwrap_or_default();
         untagged
             .into_iter()
             .zip(inputs)
@@ -267,12 +265,13 @@ impl<'a> LiveReader<'a> {
 
     /// Prints the last output of the cancelled attempts that have been recorded.
     async fn print_stopped(&mut self, printer: &mut Printer) -> Result<(), Failure> {
-        let (batches, chunks) = (self.connection.cx.batches(), self.connection.chunks(self.id));
+        let batches = &self.connection.batches;
+        let chunks = self.connection.chunks(self.id);
         let mut cancelled =
             self.followed.iter().filter(|(_, it)| it.deadline.is_some()).map(|(key, _)| key.0);
         let Some(first) = cancelled.next() else { return Ok(()) };
         let indexes = first..cancelled.next_back().unwrap_or(first) + 1;
-        for attempt in stopped_attempts(&batches, self.id, indexes).await.unwrap_or_default() {
+        for attempt in batches.stopped_attempts(self.id, indexes).await.unwrap_or_default() {
             let Some(it) = self.followed.get_mut(&key_of(&attempt)) else { continue };
             let (_turn, start) =
                 (self.progress.output.lock().await, std::mem::replace(&mut it.printed, [u64::MAX; 2]));

@@ -1,0 +1,64 @@
+//! The setting that turns the result cache on.
+
+use std::convert::Infallible;
+use std::str::FromStr;
+
+use phalanx_batch::internal::CacheSalt;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::keys::BatchForm;
+
+/// Whether the result cache is on, or a salt, which turns it on.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[serde(untagged, expecting = "cache must be true, false or a string")]
+pub enum CacheSetting {
+    Switch(bool),
+    Salt(String),
+}
+
+impl FromStr for CacheSetting {
+    type Err = Infallible;
+
+    fn from_str(text: &str) -> Result<Self, Infallible> {
+        Ok(match &*text.to_ascii_lowercase() {
+            "true" | "yes" | "on" => Self::Switch(true),
+            "false" | "no" | "off" | "0" => Self::Switch(false),
+            _ => Self::Salt(text.to_owned()),
+        })
+    }
+}
+
+impl CacheSetting {
+    /// Returns a step's setting. A new salt of the pipeline also affects the steps that have their own.
+    pub(super) fn inherit(pipeline: Option<&Self>, step: Option<Self>) -> Option<Self> {
+        match (pipeline, step) {
+            (Some(Self::Salt(outer)), Some(Self::Salt(own))) => Some(Self::Salt(format!("{outer}\0{own}"))),
+            (Some(Self::Salt(_)), Some(Self::Switch(true))) | (Some(Self::Switch(false)), _) | (_, None) => {
+                pipeline.cloned()
+            }
+            (_, own) => own,
+        }
+    }
+}
+
+impl BatchForm {
+    /// Applies `--cache`. The flag's salt adds to that of a batch file.
+    pub fn override_cache(&mut self, flag: CacheSetting) {
+        let salt = self.cache.take().filter(|it| matches!(it, CacheSetting::Salt(_)));
+        self.cache = CacheSetting::inherit(salt.as_ref(), Some(flag));
+    }
+
+    /// Returns whether the batch or any step uses the result cache.
+    #[must_use]
+    pub fn uses_cache(&self) -> bool {
+        self.plan().is_ok_and(|steps| steps.iter().any(|(_, step)| step.cache_salt().is_some()))
+    }
+
+    pub(super) fn cache_salt(&self) -> Option<CacheSalt> {
+        match self.cache.as_ref()? {
+            CacheSetting::Switch(is_on) => is_on.then(|| CacheSalt::new("")),
+            CacheSetting::Salt(text) => Some(CacheSalt::new(text)),
+        }
+    }
+}

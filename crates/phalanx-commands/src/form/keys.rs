@@ -1,0 +1,344 @@
+//! The keys of a batch: their names in JSON and in a batch file, their inheritance by steps, and their effect on the spec.
+//! A new setting needs no other change in this crate.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use phalanx_base::TimeSpan;
+use phalanx_batch::internal::{
+    KillWhenLost, PAGE_BYTES_MAX, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+};
+use phalanx_jobs::internal::SecretRef;
+use phalanx_jobs::items::Command;
+use phalanx_jobs::wire::ClassId;
+use phalanx_placement::Selector;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use toml::{Table, Value};
+
+use super::cache::CacheSetting;
+use super::error::FormError;
+use super::placeholders::Values;
+use super::synonyms::BATCH_SYNONYMS;
+use super::values::{ItemValues, PoolFraming, read_command, read_items, read_needs};
+use crate::text::{Section, Size, Text, check_memory_need};
+
+/// A batch, which runs a command once for each item, or a pipeline of such steps.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BatchForm {
+    /// The program and its arguments, with the placeholders of `phalanx batch run`.
+    pub command: Vec<String>,
+    /// Instead of a command: a script for `bash -euo pipefail`, which gets the values in environment variables.
+    pub script: Option<String>,
+    /// Named values. A script has them as variables, and command, env, stdout and `out_name` as {params.NAME}.
+    pub params: BTreeMap<String, String>,
+    /// A name that no other batch has, which makes the request safe to repeat. Defaults to a random one.
+    pub name: Option<String>,
+    /// The items as an inclusive range, such as 1..100.
+    pub range: Option<String>,
+    /// The items as a list. All have the same number of values.
+    pub items: Option<Vec<ItemValues>>,
+    /// The names of the items' values, for placeholders. A queue without items takes one value for each.
+    pub columns: Vec<String>,
+    /// Keep the batch open for the route `batch/add`, until it is closed.
+    pub open: bool,
+    /// Run each item in a container of this image.
+    pub image: Option<String>,
+    /// Run the program in a Python environment with these lines of a requirements.txt. Pin all versions.
+    pub requirements: Vec<String>,
+    /// Start the program once for many items, which it reads from standard input.
+    pub pool: Option<PoolFraming>,
+    /// Additional environment variables. Their values may have placeholders.
+    pub env: BTreeMap<String, String>,
+    /// Environment variables for secrets of the vault. NAME passes the value, and file:NAME the path of a file.
+    pub secrets: BTreeMap<String, String>,
+    /// The working directory on the worker. By default, each attempt gets a fresh one.
+    pub dir: Option<String>,
+    /// Collect each item's standard output as a file of this name, such as {}.gz.
+    pub stdout: Option<String>,
+    /// The name of {out}, made of the item's values, such as {sample}.bam.
+    pub out_name: Option<String>,
+    /// The resources of each item, such as cores, gpu, and memory in bytes. Defaults to one core.
+    pub needs: BTreeMap<String, f64>,
+    /// Only workers that match this selector.
+    #[serde(rename = "where")]
+    pub selector: Option<String>,
+    /// How often a failed item runs again. Defaults to 0.
+    pub retries: Option<u32>,
+    /// The minimum time between a failure and the next attempt, such as 1m.
+    pub retry_delay: Option<Text<TimeSpan>>,
+    /// After an out-of-memory kill, run the item again with twice the memory, up to this many bytes.
+    pub max_memory: Option<u64>,
+    /// The time limit of each attempt, such as 10m.
+    pub timeout: Option<Text<TimeSpan>>,
+    /// The limit on running items in the whole cluster.
+    pub max_running: Option<u32>,
+    /// The number of failed items at which the batch is aborted.
+    pub max_failures: Option<u64>,
+    /// A batch with a higher priority gets free resources first. Defaults to 0.
+    pub priority: Option<i32>,
+    /// How long a worker may be unreachable before its items run elsewhere. Defaults to 30s.
+    pub lost_after: Option<Text<TimeSpan>>,
+    /// Make an unreachable worker kill its items before they run elsewhere.
+    pub kill_when_lost: bool,
+    /// How long to keep the finished batch, and each result of an open queue. Defaults to 7d, and no limit while open.
+    pub retention: Option<Text<TimeSpan>>,
+    /// The data set that stores the outputs. By default, the control nodes store them.
+    pub data_set: Option<String>,
+    /// Turn warnings into failures, such as that for an item that writes no file.
+    pub strict: bool,
+    /// Reuse the results of unchanged items: true, or a salt that separates them from earlier ones.
+    pub cache: Option<CacheSetting>,
+    /// The steps of a pipeline, by name. Each has the keys of a batch, and inherits the pipeline's settings.
+    #[schemars(with = "BTreeMap<String, BTreeMap<String, serde_json::Value>>")]
+    pub steps: BTreeMap<String, BatchForm>,
+    /// In a step: the steps that must have succeeded before this one starts.
+    pub after: Vec<String>,
+    /// In a step: the step whose results are the items of this one.
+    pub each: Option<String>,
+    /// In a step: the step whose items are the items of this one, each with its values and all its files.
+    pub each_item: Option<String>,
+    /// In a step: the step whose lines of output are the items of this one.
+    pub each_line: Option<String>,
+    /// In a step: delete its files once the steps that depend on it have succeeded.
+    pub temporary: bool,
+    /// In a schedule: a cron expression, or an interval such as 15m.
+    pub every: Option<String>,
+    /// In a schedule: the time zone of the cron expression, such as Europe/Berlin. Defaults to UTC.
+    pub tz: Option<String>,
+    /// In a schedule: the policy for ticks that pass while the cluster is down, once (the default) or skip.
+    pub missed: Option<String>,
+    /// In a schedule: the policy for a tick during an earlier run: skip (the default), wait, replace or allow.
+    pub overlap: Option<String>,
+    /// In a schedule: how many succeeded runs keep their batch, and how many others. Defaults to 3.
+    pub keep: Option<u32>,
+    /// Only check that the batch is valid and that a worker could run it.
+    pub dry_run: bool,
+    /// The keys of a batch file that name files on the client's machine.
+    #[serde(skip)]
+    pub local: LocalFiles,
+}
+
+/// The local files of a batch. Each field has the meaning of the flag of `phalanx batch run`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct LocalFiles {
+    pub each: Option<PathBuf>,
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+    pub follow_links: bool,
+    pub file_columns: Vec<String>,
+    pub no_copy: bool,
+    pub lines: Option<PathBuf>,
+    pub null: bool,
+    pub csv: Option<PathBuf>,
+    pub no_header: bool,
+    pub jsonl: Option<PathBuf>,
+    pub upload: Vec<PathBuf>,
+    pub share: Vec<PathBuf>,
+    pub wheels: Option<PathBuf>,
+    pub out: Option<PathBuf>,
+}
+
+/// Reads the top level or a step. Each error starts with its key.
+pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
+    let mut section = Section::new(table, BATCH_SYNONYMS);
+    let (steps, mut errors) = steps(&mut section);
+    // The name of a step has neither a slash nor a dot.
+    let each = section.one::<String>("each");
+    let is_directory = |each: &String| !is_step || each.contains(['/', '.']);
+    let form = BatchForm {
+        name: section.one("name"),
+        command: read_command(&mut section),
+        script: section.one("script"),
+        params: section.named("params").into_iter().collect(),
+        out_name: section.one("out-name"),
+        range: section.one("range"),
+        items: read_items(&mut section),
+        columns: section.all("columns"),
+        open: section.one("open").unwrap_or(false),
+        image: section.one("image"),
+        requirements: section.all("requirements"),
+        pool: section.one("pool"),
+        env: section.named("env").into_iter().collect(),
+        secrets: section.named("secrets").into_iter().collect(),
+        dir: section.one("cwd"),
+        stdout: section.one("stdout"),
+        needs: read_needs(&mut section),
+        selector: section.one::<Selector>("where").map(|selector| selector.to_string()),
+        retries: section.one("retries"),
+        retry_delay: section.one("retry-delay").map(Text),
+        max_memory: section.one("max-memory").map(|Size(bytes)| bytes),
+        timeout: section.one("timeout").map(Text),
+        max_running: section.one("max-running").map(std::num::NonZeroU32::get),
+        max_failures: section.one("max-failures").map(std::num::NonZeroU64::get),
+        priority: section.one("priority"),
+        retention: section.one("retention").map(Text),
+        lost_after: section.one("lost-after").map(Text),
+        kill_when_lost: section.one("kill-when-lost").unwrap_or(false),
+        data_set: section.one("data"),
+        cache: section.one("cache"),
+        strict: section.one("strict").unwrap_or(false),
+        steps,
+        after: section.all("after"),
+        each: each.clone().filter(|each| !is_directory(each)),
+        each_item: section.one("each-item"),
+        each_line: section.one("each-line"),
+        temporary: section.one("temporary").unwrap_or(false),
+        every: section.one("every"),
+        tz: section.one("tz"),
+        missed: section.one("missed"),
+        overlap: section.one("overlap"),
+        keep: section.one("keep"),
+        dry_run: false,
+        local: local_files(&mut section, each.filter(is_directory)),
+    };
+    errors.extend(section.finish());
+    (form, errors)
+}
+
+fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
+    LocalFiles {
+        each: each.map(PathBuf::from),
+        include: section.all("include"),
+        exclude: section.all("exclude"),
+        follow_links: section.one("follow-links").unwrap_or(false),
+        file_columns: section.all("file-columns"),
+        no_copy: section.one("no-copy").unwrap_or(false),
+        lines: section.one("lines"),
+        null: section.one("null").unwrap_or(false),
+        csv: section.one("csv"),
+        no_header: section.one("no-header").unwrap_or(false),
+        jsonl: section.one("jsonl"),
+        upload: section.all("upload"),
+        share: section.all("share"),
+        wheels: section.one("wheels"),
+        out: section.one("out"),
+    }
+}
+
+fn steps(section: &mut Section) -> (BTreeMap<String, BatchForm>, Vec<String>) {
+    const HINT: &str = "write each step as a table, such as [steps.convert]";
+    let (mut steps, mut errors) = (BTreeMap::new(), Vec::new());
+    match section.take("steps") {
+        None => {}
+        Some(Value::Table(table)) if !table.is_empty() => {
+            for (name, step) in table {
+                let Value::Table(step) = step else {
+                    errors.push(format!("steps.{name}: {HINT}"));
+                    continue;
+                };
+                let (step, problems) = read(step, true);
+                errors.extend(problems.iter().map(|problem| format!("steps.{name}.{problem}")));
+                steps.insert(name, step);
+            }
+        }
+        Some(_) => section.add_error("steps", HINT),
+    }
+    (steps, errors)
+}
+
+impl BatchForm {
+    /// Returns a step with the settings of this pipeline that it does not override.
+    pub(super) fn inherit(&self, step: &Self) -> Self {
+        let mut step = step.clone();
+        step.params.clone_from(&self.params);
+        step.env = self.env.clone().into_iter().chain(step.env).collect();
+        step.secrets = self.secrets.clone().into_iter().chain(step.secrets).collect();
+        step.needs = self.needs.clone().into_iter().chain(step.needs).collect();
+        step.local.upload.extend_from_slice(&self.local.upload);
+        if step.requirements.is_empty() && step.image.is_none() {
+            step.requirements.clone_from(&self.requirements);
+        }
+        if step.local.wheels.is_none() && !step.requirements.is_empty() {
+            step.local.wheels.clone_from(&self.local.wheels);
+        }
+        step.local.share.extend_from_slice(&self.local.share);
+
+        Self {
+            image: step.image.or_else(|| self.image.clone()),
+            dir: step.dir.or_else(|| self.dir.clone()),
+            selector: step.selector.or_else(|| self.selector.clone()),
+            retries: step.retries.or(self.retries),
+            retry_delay: step.retry_delay.or(self.retry_delay),
+            max_memory: step.max_memory.or(self.max_memory.filter(|_| step.needs.contains_key("memory"))),
+            timeout: step.timeout.or(self.timeout),
+            max_running: step.max_running.or(self.max_running),
+            max_failures: step.max_failures.or(self.max_failures),
+            priority: step.priority.or(self.priority),
+            retention: step.retention.or(self.retention),
+            lost_after: step.lost_after.or(self.lost_after),
+            kill_when_lost: step.kill_when_lost || self.kill_when_lost,
+            data_set: step.data_set.or_else(|| self.data_set.clone()),
+            cache: CacheSetting::inherit(self.cache.as_ref(), step.cache),
+            strict: step.strict || self.strict,
+            ..step
+        }
+    }
+
+    /// Builds the spec of this batch or step.
+    ///
+    /// # Errors
+    /// Fails if a need is invalid, or if the template is too large.
+    pub fn spec(&self, name: String, command: &Command, values: Values<'_>) -> Result<Spec, FormError> {
+        let class = if command.image.is_some() { "docker" } else { "process" };
+        let mut spec = Spec::new(name, ClassId { name: class.into(), version: 1 });
+        for (name, amount) in &self.needs {
+            if *amount != 0.0 && *amount < 0.001 {
+                return Err(FormError::new("needs", format!("{name} must be 0, or at least 0.001")));
+            }
+            spec.needs = spec.needs.with(name, *amount);
+        }
+        spec.needs.check().map_err(|error| FormError::new("needs", error))?;
+        check_memory_need(&spec.needs).map_err(|error| FormError::new("needs", error))?;
+
+        let template =
+            postcard::to_extend(command, Vec::new()).map_err(|it| FormError::new("command", it))?;
+        if template.len() > PAGE_BYTES_MAX {
+            let problem =
+                format!("the command exceeds {}; upload it as a script", Size(PAGE_BYTES_MAX as u64));
+            return Err(FormError::new("command", problem));
+        }
+
+        let secrets = self.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));
+        spec.secrets = secrets.collect::<Result<_, _>>().map_err(|error| FormError::new("secrets", error))?;
+        self.set_layout(&mut spec, command, values)?;
+
+        if let Some(Text(span)) = self.retention {
+            spec.fields.set(&Retention(span.0)).map_err(|error| FormError::new("retention", error))?;
+        }
+        let delay = self.retry_delay.map(|Text(span)| span.0).unwrap_or_default();
+        spec.set_retry_policy(RetryPolicy { delay, max_memory: self.max_memory.unwrap_or(0) })
+            .map_err(|error| FormError::new("retry-delay", error))?;
+        if let Some(salt) = self.cache_salt() {
+            spec.fields.set(&salt).map_err(|error| FormError::new("cache", error))?;
+        }
+        if command.environment.contains_key(Command::REQUIREMENTS) {
+            spec.fields.set(&Requirements).map_err(|error| FormError::new("requirements", error))?;
+        }
+        if self.kill_when_lost {
+            spec.fields.set(&KillWhenLost).map_err(|error| FormError::new("kill-when-lost", error))?;
+        }
+        if self.strict {
+            spec.fields.set(&Strict).map_err(|error| FormError::new("strict", error))?;
+        }
+        if self.needs.get("cores").is_some_and(|cores| *cores > 0.0) {
+            spec.fields.set(&ThreadLimit).map_err(|error| FormError::new("cores", error))?;
+        }
+
+        Ok(Spec {
+            template: template.into(),
+            columns: values.columns.to_vec(),
+            values: Some(values.count),
+            selector: self.selector.clone().unwrap_or_default(),
+            retries: self.retries.unwrap_or(0),
+            timeout: self.timeout.map(|Text(span)| span.0),
+            max_running: self.max_running,
+            max_failures: self.max_failures,
+            priority: self.priority.unwrap_or(0),
+            lost_after: self.lost_after.map_or(spec.lost_after, |Text(span)| span.0),
+            data_set: self.data_set.clone(),
+            ..spec
+        })
+    }
+}

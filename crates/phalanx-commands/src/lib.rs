@@ -1,0 +1,20 @@
+#![doc = include_str!("../README.md")]
+
+mod client;
+mod compat;
+mod error;
+#[doc(hidden)]
+pub mod form;
+#[doc(hidden)]
+pub mod local_files;
+#[doc(hidden)]
+pub mod results;
+#[doc(hidden)]
+pub mod server;
+#[doc(hidden)]
+pub mod staging;
+#[doc(hidden)]
+pub mod text;
+mod thread;
+
+pub use client::{CacheForecast, CommandBatch, CommandBatchBuilder, CommandResult, DryRun};

@@ -1,0 +1,27 @@
+//! The files of `batch run --local`, which bypass the node's chunk store.
+//!
+//! An input stays where it is until its item copies it. An output gets a hard link in the temporary directory, which
+//! is removed once the command has saved or printed the output, and no later step needs it.
+
+mod cache;
+mod cache_directory;
+mod claims;
+mod entry;
+mod launcher;
+mod space;
+mod store;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+pub use cache::{LocalCache, is_inherited};
+pub use cache_directory::CacheDirectory;
+pub use claims::Use;
+pub use launcher::LocalHandler;
+pub use space::{is_disk_full, space_hint};
+pub use store::LocalFiles;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

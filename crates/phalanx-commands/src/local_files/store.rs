@@ -1,0 +1,153 @@
+//! The table of a local run's files, and the handles that name them.
+
+use std::fs::{self, File};
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use crate::staging::directory::{LocalOutput, LocalOutputs};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
+use phalanx_base::Entropy;
+use phalanx_base::sorted::SortedMap;
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
+use phalanx_transport::SystemEntropy;
+
+use super::cache_directory::CacheDirectory;
+use super::claims::Claims;
+use super::entry::{Entry, blocking};
+use super::lock;
+
+/// The start of every handle. The file's number follows it. Finding a chunk with such a hash is infeasible.
+const HANDLE_PREFIX: &[u8; 24] = b"phalanx local file no. \0";
+
+type Table = Arc<Mutex<SortedMap<u64, Arc<Entry>>>>;
+
+/// The files of one local run.
+#[derive(Default)]
+pub struct LocalFiles {
+    table: Table,
+    next_number: AtomicU64,
+    /// The files that are named by their content, if the run needs the keys of the result cache.
+    hashed: Option<Mutex<SortedMap<ChunkHash, Arc<Entry>>>>,
+    pub(super) cache: Option<Arc<CacheDirectory>>,
+    /// The directory of the outputs, once the node has started.
+    directory: OnceLock<PathBuf>,
+    pub claims: Claims,
+}
+
+/// An output, which is deleted on drop.
+pub(super) struct Output {
+    table: Table,
+    pub(super) number: u64,
+    pub(super) content: Content,
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        // Deleting a large file takes long, so the lock is released first.
+        let entry = lock(&self.table).remove(&self.number);
+        drop(entry);
+    }
+}
+
+/// Returns the number of the file that `content` names, if it is a handle.
+pub(super) fn number_of(content: &Content) -> Option<u64> {
+    let Content::Stored { hash, .. } = content else { return None };
+    Some(u64::from_le_bytes(hash.strip_prefix(HANDLE_PREFIX)?.try_into().ok()?))
+}
+
+impl LocalFiles {
+    /// Returns files that are named by their content. Without a `cache`, inputs get the same hashes as in a cluster.
+    pub fn hashing(cache: Option<CacheDirectory>) -> Self {
+        // An output that is not cached has a number instead, which must match no key of another run.
+        let next_number = SystemEntropy::new().bits64().into();
+        Self { next_number, hashed: Some(Mutex::default()), cache: cache.map(Arc::new), ..Self::default() }
+    }
+
+    pub(super) fn insert_hashed(&self, hash: ChunkHash, entry: Entry) -> Content {
+        let len = entry.len();
+        if let Some(hashed) = &self.hashed {
+            lock(hashed).insert(hash, Arc::new(entry));
+        }
+        Content::Stored { len, hash }
+    }
+
+    /// Creates the directory of the outputs, which must share a file system with the items' directories.
+    pub fn start(&self, directory: PathBuf) -> io::Result<()> {
+        fs::create_dir_all(self.directory.get_or_init(|| directory))
+    }
+
+    /// Returns the file that `content` names, or `None` unless it is the handle of a file that is still needed.
+    pub fn entry(&self, content: &Content) -> Option<Arc<Entry>> {
+        match (number_of(content), content) {
+            (Some(number), _) => lock(&self.table).get(&number).cloned(),
+            (None, Content::Stored { len, hash }) => {
+                lock(self.hashed.as_ref()?).get(hash).filter(|entry| entry.len() == *len).cloned()
+            }
+            (None, Content::Inline(_)) => None,
+        }
+    }
+
+    fn insert(&self, number: u64, entry: Entry) -> Content {
+        let (len, mut hash) = (entry.len(), [0; 32]);
+        hash.copy_from_slice(&[&HANDLE_PREFIX[..], &number.to_le_bytes()].concat());
+        lock(&self.table).insert(number, Arc::new(entry));
+        Content::Stored { len, hash }
+    }
+
+    pub(super) fn output(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Output> {
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let path = self.directory.get().ok_or(io::ErrorKind::NotFound)?.join(number.to_string());
+        let content = self.insert(number, Entry::output(path, file, range, tail)?);
+        Ok(Output { table: self.table.clone(), number, content })
+    }
+}
+
+impl LocalOutputs for LocalFiles {
+    fn find(&self, content: &Content) -> Option<Arc<dyn LocalOutput>> {
+        Some(self.entry(content)?)
+    }
+}
+
+impl WholeFiles for LocalFiles {
+    fn refer(&self, path: &Path) -> io::Result<Content> {
+        if self.hashed.is_some() {
+            let (entry, hash) = Entry::hashed(path)?;
+            // The user's file may change, so it must not replace an equal output or upload.
+            let hash =
+                if self.cache.is_some() { blake3::derive_key("phalanx local input", &hash) } else { hash };
+            return Ok(self.insert_hashed(hash, entry));
+        }
+        Ok(self.insert(self.next_number.fetch_add(1, Ordering::Relaxed), Entry::input(path)?))
+    }
+
+    // Only attempts have outputs.
+    fn keep(&self, _: Option<&File>, _: Range<u64>, _: &[u8]) -> io::Result<Option<Content>> {
+        Ok(None)
+    }
+
+    fn copy_to(&self, content: &Content, target: &File) -> io::Result<bool> {
+        self.entry(content).map_or(Ok(false), |entry| entry.copy_to(target).map(|()| true))
+    }
+
+    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
+        let entry = self.entry(content)?;
+        // An empty file is read too, because it may have changed.
+        let offsets = stream::iter((0..entry.len().max(1)).step_by(CHUNK_BYTES));
+        let pieces = offsets.then(move |offset| {
+            let entry = entry.clone();
+            async move {
+                // Thousands of small files are read at once, which would take hundreds of threads.
+                let piece = match entry.is_small() {
+                    true => entry.read(offset),
+                    false => blocking(move || entry.read(offset)).await,
+                };
+                piece.map(Bytes::from).map_err(|error| ContentError(error.to_string()))
+            }
+        });
+        Some(pieces.boxed())
+    }
+}

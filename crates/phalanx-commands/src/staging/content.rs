@@ -1,0 +1,162 @@
+//! Turns local files into a batch's content.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata};
+use std::io::{self, Read};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, ready};
+use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::Items;
+use phalanx_jobs::items::{
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, WholeFiles,
+    transfer_files,
+};
+
+use super::file_columns::FileColumns;
+use crate::error::{invalid, storage_error, transfer_error, unreadable};
+
+/// A store that keeps nothing, for computing the hash of content.
+pub struct Discard;
+
+impl ChunkStore for Discard {
+    fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(ready(Ok(())))
+    }
+
+    fn get(&self, _: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(ready(Err(ContentError("the chunk was not stored".to_owned()))))
+    }
+}
+
+/// Stores the bytes of a file of about `size` bytes. A file of one chunk is closed before this waits.
+pub async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Result<Content> {
+    let (mut writer, piece) = (ContentWriter::new(store), CHUNK_BYTES as u64);
+    let mut buffer = Vec::with_capacity(size.min(piece) as usize + 1);
+    // One further byte shows whether the file continues.
+    while (&file)
+        .take(piece + 1 - buffer.len() as u64)
+        .read_to_end(&mut buffer)
+        .map(|_| buffer.len() > CHUNK_BYTES)?
+    {
+        writer.write(&buffer[..CHUNK_BYTES]).await.map_err(io::Error::other)?;
+        buffer.drain(..CHUNK_BYTES);
+        // Hashing a large file never waits, and would otherwise keep Ctrl-C from being handled.
+        tokio::task::consume_budget().await;
+    }
+    drop(file);
+    writer.write(&buffer).await.map_err(io::Error::other)?;
+    drop(buffer);
+    writer.finish().await.map_err(io::Error::other)
+}
+
+/// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
+pub async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), BatchError> {
+    send_file_to(store, store.whole_files(), path).await
+}
+
+/// Like [`send_file`], but stores chunks unless `whole_files` is given.
+pub async fn send_file_to(
+    store: &dyn ChunkStore,
+    whole_files: Option<Arc<dyn WholeFiles>>,
+    path: &Path,
+) -> Result<(Content, bool), BatchError> {
+    let unreadable = |error| invalid(unreadable(path, &error));
+    let version = |it: Metadata| (it.ino(), it.len(), it.modified().ok(), it.ctime(), it.ctime_nsec());
+    let metadata = fs::metadata(path).map_err(unreadable)?;
+    if !metadata.is_file() {
+        return Err(invalid(format!("{} is not a regular file", path.display())));
+    }
+    let content = match whole_files {
+        // A run with a cache hashes the file, which must not keep Ctrl-C from being handled.
+        Some(files) if metadata.len() > CHUNK_BYTES as u64 => {
+            let path = path.to_owned();
+            let content = tokio::task::spawn_blocking(move || files.refer(&path)).await;
+            Ok(content.unwrap_or_else(|error| Err(error.into())).map_err(unreadable)?)
+        }
+        Some(files) => Ok(files.refer(path).map_err(unreadable)?),
+        None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
+    };
+    let content = content
+        .map_err(|error| transfer_error(&format!("cannot upload {}", path.display()), &error.to_string()))?;
+    let is_executable = metadata.mode() & 0o100 != 0;
+    if version(fs::metadata(path).map_err(unreadable)?) != version(metadata) {
+        return Err(storage_error(format!("{} changed during the upload", path.display())));
+    }
+    tokio::task::consume_budget().await;
+    Ok((content, is_executable))
+}
+
+/// Stores the items' files from below `root` or from their `columns`, and yields the pages with their contents.
+pub fn send_pages<'a>(
+    store: &'a dyn ChunkStore,
+    (root, columns): (Option<&'a Path>, Option<&'a FileColumns>),
+    pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
+) -> LocalBoxStream<'a, Result<Items, BatchError>> {
+    if let Some(columns) = columns {
+        return columns.send(store, pages);
+    }
+    let Some(root) = root else { return pages.boxed_local() };
+    // `None` ends a page.
+    let entries =
+        pages.map_ok(|page| stream::iter((0..=page.count()).map(move |at| Ok(page.get(at))))).try_flatten();
+    let transfers = entries.map(move |entry: Result<Option<Item>, BatchError>| {
+        let name = entry.iter().flatten().find_map(|item| item.values.first());
+        let path = root.join(OsStr::from_bytes(name.map_or(&[][..], |name| name)));
+        (fs::metadata(&path).map_or(0, |it| it.len()), async move {
+            let Some(item) = entry? else { return Ok(None) };
+            Ok(Some(Item { file: Some(send_file(store, &path).await?.0), ..item }))
+        })
+    });
+    let mut page = Vec::new();
+    let collect = move |item: Option<Item>| {
+        let is_end = item.is_none();
+        page.extend(item);
+        ready(Ok(is_end.then(|| Items::List(std::mem::take(&mut page)))))
+    };
+    transfer_files(transfers).try_filter_map(collect).boxed_local()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Calls a function for each put.
+    struct Hook<F>(F);
+
+    impl<F: Fn() + Send + Sync> ChunkStore for Hook<F> {
+        fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+            self.0();
+            Discard.put(chunk)
+        }
+
+        fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+            Discard.get(hash)
+        }
+    }
+
+    #[tokio::test]
+    async fn file_that_changes_or_vanishes_fails_the_upload_by_name() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("input");
+        let changes: [fn(&Path) -> io::Result<()>; 2] =
+            [|path| fs::write(path, "new"), |path| fs::remove_file(path)];
+        for (len, change) in
+            [CHUNK_BYTES, 2 * CHUNK_BYTES + 1].into_iter().flat_map(|len| changes.map(|it| (len, it)))
+        {
+            let bytes: Vec<u8> = (0..251).cycle().take(len).collect();
+            fs::write(&path, &bytes).unwrap();
+            assert_eq!(
+                send_file(&Discard, &path).await.unwrap().0,
+                Content::write(&Discard, &bytes).await.unwrap()
+            );
+            let failure = send_file(&Hook(|| drop(change(&path))), &path).await.unwrap_err();
+            assert!(failure.to_string().contains(path.to_str().unwrap()), "{failure}");
+        }
+    }
+}

@@ -1,0 +1,129 @@
+//! Finds, checks and sends the files that the values of `--file-columns` name.
+
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::os::unix::ffi::OsStrExt;
+use std::path::PathBuf;
+
+use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
+use phalanx_base::sorted::SortedMap;
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::{Items, Spec};
+use phalanx_jobs::items::{ChunkStore, FileList, Item, ItemLayout, NamedFile, ages, transfer_files};
+
+use super::content::send_file;
+use super::warnings::WarningSink;
+use crate::error::invalid;
+use crate::text::{escape, plural};
+
+/// The number of unreadable files that an error lists.
+const LISTED_MAX: usize = 10;
+
+/// The file columns of a batch.
+pub struct FileColumns {
+    layout: ItemLayout,
+    names: Vec<String>,
+    /// The directories to which a path may be relative: that of the batch, and that of the table.
+    directories: [PathBuf; 2],
+}
+
+impl FileColumns {
+    pub fn of(spec: &Spec, directories: [PathBuf; 2]) -> Option<Self> {
+        let columns = Self { layout: spec.layout(), names: spec.columns.clone(), directories };
+        (!columns.layout.file_columns.is_empty()).then_some(columns)
+    }
+
+    /// Returns the positions and the values of an item's file columns.
+    fn cells<'a>(&'a self, item: &'a Item) -> impl Iterator<Item = (u32, &'a [u8])> {
+        self.layout.file_columns.iter().filter_map(|at| Some((*at, &**item.values.get(*at as usize)?)))
+    }
+
+    /// Returns the readable file that a value names, and its metadata.
+    fn find(&self, value: &[u8]) -> Result<(PathBuf, fs::Metadata), String> {
+        let [first, second] = self.directories.each_ref().map(|it| it.join(OsStr::from_bytes(value)));
+        let path = match (first != second).then(|| (first.canonicalize(), second.canonicalize())) {
+            Some((Ok(one), Ok(other))) if one != other => {
+                return Err(format!("the file could be {one:?} or {other:?}: use an absolute path"));
+            }
+            Some((Err(_), Ok(_))) => second,
+            _ => first,
+        };
+        let describe = |error| format!("cannot read {path:?}: {error}");
+        let metadata = fs::metadata(&path).map_err(describe)?;
+        if !metadata.is_file() {
+            return Err(format!("{path:?} is not a regular file"));
+        }
+        File::open(&path).map_err(describe)?;
+        Ok((path, metadata))
+    }
+
+    /// Checks that all files are readable, and returns their size. `label` names the item with an index.
+    pub fn check(
+        &self,
+        pages: &[Items],
+        label: impl Fn(u64) -> String,
+        warnings: &WarningSink,
+    ) -> Result<u64, String> {
+        let (mut problems, mut failed, mut empty, mut bytes) = (String::new(), 0, None, 0);
+        let cell = |index, at: u32| match self.names.get(at as usize) {
+            Some(name) => format!("{}, column {}", label(index), escape::line(name)),
+            None => format!("{}, column {}", label(index), at + 1),
+        };
+        for (index, item) in (0..).zip(pages.iter().flat_map(|page| (0..).map_while(|at| page.get(at)))) {
+            for (at, value) in self.cells(&item) {
+                match (!value.is_empty()).then(|| self.find(value)) {
+                    None => empty = empty.or(Some((index, at))),
+                    Some(Ok((_, metadata))) => bytes += metadata.len(),
+                    Some(Err(problem)) => {
+                        failed += 1;
+                        problems.extend(
+                            (failed <= LISTED_MAX).then(|| format!("\n  {}: {problem}", cell(index, at))),
+                        );
+                    }
+                }
+            }
+        }
+        if failed > 0 {
+            return Err(format!(
+                "{} cannot be sent, so nothing was submitted:{problems}",
+                plural(failed, "file")
+            ));
+        } else if let Some((index, at)) = empty {
+            warnings.input(&format!(
+                "{} is empty: such a cell gives an empty value instead of a file",
+                cell(index, at)
+            ))?;
+        }
+        Ok(bytes)
+    }
+
+    /// Stores the files of the items, and yields the pages with their lists of files.
+    pub fn send<'a>(
+        &'a self,
+        store: &'a dyn ChunkStore,
+        pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
+    ) -> LocalBoxStream<'a, Result<Items, BatchError>> {
+        let sent = pages.and_then(move |page| async move {
+            let transfers = (0..).map_while(|at| page.get(at)).map(|item| {
+                let sizes = self.cells(&item).flat_map(|(_, value)| self.find(value)).map(|it| it.1.len());
+                (sizes.sum::<u64>(), self.send_item(store, item))
+            });
+            Ok(Items::List(transfer_files(stream::iter(transfers)).try_collect().await?))
+        });
+        sent.boxed_local()
+    }
+
+    async fn send_item(&self, store: &dyn ChunkStore, item: Item) -> Result<Item, BatchError> {
+        let paths =
+            self.cells(&item).filter_map(|(at, value)| Some((self.layout.column_path(&item, at)?, value)));
+        let (mut files, mut times) = (Vec::new(), Vec::new());
+        for (path, value) in SortedMap::from_iter(paths) {
+            let (source, metadata) = self.find(value).map_err(invalid)?;
+            let (content, is_executable) = send_file(store, &source).await?;
+            files.push(NamedFile { path: path.into(), is_executable, content });
+            times.push(metadata.modified().ok());
+        }
+        let list = FileList { files: files.into_iter().zip(ages(times)).collect(), ..FileList::default() };
+        Ok(Item { file: list.encode(), ..item })
+    }
+}

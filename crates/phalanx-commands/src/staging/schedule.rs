@@ -1,0 +1,72 @@
+//! Plans a schedule. Its batch or pipeline is submitted as a *template*, which never starts, and which each tick copies.
+
+use phalanx_base::Entropy;
+use phalanx_batch::internal::ReadsTick;
+use phalanx_batch::{BatchError, Batches, Schedule, ScheduleStatus};
+use phalanx_jobs::items::BatchId;
+use phalanx_transport::SystemEntropy;
+
+use super::definition::{Definition, LocalAccess};
+use super::part::Part;
+use super::submission::submit;
+use super::warnings::WarningSink;
+use crate::error::invalid;
+use crate::form::FormError;
+
+/// A schedule whose template is ready to be sent.
+pub struct Template {
+    pub schedule: Schedule,
+    pub id: BatchId,
+    pub name: String,
+    pub parts: Vec<Part>,
+}
+
+impl Template {
+    pub async fn prepare(
+        definition: &Definition,
+        access: Option<LocalAccess<'_>>,
+    ) -> Result<Self, BatchError> {
+        let missing = FormError::new(
+            "every",
+            r#"missing: give a cron expression such as "30 2 * * *", or an interval"#,
+        );
+        let schedule = definition.form.schedule().and_then(|schedule| schedule.ok_or(missing));
+        let schedule = schedule.map_err(|error| definition.locate(&error))?;
+
+        let id = BatchId(SystemEntropy::new().bits64());
+        let name = format!("template-{id}");
+        let parts = definition.prepare(&name, id, access).await?;
+        check_cache(definition, &parts)?;
+        Ok(Self { schedule, id, name, parts })
+    }
+
+    /// Stores the template, and creates or updates the schedule.
+    pub(crate) async fn apply(
+        self,
+        batches: &Batches,
+        warnings: &WarningSink,
+    ) -> Result<ScheduleStatus, BatchError> {
+        submit(batches, warnings, self.id, self.parts, None).await?;
+        batches.schedules().adopt(self.schedule, self.id).await
+    }
+}
+
+/// Warns of a cached batch or step whose inputs are the same at every tick, unless the step itself sets `cache`.
+fn check_cache(Definition { form, warnings, .. }: &Definition, parts: &[Part]) -> Result<(), BatchError> {
+    for Part { spec, command, .. } in parts {
+        let is_fed = spec.step.as_ref().is_some_and(|step| step.each.is_some());
+        let can_change = is_fed || command.reads_inputs() || spec.has::<ReadsTick>();
+        let text = match spec.step.as_ref().map(|step| &step.name) {
+            _ if can_change || !spec.is_cached() => continue,
+            Some(name) if form.steps.get(name).is_some_and(|step| step.cache.is_some()) => continue,
+            Some(name) => format!(
+                "step {name} is cached and its inputs never change, so it runs only at the first tick: set \
+                 cache = false in the step, or cache = true if that is intended"
+            ),
+            None => "the inputs never change, so cached items run only at the first tick: remove --cache"
+                .to_owned(),
+        };
+        warnings.strict(form.strict).input(&text).map_err(invalid)?;
+    }
+    Ok(())
+}

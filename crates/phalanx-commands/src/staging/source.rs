@@ -1,0 +1,649 @@
+//! The sources of a batch's items, which are read page by page on a thread of their own.
+
+use std::collections::VecDeque;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufReader, IsTerminal};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, Stream};
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec};
+use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+use super::file_columns::FileColumns;
+use super::lines::{Lines, too_large};
+use super::pattern::Patterns;
+use super::records::{self, Records, Rows};
+use super::table;
+use super::walk::{Selection, Walk};
+use super::warnings::WarningSink;
+use crate::error::{invalid, storage_error, unreadable};
+use crate::form::placeholders::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
+use crate::form::{BatchForm, FormError, ItemValues, parse_items};
+
+/// The argument that starts a list of values.
+pub const LIST: &str = ":::";
+
+/// The number of pages that are read ahead of the upload.
+const PAGES_AHEAD: usize = 2;
+
+/// The longest time for which an item of a stream waits for its page to fill.
+const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of items of a stream that are read ahead of their page.
+const ITEMS_AHEAD: usize = 64;
+
+/// The options that select the items. Those without a comment have the meaning of the flag of `phalanx batch run`.
+#[derive(Clone, Default)]
+pub struct SourceOptions {
+    pub range: Option<String>,
+    pub each: Option<PathBuf>,
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+    pub follow_links: bool,
+    pub no_copy: bool,
+    pub lines: Option<PathBuf>,
+    pub null: bool,
+    pub csv: Option<PathBuf>,
+    pub no_header: bool,
+    pub jsonl: Option<PathBuf>,
+    /// The output directory, which `--each` must skip.
+    pub output: Option<PathBuf>,
+    /// Whether a partial page of text is sent when the input is slow.
+    pub is_streamed: bool,
+    pub warnings: WarningSink,
+}
+
+/// Items that have not been read yet.
+pub struct Source {
+    /// The names of the values, if they have any.
+    pub columns: Vec<String>,
+    /// The number of values of each item.
+    pub width: usize,
+    /// The directory of the files to send. Each item has a relative path, and a placeholder for the content.
+    pub root: Option<PathBuf>,
+    /// Whether the row that names the columns looks like data.
+    pub is_header_doubtful: bool,
+    /// The values that name files to send, if there are any.
+    pub file_columns: Option<FileColumns>,
+    /// The size of the files to send, unless they are all files below `root`. It is 0 if unknown.
+    pub bytes: Option<u64>,
+    pub origins: Arc<Mutex<Origins>>,
+    pub pages: Pages,
+}
+
+/// The lines of a file from which the items so far were read.
+#[derive(Default)]
+pub struct Origins {
+    name: String,
+    /// The index and the line of each item that is not on the line after the previous item.
+    jumps: Vec<(u64, u64)>,
+}
+
+/// The items of a source, in portions. The writer cuts those into the pages of its requests.
+#[derive(Default)]
+pub struct Pages {
+    ready: VecDeque<Items>,
+    /// The thread that reads further portions, until the input ends.
+    reader: Option<mpsc::Receiver<Result<Option<Items>, String>>>,
+}
+
+type ItemIterator = Box<dyn Iterator<Item = Result<Item, String>> + Send>;
+
+/// Refuses the separators of GNU parallel that would otherwise become arguments or items.
+pub fn check_separators(words: &[OsString]) -> Result<(), BatchError> {
+    let problem = words.iter().find_map(|word| match word.to_str()? {
+        ":::+" | "::::+" => {
+            Some("linked lists (:::+) are not supported: put the pairs into a file for --csv")
+        }
+        "::::" => Some(":::: is not supported: use --lines FILE"),
+        _ => None,
+    });
+    problem.map_or(Ok(()), |problem| Err(invalid(problem)))
+}
+
+impl Source {
+    /// Returns the source of a command that runs once.
+    pub fn single() -> Self {
+        Self::new(0, Pages::in_memory([Items::List(vec![Item::default()])]))
+    }
+
+    /// Returns the source of items that are already in memory.
+    pub(crate) fn of_rows(rows: &[ItemValues]) -> Result<Self, FormError> {
+        Ok(match parse_items(rows)? {
+            Some((items, width)) => Self::new(width, Pages::in_memory([items])),
+            None => Self::new(1, Pages::default()),
+        })
+    }
+
+    pub(crate) fn of_range(range: &str, warnings: &WarningSink) -> Result<Self, BatchError> {
+        if let Some(text) = range_warning(range) {
+            warnings.input(&text).map_err(invalid)?;
+        }
+        Ok(Self::new(1, Pages::in_memory([parse_range(range)?])))
+    }
+
+    fn new(width: usize, pages: Pages) -> Self {
+        Self {
+            columns: Vec::new(),
+            width,
+            root: None,
+            is_header_doubtful: false,
+            file_columns: None,
+            bytes: None,
+            origins: Arc::default(),
+            pages,
+        }
+    }
+
+    /// Reads all items into memory and returns them. They can then be read again.
+    pub async fn read_ahead(&mut self) -> Result<Vec<Items>, BatchError> {
+        let mut pages = Vec::new();
+        while let Some(page) = self.pages.next().await? {
+            pages.push(page);
+        }
+        self.pages = Pages::in_memory(pages.clone());
+        Ok(pages)
+    }
+
+    /// Names an item that has been read, by its line if it has one.
+    pub fn label(&self, index: u64) -> String {
+        let line = self.origins.lock().ok().and_then(|origins| {
+            let (first, line) = origins.jumps.iter().rfind(|(first, _)| *first <= index)?;
+            Some(format!("line {} of {}", line + index - first, origins.name))
+        });
+        line.unwrap_or_else(|| format!("item {}", index + 1))
+    }
+
+    /// Warns if the header of a CSV file seems to be its first item.
+    pub fn check_header(&self, warnings: &WarningSink) -> Result<(), String> {
+        let text = "1 row is not run, because it is taken as the header although it looks like data: add --no-header, \
+                    or refer to a column by its name";
+        if self.is_header_doubtful { warnings.input(text) } else { Ok(()) }
+    }
+}
+
+impl SourceOptions {
+    /// Returns the options that the keys of a batch file in `directory` stand for.
+    pub fn of(form: &BatchForm, directory: &Path) -> Self {
+        let resolve = |path: &Option<PathBuf>| {
+            path.as_ref()
+                .map(|path| if path.as_os_str() == "-" { path.clone() } else { directory.join(path) })
+        };
+        Self {
+            range: form.range.clone(),
+            each: resolve(&form.local.each),
+            include: form.local.include.clone(),
+            exclude: form.local.exclude.clone(),
+            follow_links: form.local.follow_links,
+            no_copy: form.local.no_copy,
+            lines: resolve(&form.local.lines),
+            null: form.local.null,
+            csv: resolve(&form.local.csv),
+            no_header: form.local.no_header,
+            jsonl: resolve(&form.local.jsonl),
+            ..Self::default()
+        }
+    }
+
+    /// Returns whether the items are read from files on this machine.
+    pub fn is_local(&self) -> bool {
+        self.is_given() && self.range.is_none()
+    }
+
+    /// Returns the common prefix of the items, if they are the absolute paths of files that are not sent.
+    pub fn input_root(&self) -> Option<Bytes> {
+        let root = std::path::absolute(self.each.as_ref().filter(|_| self.no_copy)?).ok()?;
+        Some(root.join("").into_os_string().into_vec().into())
+    }
+
+    fn text_file(&self) -> Option<&PathBuf> {
+        self.lines
+            .as_ref()
+            .or(self.csv.as_ref())
+            .or(self.jsonl.as_ref())
+            .filter(|path| path.as_os_str() != "-")
+    }
+
+    /// Returns whether the items come from a directory or a regular file, and not from a pipe that may never end.
+    pub fn is_finite(&self) -> bool {
+        self.each.is_some() || self.text_file().is_some_and(|path| path.is_file())
+    }
+
+    /// Returns the file columns of a batch whose paths are relative to `directory`.
+    pub fn file_columns(&self, spec: &Spec, directory: &Path) -> Option<FileColumns> {
+        let beside_table = self.text_file().and_then(|path| path.parent()).unwrap_or(directory);
+        FileColumns::of(spec, [directory, beside_table].map(Path::to_owned))
+    }
+
+    pub fn has_header(&self) -> bool {
+        self.csv.is_some() && !self.no_header
+    }
+
+    pub fn is_given(&self) -> bool {
+        self.range.is_some()
+            || self.null
+            || [&self.each, &self.lines, &self.csv, &self.jsonl].iter().any(|path| path.is_some())
+    }
+
+    /// Opens the source. `lists` is the end of the command line, from its first `:::`. If `may_be_absent` is
+    /// set, standard input is not the default, and no source means no items.
+    pub fn open(&self, lists: &[OsString], may_be_absent: bool) -> Result<Source, BatchError> {
+        let source = Source::new;
+        let selects = self.follow_links || !self.include.is_empty() || !self.exclude.is_empty();
+        if selects && self.each.is_none() {
+            return Err(invalid("--include, --exclude and --follow-links need --each"));
+        }
+        if !lists.is_empty() {
+            if self.is_given() {
+                return Err(invalid("::: cannot be combined with another source of items"));
+            }
+            let values =
+                |list: &[OsString]| list.iter().map(|value| value.clone().into_vec().into()).collect();
+            let lists: Vec<Vec<Bytes>> = lists.split(|word| word == LIST).skip(1).map(values).collect();
+            return Ok(source(lists.len(), Pages::of(product(lists)?)?));
+        }
+        if let Some(range) = &self.range {
+            return Source::of_range(range, &self.warnings);
+        }
+        if let Some(directory) = &self.each {
+            let root =
+                std::path::absolute(directory).map_err(|error| invalid(unreadable(directory, &error)))?;
+            let pages = Pages::of(self.files(root.clone()).map_err(invalid)?)?;
+            return Ok(Source {
+                root: (!self.no_copy).then_some(root),
+                bytes: selects.then_some(0),
+                ..source(1, pages)
+            });
+        }
+        if !self.is_given() && may_be_absent {
+            return Ok(source(1, Pages::default()));
+        }
+        if !self.is_given() && io::stdin().is_terminal() {
+            return Err(invalid(
+                "no items: use --range, --each, --lines, --csv, --jsonl or :::, or pipe lines in",
+            ));
+        }
+        self.open_text()
+    }
+
+    fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
+        if root.is_file() || (!root.exists() && root.to_string_lossy().contains('*')) {
+            let remedy = "select files with a pattern, as in --each DIR --include '*.txt'";
+            return Err(format!("{} is not a directory: {remedy}", root.display()));
+        }
+        for pattern in self.include.iter().chain(&self.exclude) {
+            let path = Path::new(pattern.trim_start_matches("./"));
+            let is_root = |it: &&Path| root.ends_with(it) && (it.is_absolute() || !root.join(it).exists());
+            if let Some(prefix) =
+                path.ancestors().skip(1).find(is_root).filter(|_| root.exists()).map(Path::display)
+            {
+                self.warnings.input(&format!(
+                    "{pattern:?} matches nothing, because patterns are relative to the directory of --each: remove \
+                     \"{prefix}/\""
+                ))?;
+            }
+        }
+        let selection = Selection {
+            include: Patterns::new(&self.include)?,
+            exclude: Patterns::new(&self.exclude)?,
+            follows_links: self.follow_links,
+            output: self.output.as_ref().and_then(|path| fs::canonicalize(path).ok()),
+        };
+        let (walk, no_copy) = (Walk::new(root.clone(), selection, self.warnings.clone())?, self.no_copy);
+        Ok(Box::new(walk.map(move |path| {
+            let (path, file) =
+                if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
+            Ok(Item { values: vec![path.into_os_string().into_vec().into()], file })
+        })))
+    }
+
+    fn open_text(&self) -> Result<Source, BatchError> {
+        let path = self.text_file();
+        let name = path.map_or("standard input".to_owned(), |path| path.display().to_string());
+        let lines = match path {
+            Some(path) => File::open(path).and_then(|file| Lines::new(BufReader::new(file), self.null)),
+            None => Lines::new(BufReader::new(io::stdin()), self.null),
+        };
+        let lines = lines.map_err(|error| invalid(format!("cannot read {name}: {error}")))?;
+        let opened = match (&self.csv, &self.jsonl) {
+            (Some(_), _) => table::open(lines, !self.no_header, &self.warnings),
+            (_, Some(_)) => records::json_lines(lines),
+            _ => Ok(records::plain(lines)),
+        };
+        let Records { columns, width, is_header_doubtful, rows } =
+            opened.map_err(|error| invalid(format!("{name}: {error}")))?;
+        let origins = Arc::new(Mutex::new(Origins { name: name.clone(), jumps: Vec::new() }));
+        let items = items_of(name, rows, (!self.is_streamed || self.is_finite()).then(|| origins.clone()));
+        let pages = if self.is_streamed { Pages::streamed(items) } else { Pages::of(items) }?;
+        Ok(Source { columns, is_header_doubtful, origins, ..Source::new(width.max(1), pages) })
+    }
+}
+
+fn items_of(name: String, mut rows: Rows, origins: Option<Arc<Mutex<Origins>>>) -> ItemIterator {
+    let mut expected = 0;
+    Box::new(std::iter::from_fn(move || rows().transpose()).zip(0..).map(move |(row, index)| {
+        let (line, values) = row.map_err(|error| format!("{name}: {error}"))?;
+        if std::mem::replace(&mut expected, line + 1) != line
+            && let Some(Ok(mut origins)) = origins.as_ref().map(|it| it.lock())
+        {
+            origins.jumps.push((index, line));
+        }
+        checked(Item { values, file: None }).map_err(|error| format!("{name}: line {line}: {error}"))
+    }))
+}
+
+/// Returns every combination of one value from each list. The last list varies fastest.
+fn product(lists: Vec<Vec<Bytes>>) -> Result<ItemIterator, BatchError> {
+    let count = lists.iter().try_fold(1_usize, |count, list| count.checked_mul(list.len()));
+    let count = count.ok_or_else(|| invalid("the ::: lists have too many combinations"))?;
+    Ok(Box::new((0..count).map(move |mut rest| {
+        let mut values = vec![Bytes::new(); lists.len()];
+        for (value, list) in values.iter_mut().zip(&lists).rev() {
+            (*value, rest) = (list[rest % list.len()].clone(), rest / list.len());
+        }
+        checked(Item { values, file: None })
+    })))
+}
+
+/// Returns an upper bound of an item's encoded size, once its file is filled in.
+fn encoded_size(item: &Item) -> usize {
+    let file = if item.file.is_some() { INLINE_BYTES_MAX + 8 } else { 0 };
+    item.values.iter().map(|value| value.len() + 3).sum::<usize>() + 4 + file
+}
+
+fn checked(item: Item) -> Result<Item, String> {
+    let text_bytes: usize = item.values.iter().map(Bytes::len).sum();
+    if text_bytes <= ITEM_TEXT_BYTES_MAX && encoded_size(&item) <= ITEM_BYTES_MAX {
+        Ok(item)
+    } else {
+        Err(too_large())
+    }
+}
+
+impl Pages {
+    fn in_memory(portions: impl Into<VecDeque<Items>>) -> Self {
+        Self { ready: portions.into(), reader: None }
+    }
+
+    fn of(items: ItemIterator) -> Result<Self, BatchError> {
+        Self::split(items.map(Some))
+    }
+
+    /// Like [`of`](Self::of), but also ends a page after each [`FLUSH_INTERVAL`].
+    fn streamed(items: ItemIterator) -> Result<Self, BatchError> {
+        let (sender, receiver) = sync_channel(ITEMS_AHEAD);
+        let read = move || items.map(Some).chain([None]).all(|item| sender.send(item).is_ok());
+        std::thread::Builder::new().spawn(read).map_err(storage_error)?;
+        let mut flushed = Instant::now();
+        Self::split(std::iter::from_fn(move || {
+            let left = FLUSH_INTERVAL.checked_sub(Instant::now() - flushed);
+            match left.map(|left| receiver.recv_timeout(left)) {
+                Some(Ok(item)) => item.map(Some),
+                Some(Err(RecvTimeoutError::Disconnected)) => Some(Some(Err("cannot read the items".into()))),
+                Some(Err(RecvTimeoutError::Timeout)) | None => {
+                    flushed = Instant::now();
+                    Some(None)
+                }
+            }
+        }))
+    }
+
+    /// Fills pages with items. `None` ends a page early.
+    fn split(
+        items: impl Iterator<Item = Option<Result<Item, String>>> + Send + 'static,
+    ) -> Result<Self, BatchError> {
+        let mut items = items.fuse().peekable();
+        Self::spawn(std::iter::from_fn(move || {
+            let (mut page, mut bytes) = (Vec::new(), 8);
+            while let Some(item) = items.next_if(|item| {
+                bytes += item.iter().flatten().map(encoded_size).sum::<usize>();
+                bytes <= PAGE_BYTES_MAX
+            }) {
+                match item {
+                    Some(Ok(item)) => page.push(item),
+                    Some(Err(error)) => return Some(Err(error)),
+                    None if page.is_empty() => {}
+                    None => break,
+                }
+            }
+            (!page.is_empty()).then_some(Ok(Items::List(page)))
+        }))
+    }
+
+    /// Reads on a thread, because a slow pipe must block neither the connection nor Ctrl-C.
+    fn spawn(
+        pages: impl Iterator<Item = Result<Items, String>> + Send + 'static,
+    ) -> Result<Self, BatchError> {
+        let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
+        std::thread::Builder::new()
+            .spawn(move || {
+                for page in pages.map(|page| page.map(Some)).chain([Ok(None)]) {
+                    let is_error = page.is_err();
+                    if sender.blocking_send(page).is_err() || is_error {
+                        return;
+                    }
+                }
+            })
+            .map_err(storage_error)?;
+        Ok(Self { ready: VecDeque::new(), reader: Some(receiver) })
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Items>, BatchError> {
+        self.peek().await?;
+        Ok(self.ready.pop_front())
+    }
+
+    /// Returns the next portion without consuming it.
+    pub(super) async fn peek(&mut self) -> Result<Option<&Items>, BatchError> {
+        if self.ready.is_empty()
+            && let Some(reader) = &mut self.reader
+        {
+            match reader
+                .recv()
+                .await
+                .ok_or_else(|| storage_error("cannot read the items"))?
+                .map_err(invalid)?
+            {
+                Some(items) => self.ready.push_back(items),
+                None => self.reader = None,
+            }
+        }
+        Ok(self.ready.front())
+    }
+
+    pub fn into_stream(self) -> impl Stream<Item = Result<Items, BatchError>> {
+        stream::try_unfold(self, async |mut pages| Ok(pages.next().await?.map(|page| (page, pages))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ffi::OsStr;
+    use std::os::unix::ffi::OsStrExt;
+
+    use super::*;
+    use crate::text::escape;
+
+    /// Returns the columns and then the items, with `|` between values.
+    async fn read(arguments: SourceOptions, lists: &[OsString]) -> Result<Vec<String>, String> {
+        let mut source = arguments.open(lists, false).map_err(|error| error.to_string())?;
+        let mut rows = vec![source.columns.join("|")];
+        while let Some(page) = source.pages.next().await.map_err(|error| error.to_string())? {
+            for item in (0..page.count()).filter_map(|offset| page.get(offset)) {
+                rows.push(escape::bytes(&item.values.join(&b'|')));
+            }
+        }
+        Ok(rows)
+    }
+
+    async fn parse(format: &str, text: impl AsRef<[u8]>) -> Result<Vec<String>, String> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, text).unwrap();
+        let path = |name| (format == name).then(|| file.path().to_owned());
+        let arguments = SourceOptions {
+            lines: path("lines").or(path("null")),
+            null: format == "null",
+            csv: path("csv"),
+            jsonl: path("jsonl"),
+            ..Default::default()
+        };
+        read(arguments, &[]).await
+    }
+
+    #[tokio::test]
+    async fn every_encoding_and_line_ending_yields_the_same_lines() {
+        for mark in ["", "\u{feff}"] {
+            for end in ["\n", "\r\n", "\r"] {
+                let text = format!("{mark}Zürich 🦀\n\n \n $(x) \n007").replace('\n', end);
+                let wide =
+                    |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<_>>();
+                let encodings = [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
+                for bytes in encodings.into_iter().take(if mark.is_empty() { 1 } else { 3 }) {
+                    assert_eq!(parse("lines", &bytes).await.unwrap(), ["", "Zürich 🦀", " $(x) ", "007"]);
+                }
+            }
+        }
+        assert_eq!(parse("lines", b"Z\xfcrich\n").await.unwrap(), ["", r"Z\xfcrich"]);
+        assert_eq!(parse("lines", "1").await.unwrap(), ["", "1"]);
+        assert_eq!(parse("null", "1\0 \0\0a\r\nb\0").await.unwrap(), ["", "1", " ", r"a\r\nb"]);
+    }
+
+    #[tokio::test]
+    async fn csv_is_read_as_spreadsheets_save_it() {
+        for text in [
+            "id,name\n01,\"a,;\n\n\"\"b\"\n,\n\n2,",
+            "\u{feff}\r\nid; name\r\n01;\"a,;\n\n\"\"b\"\r\n;\r\n2;\r\n",
+            "id\tname\n01\t\"a,;\n\n\"\"b\"\n2\t\n",
+            "sep=:\nid:name\n01:\"a,;\n\n\"\"b\"\n2:\n",
+        ] {
+            assert_eq!(parse("csv", text).await.unwrap(), ["id|name", r#"01|a,;\n\n"b"#, "2|"], "{text:?}");
+        }
+        assert_eq!(parse("csv", "\"a,b,c\";d\n1,5;2").await.unwrap(), ["a,b,c|d", "1,5|2"]);
+        assert_eq!(parse("csv", "").await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn fields_keep_their_line_endings_and_stray_quotes() {
+        for (text, rows) in [
+            ("a,b\r\n\"1\r\n2\r3\n\",4\r\n", &[r"1\r\n2\r3\n|4"][..]),
+            ("a\tb,c,d\n1\t2,3,4", &["1|2,3,4"]),
+            ("1,5;2,5\n3,5;4,5", &["3,5|4,5"]),
+            ("a,b\n\"Al\" Y,5\"\n", &["\"Al\" Y|5\""]),
+            ("a\tb\n1\t\"x\n2\ty\n3\t7\" z\n4\t\"", &["1|\"x", "2|y", "3|7\" z", "4|\""]),
+        ] {
+            assert_eq!(parse("csv", text).await.unwrap()[1..], *rows, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn table_that_may_be_misread_is_noticed() {
+        let open = |text: &'static str| {
+            table::open(
+                Lines::new(text.as_bytes(), false).unwrap(),
+                true,
+                &WarningSink::default().strict(true),
+            )
+        };
+        for text in
+            ["0.1,a\n2,b", "s1,x\ns2,y", "cat.jpg\ndog.jpg", "/a\n/b", "fig\npear", "2026-01-31\n2026-02-01"]
+        {
+            assert!(open(text).unwrap().is_header_doubtful, "{text:?}");
+        }
+        for text in
+            ["a,b\n1,2", "sample,fastq_1\nsample1,a.fq", "model.depth,km/h\n1.5,3", ",nan\n,1", "Name\nfig"]
+        {
+            assert!(!open(text).unwrap().is_header_doubtful, "{text:?}");
+        }
+        assert!(open("a,b\n1,\"x\n2,7\"\n").is_err() && open("a,b\n1,\"x\ny, z\"\n").is_ok());
+        assert!(open("a\tb\n1\t\"x\n2\t7\"\n").err().unwrap().contains("quotes join 2 lines"));
+    }
+
+    #[tokio::test]
+    async fn json_values_keep_their_spelling() {
+        let text = "{\"b\": 1.10, \"a\": \"x\\ty\"}\n\n{\"a\": [1, null], \"b\": 12345678901234567890123}";
+        assert_eq!(
+            parse("jsonl", text).await.unwrap(),
+            ["a|b", r"x\ty|1.10", "[1, null]|12345678901234567890123"]
+        );
+        assert_eq!(parse("jsonl", "1e3\n\"a\"").await.unwrap(), ["", "1e3", "a"]);
+        assert_eq!(parse("jsonl", "[1]\n[2]").await.unwrap(), ["", "[1]", "[2]"]);
+    }
+
+    #[tokio::test]
+    async fn errors_name_the_line() {
+        let (long, unclosed) =
+            (format!("a\n{}", "x".repeat(1 << 20)), format!("a\n\"{}", "x\n".repeat(1 << 17)));
+        for (format, text, expected) in [
+            ("lines", &b"ab\n\nc\0"[..], "line 3: contains a NUL byte"),
+            ("lines", b"\xff\xfea\0\n\0b", "line 2: is not valid UTF-16"),
+            ("lines", long.as_bytes(), "line 2: an item may have at most 127.0 KiB"),
+            ("lines", &long.as_bytes()[..(128 << 10) + 1], "line 2: an item may have at most 127.0 KiB"),
+            ("lines", b"1\x002\x003\0", "use --null"),
+            ("jsonl", b"[{\"a\":1},{\"a\":2}]\n", "is one JSON array"),
+            ("csv", b"sep=,\na,b\n\"1\n\",2\n\n3\n", "line 6: has 1 fields, but the header has 2"),
+            ("csv", b"a,b\n1,\"2\n3,4\n", "line 2: a quote is not closed"),
+            ("csv", unclosed.as_bytes(), "line 2: a quote is not closed"),
+            ("csv", b"a,a\n", "names the column \"a\" twice"),
+            ("jsonl", b"{\"a\":1}\n{\"a\":}", "line 2: expected value at column 6"),
+            ("jsonl", b"{\"a\":1}\n{}", "line 2: lacks the key \"a\""),
+            ("jsonl", b"{\"a\":1}\n{\"a\":1,\"b\":2}", "line 2: has the key \"b\""),
+        ] {
+            let error = parse(format, text).await.unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn long_input_is_split_into_pages_without_loss() {
+        let lines: Vec<String> = (0..3_000).map(|number| format!("{number:0200}")).collect();
+        assert!(parse("lines", lines.join("\n")).await.unwrap()[1..] == lines);
+    }
+
+    #[tokio::test]
+    async fn stream_yields_a_page_before_it_ends() {
+        let (sender, receiver) = sync_channel(1);
+        let mut pages = Pages::streamed(Box::new(receiver.into_iter())).unwrap();
+        sender.send(Ok(Item::default())).unwrap();
+        assert_eq!(pages.next().await.unwrap().unwrap().count(), 1);
+        drop(sender);
+        assert_eq!(pages.next().await.unwrap(), None);
+    }
+
+    #[tokio::test]
+    async fn lists_are_multiplied() {
+        let lists = [":::", "a", "b", ":::", "1", "2"].map(OsString::from);
+        assert_eq!(read(SourceOptions::default(), &lists).await.unwrap(), ["", "a|1", "a|2", "b|1", "b|2"]);
+        assert_eq!(read(SourceOptions::default(), &lists[..4]).await.unwrap(), [""]);
+    }
+
+    #[tokio::test]
+    async fn directory_yields_its_regular_files_in_order() {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir_all(root.path().join("b/empty")).unwrap();
+        for name in [&b"c"[..], b"b/\xff", b"b/1", b"a"] {
+            fs::write(root.path().join(OsStr::from_bytes(name)), "").unwrap();
+        }
+        std::os::unix::fs::symlink(".", root.path().join("loop")).unwrap();
+        let each =
+            |no_copy| SourceOptions { each: Some(root.path().to_owned()), no_copy, ..Default::default() };
+        assert_eq!(read(each(false), &[]).await.unwrap(), ["", "a", "b/1", r"b/\xff", "c"]);
+        assert_eq!(Path::new(&read(each(true), &[]).await.unwrap()[1]), root.path().join("a"));
+        std::os::unix::fs::symlink("b", root.path().join("d")).unwrap();
+        let following = SourceOptions { follow_links: true, include: vec!["[1a]".into()], ..each(false) };
+        assert!(read(following.clone(), &[]).await.unwrap_err().contains("form a loop"));
+        let excluding = SourceOptions { exclude: vec!["loop/".into(), "/a".into()], ..following };
+        assert_eq!(read(excluding, &[]).await.unwrap(), ["", "b/1", "d/1"]);
+        let saving = |name| SourceOptions { output: Some(root.path().join(name)), ..each(false) };
+        assert_eq!(read(saving("loop/b"), &[]).await.unwrap(), ["", "a", "c"]);
+        assert!(read(saving("."), &[]).await.unwrap_err().contains("replace their inputs"));
+    }
+}
