@@ -15,6 +15,8 @@ impl Release {
     pub const V0_1_13: Self = Self([0, 1, 13]);
     /// The last release whose nodes do not announce their number.
     pub const V0_1_14: Self = Self([0, 1, 14]);
+    /// The first release whose nodes announce it.
+    pub const V0_1_15: Self = Self([0, 1, 15]);
     /// The release of this build.
     pub const CURRENT: Self = Self([
         number(env!("CARGO_PKG_VERSION_MAJOR")),

@@ -62,7 +62,7 @@ pub mod internal {
     pub use crate::files::{send_input, with_direct_transfers};
     pub use crate::flow::{ReadsTick, TICK_VARIABLE, Temporary};
     pub use crate::model::*;
-    pub use crate::options::{InputRoot, KillWhenLost, Requirements, Strict, ThreadLimit, WarningGroup};
+    pub use crate::options::*;
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::quota_model::{JobDemand, JobReservation};

@@ -2,24 +2,29 @@
 //!
 //! A new setting of a batch needs these changes:
 //!
-//! 1. Here, declare its type and list its tag. Add it to [`Spec::features`] if older nodes must not run the batch.
+//! 1. Here, declare its type and list its tag. Add it to [`Spec::features`] if older nodes must not run the batch, and to
+//!    [`Spec::for_cache_key`] if it does not affect results. The other crates see every public type of this file.
 //! 2. Read it where it takes effect, such as in the scheduler or the runner. Both receive the whole spec.
 //! 3. In `form/keys.rs` of `phalanx-commands`, add the key that batch files, the HTTP API and `CommandBatchBuilder` share.
 //! 4. In `command/batch/flags.rs` of `phalanx-cli`, add the flag.
 //! 5. If it also applies to the tasks of a Rust job class, add a method in `client/builder.rs`.
 
+use std::time::Duration;
+
 use bytes::Bytes;
-use phalanx_base::NodeId;
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
 use phalanx_base::release::Release;
-use phalanx_jobs::items::{ItemWarning, Uploads};
+use phalanx_base::{NodeId, Resources};
+use phalanx_jobs::items::{Command, ItemWarning, Uploads};
 use serde::{Deserialize, Serialize};
 
+use crate::compat::ignore;
 use crate::feature::Feature;
 use crate::flow::{Layout, ReadsTick, Temporary};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
-use crate::reuse::{CacheSalt, CachedCount, DryRun};
+use crate::retention::Retention;
+use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, WorkIdentity};
 use crate::revision::{RetryPolicy, Revision};
 
 /// Makes an attempt fail if it has a warning.
@@ -111,7 +116,7 @@ impl Spec {
 impl Extensible for Spec {
     const KIND: u8 = 2;
     const TAGS: &'static [u16] = &[
-        crate::retention::Retention::TAG,
+        Retention::TAG,
         Strict::TAG,
         SyncedChunks::TAG,
         KillWhenLost::TAG,
@@ -122,8 +127,8 @@ impl Extensible for Spec {
         TreesOnly::TAG,
         CacheSalt::TAG,
         DryRun::TAG,
-        crate::reuse::ItemKeys::TAG,
-        crate::reuse::WorkIdentity::TAG,
+        ItemKeys::TAG,
+        WorkIdentity::TAG,
         RetryPolicy::TAG,
         Revision::TAG,
         Layout::TAG,
@@ -154,6 +159,44 @@ impl Spec {
 
         let fields = self.fields.has_critical().then_some(Feature::CRITICAL_FIELDS);
         self.features().chain(fields).find(|feature| !feature.is_in(release))
+    }
+
+    /// Returns the spec without the settings that do not affect a success, and without the trees of its files.
+    pub(crate) fn for_cache_key(&self) -> Option<Self> {
+        let mut spec = Self {
+            name: String::new(),
+            needs: Resources::new(),
+            retries: 0,
+            timeout: None,
+            max_running: None,
+            max_failures: None,
+            priority: 0,
+            lost_after: Duration::ZERO,
+            lease: None,
+            step: None,
+            ..self.clone()
+        };
+
+        // This list is frozen. Drop a later setting with `spec.fields.remove`, which keeps the stored keys valid.
+        // `Strict` is in the list because a strict batch rejects hits that have a warning.
+        ignore::<Strict>(&mut spec)?;
+        ignore::<KillWhenLost>(&mut spec)?;
+        ignore::<ThreadLimit>(&mut spec)?;
+        ignore::<Trees>(&mut spec)?;
+        ignore::<TreesOnly>(&mut spec)?;
+        ignore::<Temporary>(&mut spec)?;
+        ignore::<Retention>(&mut spec)?;
+        ignore::<RetryPolicy>(&mut spec)?;
+        ignore::<Revision>(&mut spec)?;
+        ignore::<DryRun>(&mut spec)?;
+
+        if spec.has::<ItemKeys>() {
+            ignore::<WorkIdentity>(&mut spec)?;
+            let command = Command { uploads: Vec::new(), ..postcard::from_bytes(&spec.template).ok()? };
+            spec.template = postcard::to_allocvec(&command).ok()?.into();
+            spec.columns.clear();
+        }
+        Some(spec)
     }
 
     /// Returns whether the setting `E` is present.

@@ -7,6 +7,7 @@ use phalanx_batch::internal::{Start, Status, Written};
 use phalanx_batch::{BatchError, Batches, ScheduleStatus};
 use phalanx_jobs::items::BatchId;
 use phalanx_transport::SystemEntropy;
+use tokio::sync::Semaphore;
 
 use crate::error::invalid;
 use crate::form::{BatchForm, FormError, ItemValues};
@@ -18,6 +19,9 @@ use crate::staging::submission::{Appender, submit};
 use crate::staging::uplink::Uplink;
 use crate::staging::warnings::WarningSink;
 use crate::thread::on_thread;
+
+/// The limit on concurrent requests. Each takes a blocking thread, which an outage can hold for minutes.
+static THREADS: Semaphore = Semaphore::const_new(64);
 
 /// The outcome of a request, and its distinct warnings.
 type Outcome<T> = Result<(T, Vec<String>), BatchError>;
@@ -110,6 +114,7 @@ async fn with_warnings<T: Send + 'static, F: Future<Output = Result<T, BatchErro
         }
     });
 
+    let _permit = THREADS.acquire().await;
     let value = on_thread(move || work(sink)).await?;
     Ok((value, warnings.lock().unwrap_or_else(PoisonError::into_inner).clone()))
 }

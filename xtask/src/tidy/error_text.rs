@@ -47,9 +47,9 @@ const FOREIGN: &[Foreign] = &[
     ("phalanx-drivers/src/docker/items/mod.rs", &["memory limit"], "Docker"),
     ("phalanx-drivers/src/process/linux/orphans.rs", &["Max file locks"], "Linux"),
     ("phalanx-jobs/src/any_error.rs", &["cause_message"], "the application"),
-    ("phalanx-operator/src/api/jobs/json_file.rs", &[" at line "], "serde_json"),
-    ("phalanx-operator/src/api/jobs/json_file.rs", &["key.name"], "the user, as a job file's key"),
-    ("phalanx-operator/src/api/jobs/toml_file.rs", &["key.get_ref()"], "the user, as a job file's key"),
+    ("phalanx-commands/src/text/json_file.rs", &[" at line "], "serde_json"),
+    ("phalanx-commands/src/text/json_file.rs", &["key.name"], "the user, as a job file's key"),
+    ("phalanx-commands/src/text/toml_file.rs", &["key.get_ref()"], "the user, as a job file's key"),
 ];
 
 /// Reports the expressions that match on a message, and the unused entries of [`FOREIGN`].

@@ -91,7 +91,7 @@ impl<C> Batch<C> {
     /// Returns the worker of each running item by the item's index, or `None` while the batch's scheduler cannot tell.
     /// An item on an unreachable worker is listed until it counts as [lost](crate::BatchBuilder::lost_after).
     pub async fn running_items(&self) -> Result<Option<BTreeMap<u64, NodeId>>, BatchError> {
-        let running = self.batches.running_items(self.id, ALL_ITEMS).await?;
+        let running = self.batches.list_running(self.id, ALL_ITEMS).await?;
         Ok(running
             .is_known
             .then(|| running.items.into_iter().map(|item| (item.index, item.worker)).collect()))

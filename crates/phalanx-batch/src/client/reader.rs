@@ -41,7 +41,7 @@ pub struct ResultPage {
     pub is_end: bool,
 }
 
-/// A cursor into the attempts of one batch or step. Its requests outlast an outage.
+/// A cursor into the attempts of one batch or step.
 #[derive(Debug)]
 pub struct ResultReader {
     batches: Batches,
@@ -71,7 +71,7 @@ impl ResultReader {
     #[must_use]
     pub fn new(batches: &Batches, id: BatchId, filter: Filter, cursor: u64) -> Self {
         Self {
-            batches: batches.persistent(),
+            batches: batches.clone(),
             id,
             filter,
             wait: Duration::ZERO,
@@ -90,8 +90,9 @@ impl ResultReader {
         Self::new(batches, status.id, filter, cursor)
     }
 
-    /// Sets where the reader stops. A reader that has stopped continues from its cursor.
+    /// Sets where the reader stops, and lets it outlast an outage. A reader that has stopped continues from its cursor.
     pub fn read_until(&mut self, until: Until) {
+        self.batches = self.batches.persistent();
         self.until = until;
         self.wait = if until == Until::Finished { WAIT_MAX } else { Duration::ZERO };
         self.state = State::Reading;

@@ -149,13 +149,22 @@ impl Batches {
         }
     }
 
-    /// Returns all running items among `indexes`.
+    /// Returns all running items among `indexes`. They are unknown if the control node is too old to list them.
     pub async fn running_items(&self, id: BatchId, indexes: Range<u64>) -> Result<RunningItems, BatchError> {
+        match self.list_running(id, indexes).await {
+            Err(error) if error.kind() == BatchErrorKind::Unsupported => Ok(RunningItems::default()),
+            running => running,
+        }
+    }
+
+    /// Like [`running_items`](Self::running_items), but fails if the control node is too old.
+    pub async fn list_running(&self, id: BatchId, indexes: Range<u64>) -> Result<RunningItems, BatchError> {
         let mut all = RunningItems { next: Some(indexes.start), is_known: true, ..RunningItems::default() };
         while let Some(first) = all.next {
-            let page = match self.call_if_supported(Request::RunningItems(id, first..indexes.end)).await? {
-                Some(Response::RunningItems(page)) => page,
-                _ => RunningItems::default(),
+            let Response::RunningItems(page) =
+                self.call(Request::RunningItems(id, first..indexes.end)).await?
+            else {
+                return Err(unexpected());
             };
 
             all.items.extend(page.items);

@@ -3,26 +3,18 @@
 //! A key covers the whole spec except the settings that are named here, so a new setting cannot cause a stale hit.
 //! Files count by path, content and executable bit, and not by age, order or whether they are inline.
 
-use std::marker::PhantomData;
-use std::time::Duration;
-
 use blake3::Hasher;
 use bytes::{Buf, BytesMut};
 use futures_util::TryStreamExt;
-use phalanx_base::extensions::Extension;
+use phalanx_base::fields;
 use phalanx_base::sorted::SharedSort;
-use phalanx_base::{Resources, fields};
 use phalanx_jobs::items::{
-    ChunkHash, ChunkStore, Command, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
+    ChunkHash, ChunkStore, Content, Item, ItemLayout, NamedFile, TreeEntry, read_tree,
 };
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::{DryRun, ItemKeys, ResultKey, WorkIdentity};
-use crate::flow::Temporary;
+use super::{ItemKeys, ResultKey};
 use crate::model::Spec;
-use crate::options::{KillWhenLost, Strict, ThreadLimit, Trees, TreesOnly};
-use crate::retention::Retention;
-use crate::revision::{RetryPolicy, Revision};
 
 /// The part of the key that all items of a batch share.
 pub(crate) struct Recipe {
@@ -32,57 +24,10 @@ pub(crate) struct Recipe {
     has_item_keys: bool,
 }
 
-/// The replacement of a field whose presence and value do not count.
-#[derive(Serialize, Deserialize)]
-struct Ignored<E>(PhantomData<E>);
-
-impl<E: Extension> Extension for Ignored<E> {
-    const TAG: u16 = E::TAG;
-    const IS_CRITICAL: bool = false;
-}
-
-fn ignore<E: Extension>(spec: &mut Spec) -> Option<()> {
-    spec.fields.set(&Ignored::<E>(PhantomData)).ok()
-}
-
-/// Returns a spec without the settings that do not affect a success, and without the trees of its files.
-fn essential(spec: &Spec) -> Option<Spec> {
-    let mut spec = Spec {
-        name: String::new(),
-        needs: Resources::new(),
-        retries: 0,
-        timeout: None,
-        max_running: None,
-        max_failures: None,
-        priority: 0,
-        lost_after: Duration::ZERO,
-        lease: None,
-        step: None,
-        ..spec.clone()
-    };
-    // A strict batch rejects hits that have a warning.
-    ignore::<Strict>(&mut spec)?;
-    ignore::<KillWhenLost>(&mut spec)?;
-    ignore::<ThreadLimit>(&mut spec)?;
-    ignore::<Trees>(&mut spec)?;
-    ignore::<TreesOnly>(&mut spec)?;
-    ignore::<Temporary>(&mut spec)?;
-    ignore::<Retention>(&mut spec)?;
-    ignore::<RetryPolicy>(&mut spec)?;
-    ignore::<Revision>(&mut spec)?;
-    ignore::<DryRun>(&mut spec)?;
-    if spec.has::<ItemKeys>() {
-        ignore::<WorkIdentity>(&mut spec)?;
-        let command = Command { uploads: Vec::new(), ..postcard::from_bytes(&spec.template).ok()? };
-        (spec.template, spec.columns) = (postcard::to_allocvec(&command).ok()?.into(), Vec::new());
-    }
-    Some(spec)
-}
-
 impl Recipe {
     /// Returns `None` if a list of files is unreadable. `context` has the inputs that are not in the spec.
     pub(super) async fn new(spec: &Spec, context: impl Serialize, store: &dyn ChunkStore) -> Option<Self> {
-        let (mut settings, layout) = (essential(spec)?, spec.layout());
+        let (mut settings, layout) = (spec.for_cache_key()?, spec.layout());
         let [mut uploads, mut shared, mut inputs] = <[FileSet; 3]>::default();
         let command = spec.command().filter(|_| matches!(&*spec.class.name, "process" | "docker"));
         let shows_position = command.as_ref().is_some_and(|command| layout.shows_position(command));

@@ -204,7 +204,7 @@ impl CommandBatch {
     /// Returns the last 64 KiB of a running item's standard output and standard error. Returns `None` if the item is not
     /// known to run, or if its worker cannot provide the output.
     pub async fn live_output(&self, index: u64) -> Result<Option<[Bytes; 2]>, BatchError> {
-        let mut running = self.batches.running_items(self.id(), index..index.saturating_add(1)).await?;
+        let mut running = self.batches.list_running(self.id(), index..index.saturating_add(1)).await?;
         let Some(item) = running.items.pop() else { return Ok(None) };
         self.batches.live_tails(self.id(), item).await
     }

@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
 use phalanx_base::NodeId;
 use phalanx_batch::internal::ItemResult;
 use phalanx_batch::{BatchError, Batches};

@@ -109,12 +109,14 @@ pub(crate) fn naming_step(specs: &[&Spec], mut at: usize) -> Option<usize> {
     Some(at)
 }
 
-/// Checks the output names that `spec` gives these items. `label` names the item with an index.
+/// Checks the output names that `spec` gives these items, the first of which gets the index `first`. `label` names an
+/// item by its position among them.
 ///
 /// # Errors
 /// Fails if a name is invalid, or if two items would write the same path.
 pub(crate) fn check_names(
     spec: &Spec,
+    first: u64,
     pages: &[Items],
     label: impl Fn(u64) -> String,
 ) -> Result<(), FormError> {
@@ -137,9 +139,11 @@ pub(crate) fn check_names(
         (0..count).map_while(|offset| page.get(offset))
     });
     for (index, item) in (0..).zip(items) {
-        layout.check_name(index, &item).map_err(|problem| refuse(format!("{}: {problem}", label(index))))?;
+        layout
+            .check_name(first.saturating_add(index), &item)
+            .map_err(|problem| refuse(format!("{}: {problem}", label(index))))?;
         for word in &words {
-            let path = word.expand(index, &item, &layout, b"").split_off("/out/".len());
+            let path = word.expand(first.saturating_add(index), &item, &layout, b"").split_off("/out/".len());
             if let Some(owner) = owners.insert(path.clone(), index).filter(|owner| *owner != index) {
                 return Err(collision(owner, index, &path));
             }

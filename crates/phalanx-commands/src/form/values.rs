@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::str::FromStr;
 
 use phalanx_base::Resources;
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items};
+use phalanx_batch::internal::ITEM_BYTES_MAX;
 use phalanx_jobs::items::Item;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -46,7 +46,7 @@ impl FromStr for PoolFraming {
 }
 
 /// Returns the items of a list, and the number of values of each, unless the list is empty.
-pub(crate) fn parse_items(rows: &[ItemValues]) -> Result<Option<(Items, usize)>, FormError> {
+pub(crate) fn parse_items(rows: &[ItemValues]) -> Result<Option<(Vec<Item>, usize)>, FormError> {
     let mut items = Vec::with_capacity(rows.len());
     let mut width = None;
     for (number, row) in (1_u64..).zip(rows) {
@@ -74,7 +74,7 @@ pub(crate) fn parse_items(rows: &[ItemValues]) -> Result<Option<(Items, usize)>,
         }
         items.push(Item { values: values.iter().map(|value| value.clone().into()).collect(), file: None });
     }
-    Ok(width.map(|width| (Items::List(items), width)))
+    Ok(width.map(|width| (items, width)))
 }
 
 pub(super) fn read_command(section: &mut Section) -> Vec<String> {

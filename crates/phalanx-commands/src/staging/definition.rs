@@ -197,7 +197,7 @@ impl Definition {
                 let file = items.nth(index as usize).filter(|item| item.file.is_some());
                 file.map_or_else(|| source.label(index), |item| escape::bytes(&item.values.concat()))
             };
-            check_names(&parts[at].spec, &pages, label).map_err(|error| self.locate(&error))?;
+            check_names(&parts[at].spec, 0, &pages, label).map_err(|error| self.locate(&error))?;
         }
         Ok(parts)
     }

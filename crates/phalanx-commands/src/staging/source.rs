@@ -35,6 +35,9 @@ pub const LIST: &str = ":::";
 /// The number of pages that are read ahead of the upload.
 const PAGES_AHEAD: usize = 2;
 
+/// The number of items in memory whose files are sent before any of them is added.
+const ROWS_PER_PORTION: usize = 8_192;
+
 /// The longest time for which an item of a stream waits for its page to fill.
 const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -118,10 +121,9 @@ impl Source {
 
     /// Returns the source of items that are already in memory.
     pub(crate) fn of_rows(rows: &[ItemValues]) -> Result<Self, FormError> {
-        Ok(match parse_items(rows)? {
-            Some((items, width)) => Self::new(width, Pages::in_memory([items])),
-            None => Self::new(1, Pages::default()),
-        })
+        let Some((items, width)) = parse_items(rows)? else { return Ok(Self::new(1, Pages::default())) };
+        let portions = items.chunks(ROWS_PER_PORTION).map(|portion| Items::List(portion.to_vec()));
+        Ok(Self::new(width, Pages::in_memory(Vec::from_iter(portions))))
     }
 
     pub(crate) fn of_range(range: &str, warnings: &WarningSink) -> Result<Self, BatchError> {

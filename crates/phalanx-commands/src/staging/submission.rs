@@ -142,7 +142,7 @@ impl<'a> Appender<'a> {
             if let Some((columns, options)) = columns.as_ref().zip(local) {
                 columns.check(&pages, label, &options.warnings).map_err(invalid)?;
             }
-            check_names(spec, &pages, label).map_err(invalid)?;
+            check_names(spec, self.queue.items, &pages, label).map_err(invalid)?;
         }
 
         let root = source.root.as_deref();

@@ -36,7 +36,7 @@ impl Deref for Held {
 
 #[derive(Default)]
 pub(super) struct Pool {
-    /// The items without an earlier attempt.
+    /// The items without a recorded attempt.
     fresh: Ranges,
     /// The other items, by the end of their backoff and by their index.
     retries: SortedSet<(Instant, u64)>,

@@ -44,7 +44,7 @@ impl Reservations {
     }
 
     /// Ends all reservations and denials, and returns their workers.
-    pub(super) fn clear(&mut self) -> Vec<NodeId> {
+    pub(super) fn drain(&mut self) -> Vec<NodeId> {
         take(&mut self.allowed).union(&take(&mut self.denied)).cloned().collect()
     }
 

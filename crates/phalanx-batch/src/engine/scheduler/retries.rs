@@ -226,6 +226,7 @@ impl Retries {
         let Some(retry) = tally.retries.get(&index) else { return false };
         let may_wait = waited < OTHER_WORKER_WAIT;
 
+        // An item with raised memory goes to the worker with the highest rank.
         if let Some(raise) = self.raises.get(&index) {
             let rank = |(name, worker): (&NodeId, &Worker)| {
                 (worker.memory_bound().min(raise.memory), may_wait && !raise.tried.contains(name))
@@ -234,6 +235,7 @@ impl Retries {
             return workers.iter().any(|other| rank(other) > own);
         }
 
+        // Any other item goes to the worker with the lowest risk.
         let failed_on = self.failed_on.get(&index).map_or(&[][..], Vec::as_slice);
         let is_last = retry.attempts.saturating_sub(retry.losses) >= spec.retries.max(1);
         let risk = |(name, worker): (&NodeId, &Worker)| {

@@ -47,7 +47,7 @@ pub(super) async fn attach(
 }
 
 async fn resume(connection: &Connection, status: &Status, mut patch: Patch) -> Result<(), BatchError> {
-    // A patch cannot remove a limit, so it sets the highest one.
+    // A limit that the script no longer has is raised to its maximum.
     patch.timeout = patch.timeout.or(status.spec.timeout.and(Some(TIMEOUT_MAX)));
     patch.max_running = patch.max_running.or(status.spec.max_running.and(Some(u32::MAX)));
     let (id, amendment) = (status.id, Amendment::new(status, patch, Some(Vec::new()))?);
@@ -111,7 +111,8 @@ impl Unfinished {
     pub(super) async fn update(mut self, connection: &Connection) -> Option<Self> {
         connection.status(self.id, Duration::ZERO).await.ok().filter(is_progressing)?;
 
-        let mut reader = ResultReader::new(&connection.batches, self.id, Filter::Timings, self.cursor);
+        let mut reader =
+            ResultReader::new(&connection.batches.persistent(), self.id, Filter::Timings, self.cursor);
         while let Some(page) = reader.next().await.ok()? {
             let finished =
                 SortedSet::from_iter(page.results.iter().filter(|it| it.is_final).map(|it| it.index));

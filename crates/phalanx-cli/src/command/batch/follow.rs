@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::time::Duration;
 
 use futures_util::future::try_join;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind};
 use phalanx_batch::internal::{
     ALL_ITEMS, Filter, ItemResult, ResultPage, ResultReader, ResultSink, Status, Until, read_results,

@@ -306,6 +306,15 @@ async fn released_requests_stay_valid_and_read_no_file_of_the_server() {
         ["the cache does not notice changes of /absent"]
     );
 
+    // These names would collide only if the queue were empty.
+    fixture
+        .submit(FrontEnd::Http, &echo(json!({"open": true, "range": "1..9", "out_name": "{}{#}"})))
+        .await
+        .unwrap();
+    let items = Vec::from_iter("a1 b c d e f g h i j a".split(' ').map(str::to_owned));
+    assert_eq!(fixture.add(FrontEnd::Http, "k", &items).await, Ok(20));
+    fixture.take().await;
+
     let form = json!({"open": true, "command": ["cat"], "file_columns": ["1"]});
     fixture.submit(FrontEnd::Cli, &form).await.unwrap();
     let path = [fixture.env.path("worker.toml").display().to_string()];

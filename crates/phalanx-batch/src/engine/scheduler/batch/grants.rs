@@ -43,7 +43,7 @@ impl Batch {
         // Idle workers must learn that items wait, and reserving ones that none does.
         let concerned = match self.grant_limit() > 0 && self.has_ready_items(now) {
             true => self.workers.names_in(WorkerState::Idle).cloned().collect(),
-            false => self.reservations.clear(),
+            false => self.reservations.drain(),
         };
         for name in concerned {
             self.serve(now, &name);

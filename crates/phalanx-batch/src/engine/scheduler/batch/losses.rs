@@ -2,7 +2,10 @@
 //!
 //! A worker is *unreachable* from its first failed exchange, and keeps its items. It is *lost* once that has lasted for
 //! `lost-after`, when it answers from a new process, or when an operator declares it gone. A loss uses no retry, but an
-//! item fails after [`LOSSES_MAX`] of them. A graceful stop is no loss, and only counts as an interruption.
+//! item fails after [`LOSSES_MAX`] of them. The scheduler waits longer if most workers are unreachable, and always waits
+//! for a batch with `kill-when-lost`.
+//!
+//! A worker that stops gracefully returns its items in a report. That is an *interruption*, which has its own limit.
 
 use std::time::Duration;
 
@@ -32,7 +35,7 @@ impl Batch {
         self.workers.touch(name);
     }
 
-    /// Returns how long after `since` an unreachable worker is lost, or `None` if it has no part in the batch.
+    /// Returns how long after `since` an unreachable worker is lost, or `None` if it can be dropped at once.
     pub(in crate::engine::scheduler) fn lost_after(&self, name: &NodeId, since: Instant) -> Option<Duration> {
         let worker = self.workers.get(name)?;
         if worker.has_left() && worker.held.is_empty() {
@@ -42,7 +45,7 @@ impl Batch {
         let lost_after = self.header.spec.lost_after;
         Some(match &self.permits {
             // An earlier scheduler may have renewed the worker's permit until this one claimed the batch.
-            Some(permits) => lost_after + (permits.claimed_at - since),
+            Some(permits) => lost_after + permits.claimed_at.saturating_duration_since(since),
             None if self.takeover.is_reopened && worker.is_awaited() => lost_after.min(EARLIER_ROUND_WAIT),
             None => lost_after,
         })

@@ -4,8 +4,9 @@
 //! result. Each submodule moves items in one way:
 //!
 //! - [`grants`] moves items from the pool to a worker that has requested some.
-//! - [`reports`] records the attempts that a worker has finished. An item that needs a retry returns to the pool.
-//! - [`losses`] returns the items of a worker that is unreachable for too long, has restarted, or stops.
+//! - [`reports`] records the attempts that a worker has finished. An item that needs a retry, or that the worker gives
+//!   back, returns to the pool.
+//! - [`losses`] returns the items of a worker that is unreachable for too long, or has restarted.
 //! - [`skips`] gives an item a result without an attempt, because it is cached or cancelled.
 //!
 //! A worker that was cut off may still run items that it no longer holds. Its results count if they are first.
@@ -223,8 +224,9 @@ impl Batch {
 
     pub(super) fn commit_due(&self, now: Instant) -> Option<Instant> {
         // A client with a lease waits for each result. Those that arrive during a commit still share the next one.
-        let is_awaited = self.header.spec.lease.is_some() && self.pool.len() == 0;
-        let is_last = is_awaited || self.journal.live.done.len() >= self.header.items || !self.is_active();
+        let is_client_waiting = self.header.spec.lease.is_some() && self.pool.len() == 0;
+        let is_last =
+            is_client_waiting || self.journal.live.done.len() >= self.header.items || !self.is_active();
         self.journal.due(now, self.header.items, is_last)
     }
 

@@ -186,7 +186,8 @@ impl Batch {
         has_foreign_results
     }
 
-    /// Records a finished attempt, unless it is outdated or only shows a problem of its worker.
+    /// Records a finished attempt, unless it is outdated or only shows a problem of its worker. If the item has no final
+    /// result afterwards, the caller returns it to the pool.
     fn accept(&mut self, now: Now, name: &NodeId, worker: &mut Worker, ticket: &Ticket, finished: Finished) {
         let index = finished.index;
         let mut end = bounded(finished.end);
@@ -200,6 +201,7 @@ impl Batch {
             return;
         }
 
+        // The worker is checked out, so the table has only the others.
         if self.workers.note_fitness(now.at, name, worker, &end) {
             return;
         }

@@ -14,7 +14,7 @@ const FAULTS_MAX: u32 = 3;
 /// The longest interval between two trial items of a faulty worker.
 const FAULT_BACKOFF_MAX: Duration = Duration::from_secs(10);
 
-/// The counts of successes and failures, whatever their cause.
+/// The counts of the recorded successes and failures, without those that only raised an item's memory.
 #[derive(Default)]
 pub(in crate::engine::scheduler) struct Outcomes {
     pub(in crate::engine::scheduler) successes: u64,

@@ -29,7 +29,8 @@ pub(in crate::engine::scheduler) enum WorkerState {
     /// Items wait for the worker, which requests some once it has free resources.
     #[default]
     Invited,
-    /// The worker has requested items that cannot be granted yet, for example because their page is being loaded.
+    /// The worker has requested items that cannot be granted yet, for example because their page is being loaded. Under a
+    /// quota, every worker that has reported also waits here for the batch's turn.
     Requesting,
     /// The batch has no item for the worker. It is invited when that changes.
     Idle,
@@ -50,7 +51,7 @@ pub(in crate::engine::scheduler) enum Eligibility {
 /// Whether the next scheduler would wait for a worker's report. Only an enlisted worker gets grants.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::engine::scheduler) enum Enlistment {
-    /// No recorded checkpoint lists the worker yet.
+    /// The worker has joined or returned, and waits for a checkpoint that lists it.
     #[default]
     Pending,
     Enlisted,
