@@ -4,7 +4,7 @@
 //!
 //! 1. Here, declare its type and list its tag. Add it to [`Spec::features`] if older nodes must not run the batch, and to
 //!    [`Spec::for_cache_key`] if it does not affect results. The other crates see every public type of this file.
-//! 2. Read it where it takes effect, such as in the scheduler or the runner. Both receive the whole spec.
+//! 2. Read it where it takes effect, such as in the scheduler or the runner. No message needs to change for that.
 //! 3. In `form/keys.rs` of `phalanx-commands`, add the key that batch files, the HTTP API and `CommandBatchBuilder` share.
 //! 4. In `command/batch/flags.rs` of `phalanx-cli`, add the flag.
 //! 5. If it also applies to the tasks of a Rust job class, add a method in `client/builder.rs`.

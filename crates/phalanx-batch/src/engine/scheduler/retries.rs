@@ -3,7 +3,7 @@
 //! The [`Tally`] has the recorded counts of attempts. The history here is not recorded, and a new scheduler starts without it.
 //!
 //! After an out-of-memory kill, an item asks for twice its memory. It gets less if no worker has that much at the time
-//! of the grant, so it never waits for a larger worker.
+//! of the grant, so it never waits for a larger worker to join.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::engine::ranges::{Ranges, single};
 use crate::model::Spec;
 use crate::revision::{AttemptSettings, memory_of};
 
-/// The number of lost workers at which an item fails.
+/// The number of lost attempts at which an item fails.
 pub(super) const LOSSES_MAX: u32 = 3;
 
 /// The limit on the raises of one item, in case the workers' capacities keep changing.

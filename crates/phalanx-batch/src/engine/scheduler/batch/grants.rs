@@ -20,7 +20,7 @@ use crate::model::Items;
 /// The limit on the retries that are considered for one grant.
 const CONSIDERED_RETRIES_MAX: usize = 256;
 
-/// The number of items with failed attempts at which no fresh item is granted.
+/// The number of items with failed attempts at which no fresh item is granted, unless it is postponed.
 const RETRIES_MAX: usize = 10_000;
 
 /// Consecutive items that a worker is about to get.

@@ -2,8 +2,8 @@
 //!
 //! A worker is *unreachable* from its first failed exchange, and keeps its items. It is *lost* once that has lasted for
 //! `lost-after`, when it answers from a new process, or when an operator declares it gone. A loss uses no retry, but an
-//! item fails after [`LOSSES_MAX`] of them. The scheduler waits longer if most workers are unreachable, and always waits
-//! for a batch with `kill-when-lost`.
+//! item fails after [`LOSSES_MAX`] of them. The scheduler waits longer if most workers are unreachable. With
+//! `kill-when-lost`, an operator cannot shorten the wait.
 //!
 //! A worker that stops gracefully returns its items in a report. That is an *interruption*, which has its own limit.
 

@@ -9,7 +9,7 @@
 //! - [`losses`] returns the items of a worker that is unreachable for too long, or has restarted.
 //! - [`skips`] gives an item a result without an attempt, because it is cached or cancelled.
 //!
-//! A worker that was cut off may still run items that it no longer holds. Its results count if they are first.
+//! A worker that was cut off may still run items that it no longer holds. Its success counts if it is the first result.
 
 mod activity;
 mod grants;

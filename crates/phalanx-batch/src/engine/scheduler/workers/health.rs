@@ -1,7 +1,8 @@
 //! Keeps a broken worker from failing a batch's items, by comparing it with the other workers.
 //!
 //! - A *suspect* worker fails far more items than a healthy one. It gets one trial item at a time.
-//! - A *faulty* worker cannot start attempts or store their files. It gets trial items too.
+//! - A *faulty* worker cannot start attempts or store their files. It gets trial items too, unless no worker can start
+//!   the program.
 //! - An *unfit* worker cannot provide the batch's Python environment. Its attempts are not recorded while another worker
 //!   may be fit. Once all are unfit, the items fail.
 

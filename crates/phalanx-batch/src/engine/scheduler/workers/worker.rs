@@ -20,7 +20,7 @@ use crate::model::Spec;
 
 /// The event that a worker's next grant waits for.
 ///
-/// A worker leaves `Awaited` with its first report. After that, `Batch::serve` sets the state each time that it has
+/// A worker leaves `Awaited` with its first verified report. After that, `Batch::serve` sets the state each time that it has
 /// considered the worker. A lost worker has no state, because its record is removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::engine::scheduler) enum WorkerState {
