@@ -94,7 +94,8 @@ pub(crate) struct Entry {
 impl Entry {
     /// Derives the batch's state from its header and progress.
     pub(crate) fn state(&self) -> BatchState {
-        let (header, failed) = (&self.header, self.failed());
+        let header = &self.header;
+        let failed = self.failed();
         let Gate { is_waiting, halt } = self.gate;
         let is_complete = !header.is_open
             && !is_waiting

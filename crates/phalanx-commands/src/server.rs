@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_base::Entropy;
-use phalanx_batch::internal::{Start, Status, Written};
+use phalanx_batch::internal::{Items, Start, Status, Written};
 use phalanx_batch::{BatchError, Batches, ScheduleStatus};
 use phalanx_jobs::items::BatchId;
 use phalanx_transport::SystemEntropy;
@@ -12,7 +12,7 @@ use tokio::sync::Semaphore;
 use crate::error::invalid;
 use crate::form::{BatchForm, FormError, ItemValues};
 use crate::staging::definition::Definition;
-use crate::staging::part::Part;
+use crate::staging::part::{Part, expand_command};
 use crate::staging::schedule::Template;
 use crate::staging::source::Source;
 use crate::staging::submission::{Appender, submit};
@@ -83,7 +83,7 @@ pub async fn add_items(
             None => Source::of_rows(&rows),
         };
 
-        let mut appender = Appender::new(Uplink::new(&batches), &queue, key.as_deref());
+        let mut appender = Appender::new(Uplink::new(&batches), &warnings, &queue, key.as_deref());
         appender.append(source.map_err(invalid)?, None, true).await?;
         Ok(appender.written())
     })
@@ -95,7 +95,15 @@ async fn check(batches: &Batches, warnings: &WarningSink, parts: Vec<Part>) -> R
     let mut count = 0_u64;
     for mut part in parts {
         part.check(batches, warnings).await?;
+
+        let mut index = 0;
         while let Some(items) = part.source.pages.next().await? {
+            // The numbers of a range are alike, and may be far too many.
+            let checked = if let Items::Range { .. } = items { 1 } else { items.count() };
+            for item in (0..checked).map_while(|offset| items.get(offset)) {
+                expand_command(&part.spec, &part.command, index, &item)?;
+                index += 1;
+            }
             count = count.saturating_add(items.count());
         }
     }

@@ -330,6 +330,24 @@ impl<'a> Writer<'a> {
         Ok(first)
     }
 
+    /// Returns whether the queue is open, and the idempotency key has not added any commands to it. Changes nothing.
+    ///
+    /// # Errors
+    /// Fails if the queue is unreachable, or the caller may not add to it.
+    pub async fn accepts_as_new(&self, key: &str) -> Result<bool, BatchError> {
+        // An empty page is never stored, and conflicts with any stored one.
+        let items = Items::List(Vec::new());
+        match self
+            .batches
+            .call(Request::Add { id: self.group, key: command_page_key(key, 0), items, is_last: false })
+            .await
+        {
+            Ok(_) => Ok(true),
+            Err(error) if error.kind() == BatchErrorKind::Conflict => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Starts the batch or pipeline, if that is wanted and has not happened yet.
     ///
     /// # Errors

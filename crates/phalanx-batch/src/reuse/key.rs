@@ -27,7 +27,8 @@ pub(crate) struct Recipe {
 impl Recipe {
     /// Returns `None` if a list of files is unreadable. `context` has the inputs that are not in the spec.
     pub(super) async fn new(spec: &Spec, context: impl Serialize, store: &dyn ChunkStore) -> Option<Self> {
-        let (mut settings, layout) = (spec.for_cache_key()?, spec.layout());
+        let mut settings = spec.for_cache_key()?;
+        let layout = spec.layout();
         let [mut uploads, mut shared, mut inputs] = <[FileSet; 3]>::default();
         let command = spec.command().filter(|_| matches!(&*spec.class.name, "process" | "docker"));
         let shows_position = command.as_ref().is_some_and(|command| layout.shows_position(command));

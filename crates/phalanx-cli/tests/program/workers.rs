@@ -42,7 +42,7 @@ impl Cluster {
     }
 
     pub(crate) fn start_with_bash(env: &TestEnv) -> Self {
-        Self::with_drivers(env, &DRIVERS.replace("\"sh\"", "\"bash\""))
+        Self::with_drivers(env, &DRIVERS.replace("\"sh\"", "\"bash\", \"sed\""))
     }
 
     fn with_drivers(env: &TestEnv, drivers: &str) -> Self {

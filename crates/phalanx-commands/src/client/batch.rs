@@ -245,7 +245,8 @@ impl CommandBatch {
         let key = key.map(str::to_owned);
         on_thread(move || async move {
             let status = this.status().await?;
-            let mut appender = Appender::new(Uplink::new(&this.batches), &status, key.as_deref());
+            let mut appender =
+                Appender::new(Uplink::new(&this.batches), &options.warnings, &status, key.as_deref());
             appender.append(open(&options)?, Some(&options), true).await?;
             Ok(appender.written().first)
         })

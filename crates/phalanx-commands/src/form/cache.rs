@@ -49,6 +49,16 @@ impl BatchForm {
         self.cache = CacheSetting::inherit(salt.as_ref(), Some(flag));
     }
 
+    /// Makes a JSON string such as `"false"` turn the cache off, as it does in a batch file.
+    pub(crate) fn read_cache_switch(&mut self) {
+        if let Some(CacheSetting::Salt(text)) = &self.cache
+            && let Ok(CacheSetting::Switch(false)) = text.parse()
+        {
+            self.cache = Some(CacheSetting::Switch(false));
+        }
+        self.steps.values_mut().for_each(Self::read_cache_switch);
+    }
+
     /// Returns whether the batch or any step uses the result cache.
     #[must_use]
     pub fn uses_cache(&self) -> bool {

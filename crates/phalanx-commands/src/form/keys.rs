@@ -219,7 +219,8 @@ fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
 
 fn steps(section: &mut Section) -> (BTreeMap<String, BatchForm>, Vec<String>) {
     const HINT: &str = "write each step as a table, such as [steps.convert]";
-    let (mut steps, mut errors) = (BTreeMap::new(), Vec::new());
+    let mut steps = BTreeMap::new();
+    let mut errors = Vec::new();
     match section.take("steps") {
         None => {}
         Some(Value::Table(table)) if !table.is_empty() => {

@@ -108,7 +108,8 @@ impl Definition {
     /// Reads a batch file, or standard input if `path` is `-`. `params` overrides its parameters.
     pub fn read(path: &Path, params: &[(String, String)]) -> Result<Self, BatchError> {
         // Read one byte past the limit, so that an oversized file is refused instead of truncated.
-        let (limit, mut bytes) = (BATCH_FILE_BYTES_MAX as u64 + 1, Vec::new());
+        let limit = BATCH_FILE_BYTES_MAX as u64 + 1;
+        let mut bytes = Vec::new();
         let (name, read) = match path.as_os_str() == "-" {
             true => ("standard input".into(), io::stdin().take(limit).read_to_end(&mut bytes)),
             false => (
@@ -131,7 +132,8 @@ impl Definition {
         Self { form, origin: Origin::Flags(words, Box::new(source)), ..Self::default() }
     }
 
-    pub(crate) fn of_request(form: BatchForm, warnings: WarningSink) -> Self {
+    pub(crate) fn of_request(mut form: BatchForm, warnings: WarningSink) -> Self {
+        form.read_cache_switch();
         Self { form, warnings, origin: Origin::Request, ..Self::default() }
     }
 
@@ -172,7 +174,10 @@ impl Definition {
                 Box::pin(self.part(form, upstream.map(|(_, part)| &part.spec), name, id, access)).await;
             let mut part = part.map_err(|error| self.locate(&error.in_step(step)))?;
 
-            if let Some(text) = untracked_files::warning(&mut part, access.is_some()).await? {
+            let Part { spec, command, source, .. } = &mut part;
+            if let Some(text) =
+                untracked_files::warning(spec, &command.words, source, access.is_some()).await?
+            {
                 self.warnings.strict(form.strict).input(&text).map_err(invalid)?;
             }
             parts.push(part);
@@ -365,7 +370,8 @@ impl Definition {
         } else if width == source.width || is_empty_queue {
             Ok(Source { columns: form.columns.clone(), width, ..source })
         } else {
-            let (names, values) = (plural(width, "name"), plural(source.width, "value"));
+            let names = plural(width, "name");
+            let values = plural(source.width, "value");
             Err(FormError::new("columns", format!("has {names}, but each item has {values}")))
         }
     }

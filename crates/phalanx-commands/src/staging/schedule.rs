@@ -63,7 +63,7 @@ fn check_cache(Definition { form, warnings, .. }: &Definition, parts: &[Part]) -
                 "step {name} is cached and its inputs never change, so it runs only at the first tick: set \
                  cache = false in the step, or cache = true if that is intended"
             ),
-            None => "the inputs never change, so cached items run only at the first tick: remove --cache"
+            None => "the inputs never change, so cached items run only at the first tick: turn the cache off"
                 .to_owned(),
         };
         warnings.strict(form.strict).input(&text).map_err(invalid)?;

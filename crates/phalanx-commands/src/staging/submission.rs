@@ -1,13 +1,16 @@
 //! Sends the files of a batch or a pipeline to the cluster, and passes its items to the [`Writer`].
 
 use futures_util::{StreamExt, TryStreamExt};
-use phalanx_batch::internal::{Addition, DryRun, ItemFiles, Items, Spec, Start, Status, Writer, Written};
+use phalanx_batch::internal::{
+    Addition, DryRun, ItemFiles, Items, Spec, Start, Status, Strict, Writer, Written,
+};
 use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 
 use super::content::{Discard, send_pages};
 use super::part::{Part, refuse_empty};
 use super::source::{Source, SourceOptions};
+use super::untracked_files;
 use super::uplink::Uplink;
 use super::warnings::WarningSink;
 use crate::compat::warn_of_lost_links;
@@ -91,6 +94,7 @@ impl<'a> Submission<'a> {
 /// The addition of items to a queue.
 pub struct Appender<'a> {
     uplink: Uplink<'a>,
+    warnings: &'a WarningSink,
     queue: &'a Status,
     key: Option<&'a str>,
     writer: Writer<'a>,
@@ -98,12 +102,17 @@ pub struct Appender<'a> {
 
 impl<'a> Appender<'a> {
     /// Prepares an addition with an optional idempotency key.
-    pub fn new(uplink: Uplink<'a>, queue: &'a Status, key: Option<&'a str>) -> Self {
+    pub fn new(
+        uplink: Uplink<'a>,
+        warnings: &'a WarningSink,
+        queue: &'a Status,
+        key: Option<&'a str>,
+    ) -> Self {
         // The lookup of the queue was the operation's first request.
         let meter = uplink.meter;
         let writer = Writer::new(&uplink.batches.persistent(), queue.id, None)
             .on_progress(|count| meter.note_items(count));
-        Self { uplink, queue, key, writer }
+        Self { uplink, warnings, queue, key, writer }
     }
 
     /// Returns the counts so far, also after an error.
@@ -139,10 +148,18 @@ impl<'a> Appender<'a> {
         if is_finite && (columns.is_some() || spec.layout().out_name.is_some()) {
             let pages: Vec<_> = source.read_ahead().await?.into_iter().map(reorder).collect();
             let label = |index| source.label(index);
-            if let Some((columns, options)) = columns.as_ref().zip(local) {
-                columns.check(&pages, label, &options.warnings).map_err(invalid)?;
+            if let Some(columns) = &columns {
+                columns.check(&pages, label, self.warnings).map_err(invalid)?;
             }
-            check_names(spec, self.queue.items, &pages, label).map_err(invalid)?;
+            if let Err(error) = check_names(spec, self.queue.items, &pages, label) {
+                self.refuse_if_new(&error.to_string()).await?;
+            }
+        }
+
+        if let Some(text) = untracked_files::warning(spec, &[], &mut source, local.is_some()).await?
+            && (spec.has::<Strict>() || self.warnings.input(&text).is_err())
+        {
+            self.refuse_if_new(&text).await?;
         }
 
         let root = source.root.as_deref();
@@ -155,6 +172,18 @@ impl<'a> Appender<'a> {
         let store = self.uplink.linked_store(*id);
         let pages = send_pages(&store, (root, columns.as_ref()), source.pages.into_stream().map_ok(reorder));
         self.writer.add(*id, pages, addition).await.map_err(|error| store.explain(error))
+    }
+
+    /// Refuses the items, unless their key has already added some. A client without this check may have begun the addition,
+    /// and only the same items can complete it.
+    async fn refuse_if_new(&self, problem: &str) -> Result<(), BatchError> {
+        if let Some(key) = self.key
+            && !self.writer.accepts_as_new(key).await?
+        {
+            self.warnings.report(problem);
+            return Ok(());
+        }
+        Err(invalid(problem))
     }
 }
 

@@ -63,7 +63,8 @@ impl Add {
         }
 
         let progress = Progress::new(self.format.output);
-        let mut appender = Appender::new(connection.uplink(&progress), &status, self.key.as_deref());
+        let mut appender =
+            Appender::new(connection.uplink(&progress), &options.warnings, &status, self.key.as_deref());
         let is_finite = options.is_finite() || !self.values.is_empty();
         let outcome =
             progress.transfer("uploaded", Box::pin(appender.append(source, Some(&options), is_finite))).await;

@@ -58,7 +58,8 @@ impl Items {
         let Self { batch: name, state, worker, after, limit, target, output } = self;
         let query = ListBatchItems { name, state, worker, after, limit };
         let mut lister = query.open(&target.context().await?).await?;
-        let (mut rows, mut is_first) = (ItemRow::next_page(&mut lister).await?, true);
+        let mut rows = ItemRow::next_page(&mut lister).await?;
+        let mut is_first = true;
         let (names, width) = (lister.batch.spec.columns.clone(), lister.batch.spec.values);
         let width = width.or(rows.first().map(|row| row.values.len())).unwrap_or(0).max(names.len());
         let spec = &lister.batch.spec;
@@ -85,7 +86,8 @@ impl Items {
                     ))?;
                 }
             }
-            (rows, is_first) = (ItemRow::next_page(&mut lister).await?, false);
+            rows = ItemRow::next_page(&mut lister).await?;
+            is_first = false;
         }
         if output == Format::Json {
             print_while_read("\n]\n")?;

@@ -176,6 +176,11 @@ fn echo(mut form: Value) -> Value {
     form
 }
 
+/// Returns the key that every release gives the first page of the idempotency key `k`.
+fn first_page_key() -> u128 {
+    u128::from_le_bytes(*blake3::hash(b"k").as_bytes().first_chunk().unwrap())
+}
+
 /// Returns items for three pages.
 fn many_items() -> Vec<String> {
     (0..5_000).map(|number| format!("{number:0100}")).collect()
@@ -209,6 +214,10 @@ fn cases(file: &str) -> Vec<(Value, Result<usize, Refusal>)> {
         (echo(json!({"items": ["a"], "retry_delay": "1s"})), Ok(1)),
         (json!({"items": ["a"], "script": "echo {in}"}), Ok(1)),
         (json!({"items": ["a"], "script": "echo {in}", "strict": true}), Err(Usage)),
+        (json!({"items": ["-"], "command": ["sed", "/x/d"], "cache": true, "strict": true}), Ok(0)),
+        (json!({"items": ["-"], "command": ["sed", "-f", file], "cache": true, "strict": true}), Err(Usage)),
+        (echo(json!({"items": ["//a/@href", "/^#/d"], "cache": true, "strict": true})), Ok(0)),
+        (echo(json!({"items": ["a"], "cache": "false"})), Ok(0)),
         (echo(json!({"items": []})), Err(Usage)),
         (echo(json!({"items": ["a", ["b", "c"]]})), Err(Usage)),
         (echo(json!({"items": ["a"], "range": "1..2"})), Err(Usage)),
@@ -274,14 +283,13 @@ async fn addition_that_a_released_front_end_began_is_completed() {
     let items = many_items();
     let stored =
         Vec::from_iter(items.iter().map(|value| Item { values: vec![value.clone().into()], file: None }));
-    let key = u128::from_le_bytes(*blake3::hash(b"k").as_bytes().first_chunk().unwrap());
 
     // The CLI and the HTTP API of 0.1.14 put this many of these items into a page.
     for page_len in [2_296, 2_118] {
         for front_end in FRONT_ENDS {
             let id = fixture.queue().await.id();
             let mut writer = Writer::new(&fixture.batches, id, None);
-            for (key, page) in (key..).zip(stored.chunks_exact(page_len)) {
+            for (key, page) in (first_page_key()..).zip(stored.chunks_exact(page_len)) {
                 writer.add_page(id, key, Items::List(page.to_vec()), false).await.unwrap();
             }
 
@@ -305,6 +313,9 @@ async fn released_requests_stay_valid_and_read_no_file_of_the_server() {
         fixture.submit(FrontEnd::Http, &form).await.unwrap(),
         ["the cache does not notice changes of /absent"]
     );
+
+    let form = echo(json!({"items": ["a", "../x"], "stdout": "{}", "dry_run": true}));
+    assert_eq!(fixture.submit(FrontEnd::Http, &form).await, Err(Usage));
 
     // These names would collide only if the queue were empty.
     fixture
@@ -341,5 +352,27 @@ async fn cli_and_rust_save_the_same_files_of_a_pipeline() {
         assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
         assert_eq!(fs::read_to_string(directory.join("writes/a")).unwrap(), "a\na\n");
         assert_eq!(fs::read_to_string(directory.join("prints/a")).unwrap(), "a\n");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doubtful_items_are_refused_unless_their_key_has_added_them() {
+    let fixture = Fixture::start().await;
+    let form = echo(json!({"open": true, "cache": true, "strict": true, "out_name": "{/}"}));
+
+    for values in [["a", "a"], ["a", "/etc/passwd"]] {
+        fixture.submit(FrontEnd::Http, &form).await.unwrap();
+        let id = fixture.batches.find(NAME).await.unwrap().id;
+        let items = values.map(str::to_owned);
+        for front_end in FRONT_ENDS {
+            assert_eq!(fixture.add(front_end, "k", &items).await, Err(Usage), "{front_end:?}: {values:?}");
+        }
+
+        let page = Items::List(values.map(|value| Item { values: vec![value.into()], file: None }).into());
+        Writer::new(&fixture.batches, id, None).add_page(id, first_page_key(), page, true).await.unwrap();
+        for front_end in FRONT_ENDS {
+            assert_eq!(fixture.add(front_end, "k", &items).await, Ok(2), "{front_end:?}: {values:?}");
+        }
+        assert!(fixture.batches.withdraw(id).await);
     }
 }
