@@ -45,3 +45,10 @@ refuses cp -r node:home/in mac/copy
 phalanx data create set --replicas 1 && phalanx data put -r set/in in || give_up "the data set"
 refuses data get -r set/in mac/objects
 [ -z "$(ls -A mac/objects)" ] || fail "some objects were downloaded"
+
+phalanx data put -r set/top/mac/nested in || give_up "the nested objects"
+refuses data get -r set/top $HOME
+[ ! -e mac/nested ] || fail "some objects were downloaded below the mount point"
+for run in 1 2; do
+    phalanx data get -r set/top tree && diff -r in tree/mac/nested || fail "a case-sensitive tree in run $run"
+done

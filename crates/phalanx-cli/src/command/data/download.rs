@@ -93,7 +93,7 @@ impl Get {
             completeness?;
             return Err(Failure::new(Exit::NotFound, format!("no objects found under {}", self.place)));
         }
-        refuse_colliding_names(&objects, directory)?;
+        refuse_colliding_names(&objects, &prefix, directory)?;
 
         let (count, prefix) = (objects.len(), prefix.as_str());
         let downloads = stream::iter(objects).map(|object| async move {
@@ -153,12 +153,21 @@ impl Get {
 }
 
 /// Refuses two objects that would replace each other in `directory`.
-fn refuse_colliding_names(objects: &[ObjectInfo], directory: &Path) -> Result<(), Failure> {
-    let directory = Directory::open(directory).map_err(Failure::failed)?;
+fn refuse_colliding_names(objects: &[ObjectInfo], prefix: &str, directory: &Path) -> Result<(), Failure> {
+    let mut parent_path = directory.to_owned();
+    let mut parent = Directory::open(directory).map_err(Failure::failed)?;
 
     let mut names = SortedMap::new();
     for name in objects.iter().map(|object| object.name.as_str()) {
-        if let Some(other) = names.insert(directory.path_key(name.as_bytes()), name) {
+        // A subdirectory may be on another file system, so the nearest existing parent decides.
+        let path = directory.join(name.strip_prefix(prefix).unwrap_or(name));
+        let nearest = path.ancestors().skip(1).find(|above| above.is_dir()).unwrap_or(directory);
+        if nearest != parent_path {
+            parent = Directory::open(nearest).map_err(Failure::failed)?;
+            nearest.clone_into(&mut parent_path);
+        }
+
+        if let Some(other) = names.insert(parent.path_key(name.as_bytes()), name) {
             return Err(Failure::failed(format!(
                 "{name:?} and {other:?} collide on the destination's file system: download them separately, or use \
                  a case-sensitive file system"
