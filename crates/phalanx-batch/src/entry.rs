@@ -46,7 +46,7 @@ pub(crate) enum Phase {
     Released,
 }
 
-/// What the upstream steps allow a step of a pipeline to do. Other batches have the default.
+/// The restrictions that upstream steps place on a pipeline's step. A batch outside a pipeline has none.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gate {
     /// Whether an `after` step has yet to succeed. No scheduler claims the batch until then.

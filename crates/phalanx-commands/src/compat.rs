@@ -8,7 +8,11 @@ use crate::text::plural;
 
 /// Warns if the control node is too old for trees, so that only the list of regular files reaches it.
 pub(crate) async fn warn_of_lost_links(batches: &Batches, spec: &Spec, warnings: &WarningSink) {
-    let links = spec.uploads().filter(|_| !spec.fields.has_critical()).map_or(0, |uploads| uploads.links);
+    if spec.fields.has_critical() {
+        return;
+    }
+
+    let links = spec.uploads().map_or(0, |uploads| uploads.links);
     if links > 0
         && let Some(spec) = spec.without_upload_list()
         && let Err(error) = batches.check(spec).await

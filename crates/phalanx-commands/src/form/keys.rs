@@ -262,7 +262,11 @@ impl BatchForm {
             selector: step.selector.or_else(|| self.selector.clone()),
             retries: step.retries.or(self.retries),
             retry_delay: step.retry_delay.or(self.retry_delay),
-            max_memory: step.max_memory.or(self.max_memory.filter(|_| step.needs.contains_key("memory"))),
+            max_memory: if step.needs.contains_key("memory") {
+                step.max_memory.or(self.max_memory)
+            } else {
+                step.max_memory
+            },
             timeout: step.timeout.or(self.timeout),
             max_running: step.max_running.or(self.max_running),
             max_failures: step.max_failures.or(self.max_failures),

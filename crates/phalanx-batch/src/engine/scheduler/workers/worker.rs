@@ -177,8 +177,8 @@ impl Worker {
         self.held.within(bounds).flatten().map(start).collect()
     }
 
-    /// Returns the spec and the owner, if the worker may lack them. A worker that gets no items gets no added fields:
-    /// it may run 0.1.13, and must still report the attempts that began before the settings changed.
+    /// Returns the spec and the owner, if the worker may lack them. The added fields are omitted for a worker that
+    /// gets no items. Such a worker may be unable to decode them, but must still report its running attempts.
     pub(in crate::engine::scheduler) fn introduction(
         &self,
         Header { spec, owner, .. }: &Header,
