@@ -7,9 +7,9 @@ truncate -s 32M image && mkfs.exfat image > /dev/null && mount -t exfat-fuse -o 
 echo upper > in/A; echo lower > in/a; echo other > in/b
 refuses() { ! timeout 60 phalanx "$@" 2> $TOP/run.log && grep 'case-sensitive' $TOP/run.log || fail "$*"; }
 
-# Checks that a directory has the file b, and one of the other two with its own content.
+# Checks that a directory has the file b, and one of the other two with its own content. The third is kept aside.
 is_intact() {
-    [ "$(ls -A $1 | wc -l)" = 2 ] || fail "$1 contains $(ls -A $1)"
+    [ "$(ls $1 | wc -l)" = 2 ] && [ "$(ls $1/.replaced/item-* | wc -l)" = 1 ] || fail "$1 contains $(ls -A $1)"
     for name in $(ls $1); do cmp $1/$name in/$name || fail "$1/$name differs"; done
 }
 

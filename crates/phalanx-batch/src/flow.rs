@@ -1,11 +1,12 @@
 //! The settings that say how files flow through a pipeline, and the items that one step derives from another.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::FieldError;
 use phalanx_jobs::items::{
-    Cause, FileList, Item, ItemFailure, ItemLayout, ItemRun, Piece, TreeEntry, Word, read_tree,
+    Cause, ChunkStore, Content, ContentError, Feed, FileList, Item, ItemFailure, ItemLayout, ItemRun,
+    NamedFile, Piece, TreeEntry, Word, read_tree,
 };
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,25 @@ pub struct ReadsTick;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Temporary;
 
+/// Makes a step keep track of the order of the pipeline's source, although its items arrive in any order. The step also
+/// gets the ordered list of each `after` step's files, as `{inputs}/STEP.list`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SourceOrder;
+
+/// The `after` steps whose items are joined to those of the `each` step. Their files are not in `{inputs}`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Joined(pub Vec<String>);
+
+impl Extension for SourceOrder {
+    const TAG: u16 = 24;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Extension for Joined {
+    const TAG: u16 = 25;
+    const IS_CRITICAL: bool = true;
+}
+
 impl Extension for Layout {
     const TAG: u16 = 10;
     const IS_CRITICAL: bool = true;
@@ -48,7 +68,28 @@ impl Spec {
     #[must_use]
     pub fn layout(&self) -> ItemLayout {
         let stored = self.fields.get().ok().flatten().map(|Layout(layout)| layout).unwrap_or_default();
-        ItemLayout { input_root: self.input_root(), hides_position: self.is_cached(), ..stored }
+        let value_names = self.fields.get().ok().flatten();
+        let hides_position = self.is_cached() || value_names.is_some();
+        ItemLayout { input_root: self.input_root(), hides_position, value_names, ..stored }
+    }
+
+    /// Returns the [`Joined`] steps.
+    #[must_use]
+    pub fn joined_steps(&self) -> Vec<String> {
+        self.fields.get().ok().flatten().map(|Joined(steps)| steps).unwrap_or_default()
+    }
+
+    /// Returns the `after` steps on which every item depends as a whole.
+    #[must_use]
+    pub fn awaited_steps(&self) -> Vec<&String> {
+        let joined = self.joined_steps();
+        self.step.iter().flat_map(|step| &step.after).filter(|name| !joined.contains(name)).collect()
+    }
+
+    /// Returns whether the step gets all its items at once, when its `each` step has succeeded. Only then can it know which
+    /// lines are repeated, or which items have no partner.
+    pub(crate) fn is_fed_at_once(&self) -> bool {
+        self.has::<Joined>() || (self.has::<SourceOrder>() && self.layout().feed == Feed::Line)
     }
 
     /// Stores a layout, unless it is the default, which nodes of 0.1.13 can run.
@@ -65,8 +106,8 @@ impl Spec {
         self.has::<Temporary>()
     }
 
-    /// Adds [`TICK_VARIABLE`] to the command's environment, unless the batch sets it. A cached command must mention
-    /// the variable, because no result could be reused otherwise.
+    /// Adds [`TICK_VARIABLE`] to the command's environment, unless the batch sets it. A command that may be cached must
+    /// mention the variable, because no result could be reused otherwise.
     pub(crate) fn set_tick(&mut self, tick: &str) {
         let gets_tick = !self.layout().hides_position || self.has::<ReadsTick>();
         let Some(mut command) = self.command().filter(|_| gets_tick) else { return };
@@ -78,13 +119,33 @@ impl Spec {
     }
 }
 
-/// Returns the item that takes all `files` of the item at `index` of the step `upstream`, together with its values.
-pub(crate) fn whole_item(upstream: &Spec, index: u64, item: Item, files: FileList) -> Item {
-    let command = upstream.command().filter(|it| !it.pieces().any(|piece| matches!(piece, Piece::Out(_))));
-    let layout = upstream.layout();
-    let out_name = command.and_then(|command| command.stdout_file).or(layout.out_name);
-    let name = item.name(index, &ItemLayout { out_name, ..layout });
-    Item { file: FileList { name, ..files }.encode(), ..item }
+/// Returns the layout that names the main result of each item of `spec`, for a step that takes whole items.
+pub(crate) fn result_layout(spec: &Spec) -> ItemLayout {
+    let command = spec.command().filter(|it| !it.pieces().any(|piece| matches!(piece, Piece::Out(_))));
+    let layout = spec.layout();
+    ItemLayout { out_name: command.and_then(|command| command.stdout_file).or(layout.out_name), ..layout }
+}
+
+/// Calls `visit` with each entry of a [list of inputs](ItemRun::inputs).
+pub(crate) async fn visit_inputs(
+    list: &Content,
+    store: &dyn ChunkStore,
+    mut visit: impl FnMut(NamedFile),
+) -> Result<(), ContentError> {
+    let damaged = || ContentError("the list of the step's input files is damaged".to_owned());
+    let mut pieces = list.stream(store);
+    let mut buffer = BytesMut::new();
+
+    while let Some(piece) = pieces.try_next().await? {
+        buffer.extend_from_slice(&piece);
+        while let Some((len, rest)) = buffer.split_first_chunk()
+            && let Some(entry) = rest.get(..u32::from_le_bytes(*len) as usize)
+        {
+            visit(postcard::from_bytes(entry).map_err(|_| damaged())?);
+            buffer.advance(len.len() + entry.len());
+        }
+    }
+    if buffer.is_empty() { Ok(()) } else { Err(damaged()) }
 }
 
 /// Turns the lines of a file into items. Blank lines are skipped, and an invalid line becomes an item that fails.
@@ -131,10 +192,10 @@ impl LineSplitter {
             count if count != self.width => {
                 format!("must have {} values with tabs between them, but has {count}", self.width)
             }
-            _ => return Some(Item { values: fields.map(Bytes::copy_from_slice).collect(), file: None }),
+            _ => return Some(Item::new(fields.map(Bytes::copy_from_slice).collect(), None)),
         };
         let problem = Some(format!("line {} of {} {problem}", self.number, self.name));
-        Some(Item { values: Vec::new(), file: FileList { problem, ..FileList::default() }.encode() })
+        Some(Item::new(Vec::new(), FileList { problem, ..FileList::default() }.encode()))
     }
 }
 
@@ -149,8 +210,11 @@ pub(crate) async fn load_file_list(run: &mut ItemRun) -> Result<(), ItemFailure>
         } else if let Some(tree) = list.tree.take() {
             let mut entries = read_tree(&tree, &*run.store);
             while let Some(entry) = entries.try_next().await? {
-                let TreeEntry::File(file, age) = entry else { continue };
-                list.files.push((file, age));
+                match entry {
+                    TreeEntry::File(file, age) => list.files.push((file, age)),
+                    TreeEntry::Directory(path) => list.files.push((NamedFile::directory(&path), 0)),
+                    TreeEntry::Link { .. } | TreeEntry::Shared(_) => {}
+                }
             }
             run.item.file = list.encode();
         }
@@ -187,8 +251,7 @@ mod tests {
     fn different_values_get_different_visible_names() {
         let layout = ItemLayout { hides_position: true, ..ItemLayout::default() };
         let rows = ["a|0.5", "a_b|c", "a|b_c", "a/b|c", "a b|c", "..", "", &"x".repeat(300)];
-        let item =
-            |row: &str| Item { values: row.split('|').map(|it| it.to_owned().into()).collect(), file: None };
+        let item = |row: &str| Item::new(row.split('|').map(|it| it.to_owned().into()).collect(), None);
         let names = rows.map(|row| item(row).name(7, &layout));
         assert_eq!((&names[0][..], BTreeSet::from_iter(&names).len()), (&b"a_0.5"[..], rows.len()));
         assert!(names.iter().all(|name| name[0] != b'.' && name.len() < 255 && !name.contains(&b'/')));

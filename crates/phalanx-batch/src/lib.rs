@@ -60,7 +60,7 @@ pub mod internal {
     pub use crate::feature::Feature;
     pub use crate::files::is_storage_worker;
     pub use crate::files::{send_input, with_direct_transfers};
-    pub use crate::flow::{ReadsTick, TICK_VARIABLE, Temporary};
+    pub use crate::flow::{Joined, ReadsTick, SourceOrder, TICK_VARIABLE, Temporary};
     pub use crate::model::*;
     pub use crate::options::*;
     pub use crate::pipe::{Pipe, PipeError};
@@ -69,8 +69,8 @@ pub mod internal {
     pub use crate::removal_model::{CopyProgress, FileLosses, Handover};
     pub use crate::retention::{Expired, Retention};
     pub use crate::reuse::{
-        CacheSalt, DryRun, ItemKeys, ResultKey, ResultScope, ResultStore, StoredResult, WorkIdentity,
-        stored_contents,
+        CacheSalt, DryRun, ItemKeys, Refresh, ResultKey, ResultScope, ResultStore, StoredResult,
+        WorkIdentity, stored_contents,
     };
     pub use crate::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
     pub use crate::schedule_model::ScheduleRequest;

@@ -155,7 +155,7 @@ impl Items {
             Self::Range { first, step, count, width } => (offset < count).then(|| {
                 let (number, width) =
                     (i128::from(first) + i128::from(step) * i128::from(offset), width.into());
-                Item { values: vec![format!("{number:0width$}").into()], file: None }
+                Item::new(vec![format!("{number:0width$}").into()], None)
             }),
             Self::List(ref items) => items.get(usize::try_from(offset).ok()?).cloned(),
         }

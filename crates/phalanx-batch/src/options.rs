@@ -16,15 +16,15 @@ use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
 use phalanx_base::release::Release;
 use phalanx_base::{NodeId, Resources};
-use phalanx_jobs::items::{Command, ItemWarning, Uploads};
+use phalanx_jobs::items::{Command, Inheritance, ItemWarning, Uploads, ValueNames};
 use serde::{Deserialize, Serialize};
 
 use crate::compat::ignore;
 use crate::feature::Feature;
-use crate::flow::{Layout, ReadsTick, Temporary};
+use crate::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 use crate::retention::Retention;
-use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, WorkIdentity};
+use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, Refresh, WorkIdentity};
 use crate::revision::{RetryPolicy, Revision};
 
 /// Makes an attempt fail if it has a warning.
@@ -38,6 +38,27 @@ pub struct KillWhenLost;
 impl Extension for KillWhenLost {
     const TAG: u16 = 22;
     const IS_CRITICAL: bool = true;
+}
+
+/// Makes a client save every step that is not temporary, and record the saved files in the output directory.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub struct TrackedOutput {
+    /// The hash by which a rerun recognizes the batch's earlier results. Without it, no earlier result is obsolete.
+    pub identity: Option<[u8; 16]>,
+}
+
+impl Extension for TrackedOutput {
+    const TAG: u16 = 28;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The patterns of the paths that the uploads omit, for a client that replaces them later.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct UploadExclusions(pub Vec<String>);
+
+impl Extension for UploadExclusions {
+    const TAG: u16 = 29;
+    const IS_CRITICAL: bool = false;
 }
 
 /// Limits the thread pools of an item to the cores that it needs.
@@ -134,6 +155,13 @@ impl Extensible for Spec {
         Layout::TAG,
         ReadsTick::TAG,
         Temporary::TAG,
+        ValueNames::TAG,
+        SourceOrder::TAG,
+        Joined::TAG,
+        Refresh::TAG,
+        Inheritance::TAG,
+        TrackedOutput::TAG,
+        UploadExclusions::TAG,
     ];
 }
 
@@ -147,6 +175,12 @@ impl Spec {
             (self.has::<KillWhenLost>(), Feature::new("--kill-when-lost", Release::V0_1_14)),
             (self.has::<Requirements>(), Feature::new("--requirements", Release::V0_1_14)),
             (self.has::<TreesOnly>(), Feature::TREES),
+            (
+                self.has::<ValueNames>() || self.has::<SourceOrder>(),
+                Feature::new("--edition", Release::V0_1_15),
+            ),
+            (self.has::<Joined>(), Feature::new("joins of steps", Release::V0_1_15)),
+            (self.has::<Refresh>(), Feature::new("--refresh", Release::V0_1_15)),
         ];
         features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
     }
@@ -189,6 +223,12 @@ impl Spec {
         ignore::<RetryPolicy>(&mut spec)?;
         ignore::<Revision>(&mut spec)?;
         ignore::<DryRun>(&mut spec)?;
+
+        spec.fields.remove::<Refresh>();
+        spec.fields.remove::<TrackedOutput>();
+        spec.fields.remove::<UploadExclusions>();
+        // The inheritance of a cached batch follows from its other settings, and from the store's context.
+        spec.fields.remove::<Inheritance>();
 
         if spec.has::<ItemKeys>() {
             ignore::<WorkIdentity>(&mut spec)?;
@@ -233,6 +273,12 @@ impl Spec {
         });
         let mut spec = Self { template: postcard::to_allocvec(&command).ok()?.into(), ..self.clone() };
         spec.fields.set(&TreesOnly).ok().map(|()| spec)
+    }
+
+    /// Returns the parts of a worker's context that the items inherit.
+    #[must_use]
+    pub fn inheritance(&self) -> Inheritance {
+        self.fields.get().ok().flatten().unwrap_or(Inheritance::ALL)
     }
 
     /// Returns the batch's [`InputRoot`].

@@ -11,6 +11,7 @@ use phalanx_jobs::items::{BatchId, Command, Feed, Piece};
 
 use crate::error::BatchError;
 use crate::model::{BatchState, Spec, Step, is_name_character};
+use crate::options::TrackedOutput;
 
 /// The limit on the steps of a pipeline.
 pub const STEPS_MAX: usize = 64;
@@ -62,6 +63,12 @@ impl Spec {
     pub fn is_final<'a>(&self, steps: impl Iterator<Item = &'a Self>) -> bool {
         let mut needed = steps.flat_map(|other| &other.step).flat_map(Step::upstream);
         self.step.as_ref().is_none_or(|step| !needed.any(|name| *name == step.name))
+    }
+
+    /// Returns whether a download of the batch's pipeline, which has these `steps`, includes this one.
+    pub fn is_saved<'a>(&self, steps: impl Iterator<Item = &'a Self>) -> bool {
+        let is_kept = self.has::<TrackedOutput>() && !self.is_temporary();
+        (is_kept && !phalanx_base::planted!("only-final-steps")) || self.is_final(steps)
     }
 
     /// Returns the ID of the pipeline if batch `id` is a step, and otherwise `id`. Chunks are stored under it.

@@ -5,7 +5,9 @@ use std::ops::Range;
 
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, ItemEnd, TreeEntry, read_tree};
+use phalanx_jobs::items::{
+    BatchId, CHUNK_BYTES, ChunkHash, Content, ItemEnd, NamedFile, TreeEntry, read_tree,
+};
 
 use super::archive::Series;
 use super::layout::{CHECKPOINT, Node, STOPPED, child_key, decode};
@@ -13,6 +15,7 @@ use super::stopped::Record;
 use super::tree_store::TreeStore;
 use super::{Catalog, Group, Stored};
 use crate::error::BatchError;
+use crate::flow::{SourceOrder, visit_inputs};
 use crate::model::{ItemResult, Items};
 
 /// Adds the chunks of one batch to a set.
@@ -69,6 +72,11 @@ impl<'a> References<'a> {
         }
         let checkpoint = catalog.value::<(Content, u64)>(child_key(id, CHECKPOINT)).await?.map(|it| it.0);
         let inputs = entry.header.spec.step.as_ref().and_then(|step| step.inputs.clone());
+        if let Some(list) = &inputs
+            && root.spec.has::<SourceOrder>()
+        {
+            self.add_ordered_lists(list).await?;
+        }
         for content in [checkpoint, archive.checkpoint.clone(), inputs] {
             self.add(&content.unwrap_or_default()).await?;
         }
@@ -76,6 +84,23 @@ impl<'a> References<'a> {
             let (.., content): Record = decode(&record.value)?;
             self.add(&content).await?;
             self.add_attempt(decode::<ItemResult>(&catalog.fetch(id, content).await?)?.end, true).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds the inputs that are outside the steps' directories, and therefore belong to no result.
+    async fn add_ordered_lists(&mut self, inputs: &Content) -> Result<(), BatchError> {
+        let store = self.store();
+        let mut lists = Vec::new();
+        let select = |file: NamedFile| {
+            if !file.path.contains(&b'/') {
+                lists.push(file.content);
+            }
+        };
+        visit_inputs(inputs, &store, select).await.map_err(|error| store.explain(error))?;
+
+        for list in &lists {
+            self.add(list).await?;
         }
         Ok(())
     }
@@ -136,8 +161,11 @@ impl<'a> References<'a> {
         if with_files || !end.files.is_empty() {
             self.add(&end.output).await?;
         }
+        for listing in end.listings() {
+            self.add(&listing).await?;
+        }
         if !with_files {
-            return self.add(&end.tree().unwrap_or_default()).await;
+            return Ok(());
         }
         self.add_files(&end).await?;
         end.files.clear();

@@ -1,4 +1,4 @@
-//! Reads the trees of results on a control node, and distinguishes temporary errors from permanent ones.
+//! Reads and writes the trees of results on a control node, and distinguishes temporary errors from permanent ones.
 
 use std::sync::OnceLock;
 
@@ -10,7 +10,7 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
 use crate::model::Spec;
 
-/// The chunks of a batch, and the first error in reading them.
+/// The chunks of a batch, and the first error in transferring them.
 pub(super) struct TreeStore<'a> {
     files: &'a Files,
     holder: BatchId,
@@ -27,15 +27,18 @@ impl<'a> TreeStore<'a> {
         Self { files, holder, data_set: None, error: OnceLock::new() }
     }
 
-    /// Returns the cause of a reader's error. If every chunk was read, the tree itself is invalid.
+    /// Returns the cause of a reader's or a writer's error. If no transfer has failed, the tree itself is invalid.
     pub(super) fn explain(&self, error: ContentError) -> BatchError {
         self.error.get().cloned().unwrap_or_else(|| BatchError::new(BatchErrorKind::Storage, error))
     }
 }
 
 impl ChunkStore for TreeStore<'_> {
-    fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        Box::pin(async { Err(ContentError("the store is read-only".to_owned())) })
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(async move {
+            let stored = self.files.put(self.holder, self.data_set, chunk).await;
+            stored.map_err(|error| ContentError(self.error.get_or_init(|| error).to_string()))
+        })
     }
 
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {

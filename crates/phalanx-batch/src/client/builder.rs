@@ -31,7 +31,7 @@ fn encode_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchE
     let task = EncodedTask::<C>::new(task)
         .map_err(|error| BatchError::invalid(format!("the item at index {index} is invalid: {error}")))?;
 
-    let item = Item { values: vec![task.into_body()], file: None };
+    let item = Item::new(vec![task.into_body()], None);
     match encoded_len(&item) {
         ..=ITEM_BYTES_MAX => Ok(item),
         bytes => Err(BatchError::invalid(format!(

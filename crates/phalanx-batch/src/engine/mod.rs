@@ -11,6 +11,7 @@ mod check;
 mod collector;
 mod compat;
 mod inspection;
+mod lookup;
 mod meter;
 mod protocol;
 mod ranges;

@@ -380,6 +380,7 @@ impl Driver {
             store,
             uploads: spec.uploads(),
             layout: spec.layout(),
+            inheritance: spec.inheritance(),
             caches_outputs: spec.step.is_some() || spec.retention().is_none(),
             limits_threads: spec.has::<ThreadLimit>(),
             is_followed: start.is_followed,

@@ -23,6 +23,7 @@ use phalanx_vault::internal::Vault;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
 use super::scheduler::{Action, Candidate, Checkpoint, Lookup, Now, Placement, Scheduler};
@@ -400,18 +401,7 @@ impl Driver {
         let (catalog, files, secrets) =
             (self.catalog.clone(), self.files.clone(), self.vault.fingerprint(&lookup.secrets));
         self.spawn(id, async move {
-            let Lookup { header, indexes, recipe, .. } = &mut *lookup;
-            let search = async {
-                let (first, page) = catalog.items(id, indexes[0]).await?;
-                let items =
-                    indexes.iter().map_while(|index| Some((*index, page.get(index - first)?))).collect();
-                let cache = files.result_cache(id, &catalog.get(id)?.entry);
-                if recipe.is_none() {
-                    *recipe = cache.recipe(&header.spec, secrets).await;
-                }
-                Ok(cache.look_up(&header.spec, recipe.as_ref(), items).await)
-            };
-            let found = search.await;
+            let found = look_up(&catalog, &files, id, &mut lookup, secrets).await;
             if found.is_err() {
                 sleep(RETRY_DELAY).await;
             }

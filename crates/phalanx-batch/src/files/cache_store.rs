@@ -118,6 +118,13 @@ impl Files {
     }
 }
 
+/// Returns the entry of the newest holder, given each node's entry after the position of its holder. If the nodes disagree,
+/// one has missed a refresh, and it is unknown which.
+fn newest_entry<'a>(mut entries: impl Iterator<Item = &'a (usize, Bytes)> + Clone) -> Option<(usize, Bytes)> {
+    let newest = entries.clone().min()?;
+    entries.all(|entry| entry.0 > newest.0 || entry == newest).then(|| newest.clone())
+}
+
 /// Splits values into groups that each fit one request.
 fn groups<T>(values: Vec<T>, bytes_max: u64, size: impl Fn(&T) -> u64) -> Vec<Vec<T>> {
     let (mut groups, mut bytes) = (Vec::<Vec<T>>::new(), 0);
@@ -155,15 +162,17 @@ impl ResultStore for Files {
             let Some(newest) = holders.first() else { return Vec::new() };
             let request = CacheRequest::Read(holders.iter().map(|holder| holder.id).collect(), keys);
             let replies = self.ask(newest.id, usize::MAX, request).await.into_iter();
-            let lists =
-                replies.filter_map(|it| if let CacheReply::Entries(list) = it { Some(list) } else { None });
-            let newer = |(one, other): (Option<_>, Option<_>)| one.into_iter().chain(other).min();
-            let merged = lists.reduce(|one, other| one.into_iter().zip(other).map(newer).collect());
+            let lists = Vec::from_iter(
+                replies.filter_map(|it| if let CacheReply::Entries(list) = it { Some(list) } else { None }),
+            );
+            let count = lists.iter().map(Vec::len).min().unwrap_or(0);
+            let merged = (0..count).map(|at| newest_entry(lists.iter().flat_map(|list| &list[at])));
+
             let stored = |entry: Option<(usize, Bytes)>| {
                 let (position, bytes) = entry?;
                 Some(StoredResult { bytes, needs_renewal: holders.get(position)?.week < week })
             };
-            merged.into_iter().flatten().map(stored).collect()
+            merged.map(stored).collect()
         })
     }
 

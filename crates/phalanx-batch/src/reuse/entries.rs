@@ -8,7 +8,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{Item, ItemEnd};
 use serde::{Deserialize, Serialize};
 
-use super::{Recipe, ResultKey, ResultScope, ResultStore};
+use super::{Execution, Recipe, Refresh, ResultKey, ResultScope, ResultStore};
 use crate::model::Spec;
 use crate::options::Strict;
 
@@ -69,6 +69,10 @@ impl ResultCache {
             let key = async { recipe?.key(index, &item, &*self.scope.chunks).await }.await;
             found.push(Found { index, key, hit: None });
         }
+        if spec.has::<Refresh>() && !phalanx_base::planted!("refresh-reuses") {
+            return found;
+        }
+
         let entries = self.read(found.iter().filter_map(|it| it.key).collect()).await;
         let unread = found.iter().position(|it| it.key.is_some_and(|key| !entries.contains_key(&key)));
         found.truncate(unread.unwrap_or(usize::MAX));
@@ -85,7 +89,12 @@ impl ResultCache {
         hits.retain(|_| restored.next() == Some(true));
 
         let (mut ends, mut renewals) = (SortedMap::new(), Vec::new());
-        for (key, (CacheEntry { end, .. }, needs_renewal)) in hits {
+        for (key, (CacheEntry { mut end, .. }, needs_renewal)) in hits {
+            // The entry may come from 0.1.14, or from a batch that was no step.
+            if spec.step.is_some() && !matches!(end.fields.get(), Ok(Some(Execution(_)))) {
+                let _ =
+                    end.fields.set(&Execution::of_bytes(&fields::encode(&(key, &end)).unwrap_or_default()));
+            }
             renewals.extend(needs_renewal.then(|| (key, CacheEntry { end: end.clone(), approval: None })));
             ends.insert(key, end);
         }

@@ -4,7 +4,6 @@
 //! Files count by path, content and executable bit, and not by age, order or whether they are inline.
 
 use blake3::Hasher;
-use bytes::{Buf, BytesMut};
 use futures_util::TryStreamExt;
 use phalanx_base::fields;
 use phalanx_base::sorted::SharedSort;
@@ -13,7 +12,8 @@ use phalanx_jobs::items::{
 };
 use serde::Serialize;
 
-use super::{ItemKeys, ResultKey};
+use super::{ItemKeys, Occurrences, ResultKey};
+use crate::flow::visit_inputs;
 use crate::model::Spec;
 
 /// The part of the key that all items of a batch share.
@@ -22,6 +22,7 @@ pub(crate) struct Recipe {
     layout: ItemLayout,
     shows_position: bool,
     has_item_keys: bool,
+    pub(crate) occurrences: Occurrences,
 }
 
 impl Recipe {
@@ -48,7 +49,17 @@ impl Recipe {
         let files = [uploads, shared, inputs].map(FileSet::finish);
         let bytes = fields::encode(&(settings, spec.is_fed(), files, context)).ok()?;
         let hash = blake3::derive_key("phalanx result cache 1", &bytes);
-        Some(Self { hash, layout, shows_position, has_item_keys })
+
+        let mut occurrences = Occurrences::default();
+        if shows_position || has_item_keys || phalanx_base::planted!("replicates-share-a-result") {
+            occurrences.skip_to(u64::MAX);
+        }
+        Some(Self { hash, layout, shows_position, has_item_keys, occurrences })
+    }
+
+    /// Makes all keys depend on the executions of the earlier steps, given their digest.
+    pub(crate) fn add_side_effects(&mut self, digest: u128) {
+        self.hash = blake3::keyed_hash(&self.hash, &digest.to_le_bytes()).into();
     }
 
     /// Returns `None` if the item's list of files is unreadable.
@@ -65,8 +76,13 @@ impl Recipe {
             }
             None => Ok(item.file.as_ref().map(identity)),
         };
-        let (position, name) = (self.shows_position.then_some(index), item.name(index, &self.layout));
-        hash(&(self.hash, position, name, &item.values, input))
+        let position = self.shows_position.then_some(index);
+        let key = hash(&(self.hash, position, item.name(index, &self.layout), &item.values, input))?;
+
+        match self.occurrences.get(index) {
+            None => Some(key),
+            Some(occurrence) => hash(&(key, occurrence)),
+        }
     }
 }
 
@@ -105,17 +121,9 @@ impl FileSet {
 
     /// Adds the files for `{inputs}`, which are listed in the order in which their items have ended.
     async fn add_inputs(&mut self, list: &Content, store: &dyn ChunkStore) -> Option<()> {
-        let (mut pieces, mut buffer) = (list.stream(store), BytesMut::new());
-        while let Some(piece) = pieces.try_next().await.ok()? {
-            buffer.extend_from_slice(&piece);
-            while let Some((len, rest)) = buffer.split_first_chunk()
-                && let Some(entry) = rest.get(..u32::from_le_bytes(*len) as usize)
-            {
-                self.add(&postcard::from_bytes(entry).ok()?)?;
-                buffer.advance(len.len() + entry.len());
-            }
-        }
-        buffer.is_empty().then_some(())
+        let mut is_complete = true;
+        visit_inputs(list, store, |file| is_complete &= self.add(&file).is_some()).await.ok()?;
+        is_complete.then_some(())
     }
 
     fn finish(mut self) -> [u8; 32] {

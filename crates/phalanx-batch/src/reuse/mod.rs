@@ -5,6 +5,7 @@
 
 mod entries;
 mod key;
+mod occurrences;
 mod settings;
 
 use std::sync::Arc;
@@ -16,8 +17,9 @@ use phalanx_jobs::items::{BatchId, ChunkStore, Content, ItemEnd};
 
 pub(crate) use self::entries::{CacheEntry, Found, ResultCache};
 pub(crate) use self::key::Recipe;
-pub use self::settings::{CacheSalt, DryRun, ItemKeys, WorkIdentity};
-pub(crate) use self::settings::{CachedCount, Hit};
+pub(crate) use self::occurrences::Occurrences;
+pub use self::settings::{CacheSalt, DryRun, ItemKeys, Refresh, WorkIdentity};
+pub(crate) use self::settings::{CachedCount, Execution, Hit};
 use crate::model::Spec;
 
 /// The hash of everything that determines an item's result.
@@ -70,7 +72,7 @@ pub trait ResultStore: Send + Sync {
 pub async fn stored_contents(end: &ItemEnd, store: &dyn ChunkStore) -> Option<Vec<Content>> {
     let mut contents: Vec<_> =
         end.read_files(store).map_ok(|(file, _)| file.content).try_collect().await.ok()?;
-    contents.extend([end.output.clone(), end.log.clone()].into_iter().chain(end.tree()));
+    contents.extend([end.output.clone(), end.log.clone()].into_iter().chain(end.listings()));
     contents.retain(|content| matches!(content, Content::Stored { .. }));
     Some(contents)
 }

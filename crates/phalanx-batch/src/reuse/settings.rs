@@ -1,6 +1,7 @@
 //! The fields of specs, results and totals that belong to the result cache.
 
 use phalanx_base::extensions::Extension;
+use phalanx_jobs::items::BatchId;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{ItemResult, Spec, Totals};
@@ -12,6 +13,10 @@ pub struct CacheSalt([u8; 32]);
 /// Makes the scheduler cancel each item that has no cached result, instead of running it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DryRun;
+
+/// Makes every item run, and replace its cached result.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Refresh;
 
 /// Makes the last value of each item its key, and leaves the uploads to the salt. Python needs this, because equal
 /// calls have different pickles.
@@ -25,6 +30,10 @@ pub struct WorkIdentity(String);
 /// Marks a result that comes from the cache.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Hit;
+
+/// Identifies the run of an item that has produced a cached result.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Execution(pub(crate) u128);
 
 /// The number of successes that come from the cache.
 #[derive(Serialize, Deserialize)]
@@ -46,6 +55,28 @@ impl Extension for CacheSalt {
 impl Extension for DryRun {
     const TAG: u16 = 7;
     const IS_CRITICAL: bool = true;
+}
+
+impl Extension for Refresh {
+    const TAG: u16 = 26;
+    const IS_CRITICAL: bool = true;
+}
+
+impl Execution {
+    /// Returns the execution of an item that has run in `batch`.
+    pub(crate) fn of_item(batch: BatchId, index: u64) -> Self {
+        Self::of_bytes([batch.0, index].map(u64::to_le_bytes).as_flattened())
+    }
+
+    pub(super) fn of_bytes(bytes: &[u8]) -> Self {
+        let hash = blake3::hash(bytes);
+        Self(u128::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at])))
+    }
+}
+
+impl Extension for Execution {
+    const TAG: u16 = 14;
+    const IS_CRITICAL: bool = false;
 }
 
 impl Extension for ItemKeys {
@@ -94,6 +125,11 @@ impl Spec {
 }
 
 impl ItemResult {
+    /// Returns the execution that has produced this result of `batch`.
+    pub(crate) fn execution(&self, batch: BatchId) -> Execution {
+        self.end.fields.get().ok().flatten().unwrap_or_else(|| Execution::of_item(batch, self.index))
+    }
+
     /// Returns whether the result comes from the cache. Its `worker` is then the scheduler.
     #[must_use]
     pub fn is_cached(&self) -> bool {

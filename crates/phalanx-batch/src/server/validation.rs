@@ -41,6 +41,7 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
             && step.count.max(step.after.len()) <= STEPS_MAX
             && step.position < step.count
             && step.inputs.is_none()
+            && spec.joined_steps().iter().all(|name| step.after.contains(name))
             && spec.name == step.batch_name();
         require(is_valid, "the step's name or its place in the pipeline is invalid")?;
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx::{NodeStatus, OperatorRole, Permissions, Secret, SystemEntropy};
-use phalanx_commands::local_files::{LocalCache, LocalFiles, is_inherited};
+use phalanx_commands::local_files::{LocalCache, LocalFiles};
 use phalanx_operator::{Client, Door, Server, Visitor};
 use tokio::sync::{Mutex, Notify, OnceCell};
 use tokio::time::{sleep, timeout};
@@ -82,9 +82,7 @@ impl Embedded {
             keys.allow_programs(true)?;
         }
         let cache = self.cache.clone();
-        if cache.is_some() {
-            keys.isolate_items(is_inherited);
-        }
+
         if let Some(files) = &self.files {
             files.start(directory.path.join("outputs")).map_err(|error| unusable(&parent, &error))?;
         }

@@ -58,11 +58,6 @@ impl Personal {
         Ok(())
     }
 
-    /// Starts batch items in fresh directories, with only the environment variables that `inherits` selects.
-    pub(super) fn isolate_items(&mut self, inherits: fn(&str) -> bool) {
-        self.shell = self.shell.take().map(|shell| Shell { hosts_items: false, inherits, ..shell });
-    }
-
     /// Lets the node run any image on the Docker daemon at `socket`, with ports published only on loopback.
     pub(crate) fn allow_containers(&mut self, socket: &Path) {
         self.set("drivers.docker.socket", socket.display()).set("drivers.docker.images", "*");

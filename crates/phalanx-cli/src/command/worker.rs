@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx::{Address, CertificateKey, CertificateKind, Entropy, Login, NodeId, SystemEntropy};
-use phalanx_commands::local_files::is_inherited;
 use phalanx_operator::forms::TimeSpan;
 use phalanx_operator::{AskError, Client, FailureKind};
 use tokio::time::{Instant, sleep};
@@ -26,6 +25,12 @@ use crate::login::read_text;
 
 /// The user of items if root starts the worker. A container image may have no name for it.
 const UNPRIVILEGED_USER: &str = "65534:65534";
+
+/// The prefixes of the environment variables that describe the SSH connection or the Slurm step of the worker itself. With
+/// the former, bash runs `~/.bashrc` in every item. With the latter, MPI takes an item for a task of that step.
+const LAUNCHER_VARIABLES: &str = "SSH_CLIENT SSH2_CLIENT SSH_CONNECTION SSH_TTY SLURM_STEP SLURM_SRUN_ SLURM_CPU_BIND \
+    SLURM_LAUNCH_NODE_IPADDR SLURM_PROCID SLURM_LOCALID SLURM_GTIDS SLURM_TASK_PID SLURM_PMI PMI_ PMIX_NAMESPACE \
+    PMIX_RANK PMIX_SERVER_";
 
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 const JOIN_BACKOFF: Duration = Duration::from_secs(2);
@@ -74,9 +79,11 @@ pub(crate) struct Arguments {
     /// Start each item in an empty directory
     #[arg(long, hide = true)]
     fresh_directories: bool,
-    /// Also pass items only the environment variables of a cached local run
-    #[arg(long, hide = true)]
-    isolated: bool,
+}
+
+fn describes_launcher(variable: &str) -> bool {
+    LAUNCHER_VARIABLES.split(' ').any(|prefix| variable.starts_with(prefix))
+        && !phalanx_base::planted!("launcher-leaves-traces")
 }
 
 fn limit(text: &str) -> Result<Duration, String> {
@@ -135,8 +142,8 @@ impl Arguments {
         }
         let (mut settings, _) = keys.read()?;
         if let Some(shell) = settings.drivers.process.as_mut().and_then(|process| process.shell.as_mut()) {
-            shell.hosts_items = !self.fresh_directories && !self.isolated;
-            shell.inherits = if self.isolated { is_inherited } else { shell.inherits };
+            shell.hosts_items = !self.fresh_directories;
+            shell.inherits = |name| !describes_launcher(name);
         }
         let label = phalanx_base::Item::new("temporary").map_err(Failure::usage)?;
         settings.labels.update(label).map_err(Failure::usage)?;

@@ -32,7 +32,7 @@ fn inputs_are_copied_and_outputs_keep_their_protections() {
     let (read, status) =
         (|path| fs::read_to_string(env.path(path)).unwrap(), |path| env.path(path).metadata().unwrap());
     run_each(&env, script).exits_with(0);
-    assert_eq!((status("out/a").mode(), status("out/a").nlink()), (status("in/a").mode(), 1));
+    assert_eq!((status("out/a").mode(), status("out/a").nlink()), (status("in/a").mode() & !0o077, 1));
     fs::write(env.path("out/b"), read("in/b") + "y").unwrap();
     run_each(&env, script).exits_with(0);
     assert!(read("out/b") == "b".repeat(BYTES) + "x" && read("out/.replaced/b").ends_with('y'));

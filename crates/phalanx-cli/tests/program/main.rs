@@ -34,6 +34,8 @@ mod differential;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod discarded_attempts;
 mod doctor;
+#[cfg(feature = "process")]
+mod edition;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod escaping;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
@@ -101,6 +103,8 @@ mod result_cache;
 mod retained;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod rolling_restart;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod routes;
 #[cfg(feature = "process")]
 mod saved_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

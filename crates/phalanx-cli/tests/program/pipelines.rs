@@ -85,7 +85,7 @@ fn example_finishes_although_a_worker_and_its_scheduler_are_killed() {
     cli(&controls[1], "batch get words out --follow").exits_with(0);
     let report = fs::read_to_string(env.path("out/report/report.txt")).unwrap();
     assert_eq!(report, expected_report(&env.path("docs/design")));
-    assert_eq!(fs::read_dir(env.path("out")).unwrap().count(), 1, "only the final step is saved");
+    assert!(env.path("out/convert/batches.words").exists(), "the edition saves the earlier steps too");
 }
 
 #[test]
@@ -125,6 +125,8 @@ fn failed_step_blocks_later_ones_until_it_is_retried() {
     batch("retry p").exits_with(0);
     assert_eq!(batch("wait p -o json").exits_with(0).json()["succeeded"], 5);
     assert_eq!(batch("logs p:last").exits_with(0).out, "good\nbad\n");
+    batch("get p out").exits_with(0);
+    assert_eq!(fs::read_dir(env.path("out")).unwrap().count(), 1, "only the final step is saved");
     batch("rm p").exits_with(0);
     batch("describe p:first").exits_with(3);
 
@@ -208,4 +210,19 @@ fn errors_in_a_file_name_their_line_without_a_cluster() {
         let error = env.run(&["batch", "run", "-f", "f.toml"]).exits_with(2).err;
         assert!(error.contains(&format!("f.toml:{line}: ")) && error.contains(expected), "{text}: {error}");
     }
+}
+
+#[test]
+fn replaced_upload_keeps_its_exclusions() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    fs::create_dir(env.path("src")).unwrap();
+    fs::write(env.path("src/a.key"), "").unwrap();
+    fs::write(env.path("src/run"), "false").unwrap();
+    fs::write(env.path("b.toml"), "upload = 'src'\ncommand = ['sh', 'src/run']").unwrap();
+    cli(&cluster.control, "batch run -f b.toml --name b --upload-exclude *.key").exits_with(1);
+
+    fs::write(env.path("src/run"), "ls src").unwrap();
+    cli(&cluster.control, "batch retry b --upload src").exits_with(0);
+    assert_eq!(cli(&cluster.control, "batch logs b --follow").out, "run\n");
 }

@@ -78,7 +78,7 @@ impl CommandBatch {
         if steps.is_empty() && !spec.runs_commands() {
             return Err(invalid(format!("batch {name} runs tasks of class {class}: use `Batches::attach`")));
         }
-        Ok(Self::new(batches, id, spec.name, LocalSettings::of(&Definition::default())))
+        Ok(Self::new(batches, id, spec.name, LocalSettings::of(&Definition::default(), &[])))
     }
 
     /// Appends one item for each row of values to a [queue](crate::CommandBatchBuilder::queue), and sends the files that
@@ -168,6 +168,9 @@ impl CommandBatch {
     /// For a pipeline, saves each final step in a subdirectory with its name, as `phalanx batch get` does. The files of a step
     /// that writes none are the standard outputs of its items.
     ///
+    /// Under an [edition](crate::CommandBatchBuilder::edition), saves every step that is not temporary. The results of an
+    /// earlier run that this one does not have move to `.replaced`, and a strict batch fails if other files remain.
+    ///
     /// A file appears only once it is complete and verified. An equal file is not downloaded again, and a different one of
     /// the same name moves to the subdirectory `.replaced`. A queue's expired results are skipped, as in
     /// [`results`](Self::results). All files are synced to the disk before the method returns `Ok`.
@@ -182,11 +185,12 @@ impl CommandBatch {
             let status = this.status().await?;
             for (_, destination) in saved_parts(&status) {
                 match destination {
-                    Destination::FinalStep(step) => check_step_output(&this.local.step_inputs, &step, &path)?,
+                    Destination::Step(step) => check_step_output(&this.local.step_inputs, &step, &path)?,
                     _ => this.local.check_output(&path)?,
                 }
             }
-            save_all(&this.batches, &status, &Directory::open(&path)?).await
+            let directory = Directory::open(&path)?.tracking_download(&status).protecting(&this.local.inputs);
+            save_all(&this.batches, &status, &directory).await
         })
         .await
     }

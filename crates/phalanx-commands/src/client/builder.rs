@@ -105,6 +105,13 @@ impl CommandBatchBuilder {
         self
     }
 
+    /// Selects a set of defaults. With 2027, the results and their names depend neither on the cache nor on the kind of
+    /// cluster. Submitting fails for an unknown edition.
+    pub fn edition(mut self, year: u32) -> Self {
+        self.0.form.edition = Some(year);
+        self
+    }
+
     /// Sets the items, one for each value. A second call replaces them.
     pub fn items(mut self, values: impl IntoIterator<Item = impl ToString>) -> Self {
         self.0.form.items = Some(values.into_iter().map(|it| ItemValues::One(it.to_string())).collect());
@@ -255,8 +262,9 @@ impl CommandBatchBuilder {
         let (id, name) = self.identity();
         on_thread(move || async move {
             let parts = self.prepare(id, &name).await?;
+            let local = LocalSettings::of(&self.0, &parts);
             submit(&batches, &self.0.warnings, id, parts, Some(Start { is_open: self.0.form.open })).await?;
-            Ok(CommandBatch::new(&batches, id, name, LocalSettings::of(&self.0)))
+            Ok(CommandBatch::new(&batches, id, name, local))
         })
         .await
     }

@@ -1,13 +1,11 @@
 //! Saves files for the Rust API, which returns one error instead of printing each.
 
-use std::io::ErrorKind;
-
-use phalanx_batch::internal::{Filter, ItemResult, ResultReader, ResultSink, Status, read_results};
+use phalanx_batch::internal::{Filter, ItemResult, ResultReader, ResultSink, Status, Strict, read_results};
 use phalanx_batch::{BatchError, BatchState, Batches};
 
 use crate::error::storage_error;
 use crate::results::{Destination, STEP_CONCURRENCY, SaveError, Saver};
-use crate::staging::directory::{Directory, is_name_taken};
+use crate::staging::directory::{Directory, has_unusable_name};
 use crate::staging::uplink::Uplink;
 
 /// The download of one batch or step.
@@ -20,7 +18,7 @@ pub(super) struct Download<'a> {
 impl Download<'_> {
     pub(super) async fn save(&mut self, results: &[ItemResult]) -> Result<(), BatchError> {
         let mut on_error = |error: SaveError| {
-            if !is_name_taken(&error.cause) && error.cause.kind() != ErrorKind::InvalidFilename {
+            if !has_unusable_name(&error.cause) {
                 return Err(storage_error(error));
             }
             self.skipped.get_or_insert(storage_error(error));
@@ -41,12 +39,12 @@ impl ResultSink for Download<'_> {
     }
 }
 
-/// Returns a batch, or the final steps of a pipeline, each with the place of its files.
+/// Returns a batch, or the saved steps of a pipeline, each with the place of its files.
 pub(super) fn saved_parts(status: &Status) -> impl Iterator<Item = (&Status, Destination)> {
     let parts =
-        status.parts().iter().filter(|part| part.spec.is_final(status.steps.iter().map(|step| &step.spec)));
+        status.parts().iter().filter(|part| part.spec.is_saved(status.steps.iter().map(|step| &step.spec)));
     parts.map(|part| match &part.spec.step {
-        Some(step) if part.id != status.id => (part, Destination::FinalStep(step.name.clone())),
+        Some(step) if part.id != status.id => (part, Destination::Step(step.name.clone())),
         _ => (part, Destination::Top),
     })
 }
@@ -67,6 +65,21 @@ pub(super) async fn save_all(
 
     let sinks = readers.into_iter().zip(&mut downloads).collect();
     let last = read_results(batches, status, true, STEP_CONCURRENCY, sinks).await?;
+
+    let skipped = downloads.into_iter().find_map(|download| download.skipped);
+    let is_complete = last.state == BatchState::Succeeded && skipped.is_none();
+    if is_complete {
+        directory.retire_obsolete()?;
+    }
     directory.sync().await?;
-    downloads.into_iter().find_map(|download| download.skipped).map_or(Ok(last.state), Err)
+
+    let is_strict = last.parts().iter().any(|part| part.spec.has::<Strict>());
+    if is_complete
+        && is_strict
+        && directory.is_tracked()
+        && let Some(text) = directory.describe_other_files()
+    {
+        return Err(storage_error(format!("{text}: a strict batch needs a directory of its own")));
+    }
+    skipped.map_or(Ok(last.state), Err)
 }

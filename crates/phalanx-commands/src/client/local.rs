@@ -8,6 +8,7 @@ use phalanx_batch::BatchError;
 use crate::error::invalid;
 use crate::staging::definition::Definition;
 use crate::staging::directory::is_same_directory;
+use crate::staging::part::Part;
 use crate::staging::source::SourceOptions;
 use crate::staging::warnings::WarningSink;
 
@@ -21,11 +22,13 @@ pub(super) struct LocalSettings {
     pub(super) source: SourceOptions,
     /// The directories whose files are the items of a pipeline's steps.
     pub(super) step_inputs: Vec<PathBuf>,
+    /// The files and directories that no result may replace.
+    pub(super) inputs: Vec<PathBuf>,
     warnings: Arc<Mutex<Vec<String>>>,
 }
 
 impl LocalSettings {
-    pub(super) fn of(definition: &Definition) -> Self {
+    pub(super) fn of(definition: &Definition, parts: &[Part]) -> Self {
         let Definition { form, directory, .. } = definition;
         let warnings = Arc::new(Mutex::new(Vec::new()));
         let (kept, handler) = (warnings.clone(), definition.warnings.clone());
@@ -42,7 +45,13 @@ impl LocalSettings {
             None => SourceOptions::default(),
         };
         source.warnings = sink.strict(form.strict);
-        Self { directory: directory.clone(), source, step_inputs: definition.step_inputs(), warnings }
+        Self {
+            directory: directory.clone(),
+            source,
+            step_inputs: definition.step_inputs(),
+            inputs: parts.iter().flat_map(|part| part.inputs.clone()).collect(),
+            warnings,
+        }
     }
 
     /// Returns the warnings about the files that were sent after the submission.

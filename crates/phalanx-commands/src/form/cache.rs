@@ -65,7 +65,7 @@ impl BatchForm {
         self.plan().is_ok_and(|steps| steps.iter().any(|(_, step)| step.cache_salt().is_some()))
     }
 
-    pub(super) fn cache_salt(&self) -> Option<CacheSalt> {
+    pub(crate) fn cache_salt(&self) -> Option<CacheSalt> {
         match self.cache.as_ref()? {
             CacheSetting::Switch(is_on) => is_on.then(|| CacheSalt::new("")),
             CacheSetting::Salt(text) => Some(CacheSalt::new(text)),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use phalanx_base::TimeSpan;
 use phalanx_batch::internal::{
-    KillWhenLost, PAGE_BYTES_MAX, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+    KillWhenLost, PAGE_BYTES_MAX, Refresh, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
 };
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::Command;
@@ -16,6 +16,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use toml::{Table, Value};
 
+use super::Delimiter;
 use super::cache::CacheSetting;
 use super::error::FormError;
 use super::placeholders::Values;
@@ -27,6 +28,8 @@ use crate::text::{Section, Size, Text, check_memory_need};
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BatchForm {
+    /// The set of defaults. With 2027, the results and their names do not depend on where the batch runs, or on the cache.
+    pub edition: Option<u32>,
     /// The program and its arguments, with the placeholders of `phalanx batch run`.
     pub command: Vec<String>,
     /// Instead of a command: a script for `bash -euo pipefail`, which gets the values in environment variables.
@@ -90,6 +93,10 @@ pub struct BatchForm {
     pub strict: bool,
     /// Reuse the results of unchanged items: true, or a salt that separates them from earlier ones.
     pub cache: Option<CacheSetting>,
+    /// Run every item, and replace its cached result.
+    pub refresh: bool,
+    /// Absolute paths that the items use, and whose changes the cache need not notice.
+    pub untracked: Vec<PathBuf>,
     /// The steps of a pipeline, by name. Each has the keys of a batch, and inherits the pipeline's settings.
     #[schemars(with = "BTreeMap<String, BTreeMap<String, serde_json::Value>>")]
     pub steps: BTreeMap<String, BatchForm>,
@@ -99,6 +106,8 @@ pub struct BatchForm {
     pub each: Option<String>,
     /// In a step: the step whose items are the items of this one, each with its values and all its files.
     pub each_item: Option<String>,
+    /// In a step: several steps whose items are matched by name. Each item gets its files in {indir}/STEP.
+    pub join: Vec<String>,
     /// In a step: the step whose lines of output are the items of this one.
     pub each_line: Option<String>,
     /// In a step: delete its files once the steps that depend on it have succeeded.
@@ -132,10 +141,16 @@ pub struct LocalFiles {
     pub lines: Option<PathBuf>,
     pub null: bool,
     pub csv: Option<PathBuf>,
+    pub header: bool,
     pub no_header: bool,
+    pub delimiter: Option<Delimiter>,
     pub jsonl: Option<PathBuf>,
     pub upload: Vec<PathBuf>,
     pub share: Vec<PathBuf>,
+    pub upload_exclude: Vec<String>,
+    pub depends: Vec<PathBuf>,
+    /// The environment variables of this process that the items get.
+    pub pass_env: Vec<String>,
     pub wheels: Option<PathBuf>,
     pub out: Option<PathBuf>,
 }
@@ -148,6 +163,7 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
     let each = section.one::<String>("each");
     let is_directory = |each: &String| !is_step || each.contains(['/', '.']);
     let form = BatchForm {
+        edition: section.one("edition"),
         name: section.one("name"),
         command: read_command(&mut section),
         script: section.one("script"),
@@ -178,11 +194,14 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         kill_when_lost: section.one("kill-when-lost").unwrap_or(false),
         data_set: section.one("data"),
         cache: section.one("cache"),
+        refresh: section.one("refresh").unwrap_or(false),
+        untracked: section.all("untracked"),
         strict: section.one("strict").unwrap_or(false),
         steps,
         after: section.all("after"),
         each: each.clone().filter(|each| !is_directory(each)),
         each_item: section.one("each-item"),
+        join: section.all("join"),
         each_line: section.one("each-line"),
         temporary: section.one("temporary").unwrap_or(false),
         every: section.one("every"),
@@ -209,9 +228,14 @@ fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
         null: section.one("null").unwrap_or(false),
         csv: section.one("csv"),
         no_header: section.one("no-header").unwrap_or(false),
+        header: section.one("header").unwrap_or(false),
+        delimiter: section.one("delimiter"),
         jsonl: section.one("jsonl"),
         upload: section.all("upload"),
         share: section.all("share"),
+        upload_exclude: section.all("upload-exclude"),
+        depends: section.all("depends"),
+        pass_env: section.all("pass-env"),
         wheels: section.one("wheels"),
         out: section.one("out"),
     }
@@ -255,6 +279,10 @@ impl BatchForm {
             step.local.wheels.clone_from(&self.local.wheels);
         }
         step.local.share.extend_from_slice(&self.local.share);
+        step.local.upload_exclude.extend_from_slice(&self.local.upload_exclude);
+        step.local.depends.extend_from_slice(&self.local.depends);
+        step.local.pass_env.extend_from_slice(&self.local.pass_env);
+        step.untracked.extend_from_slice(&self.untracked);
 
         Self {
             image: step.image.or_else(|| self.image.clone()),
@@ -276,6 +304,8 @@ impl BatchForm {
             kill_when_lost: step.kill_when_lost || self.kill_when_lost,
             data_set: step.data_set.or_else(|| self.data_set.clone()),
             cache: CacheSetting::inherit(self.cache.as_ref(), step.cache),
+            edition: self.edition,
+            refresh: step.refresh || self.refresh,
             strict: step.strict || self.strict,
             ..step
         }
@@ -317,6 +347,9 @@ impl BatchForm {
             .map_err(|error| FormError::new("retry-delay", error))?;
         if let Some(salt) = self.cache_salt() {
             spec.fields.set(&salt).map_err(|error| FormError::new("cache", error))?;
+            if self.refresh {
+                spec.fields.set(&Refresh).map_err(|error| FormError::new("refresh", error))?;
+            }
         }
         if command.environment.contains_key(Command::REQUIREMENTS) {
             spec.fields.set(&Requirements).map_err(|error| FormError::new("requirements", error))?;

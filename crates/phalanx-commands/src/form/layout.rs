@@ -1,8 +1,8 @@
 //! Derives the values and the file names of a batch's items from its form, and checks that output names are unique.
 
 use phalanx_base::sorted::SortedMap;
-use phalanx_batch::internal::{Items, ReadsTick, Spec, TICK_VARIABLE, Temporary};
-use phalanx_jobs::items::{Command, Feed, ItemLayout, Piece, Transform, Word};
+use phalanx_batch::internal::{Items, Joined, ReadsTick, Spec, TICK_VARIABLE, Temporary};
+use phalanx_jobs::items::{Command, Feed, ItemLayout, Piece, Transform, ValueNames, Word};
 
 use super::error::FormError;
 use super::keys::BatchForm;
@@ -30,9 +30,10 @@ impl BatchForm {
         Values { count, columns, has_files, is_open: self.open, takes_whole_items, params: &self.params }
     }
 
-    fn feed(&self) -> Feed {
+    pub(super) fn feed(&self) -> Feed {
         match (&self.each_item, &self.each_line) {
             (Some(_), _) => Feed::Item,
+            _ if !self.join.is_empty() => Feed::Item,
             (_, Some(_)) => Feed::Line,
             _ => Feed::File,
         }
@@ -57,6 +58,15 @@ impl BatchForm {
         }
         let layout = ItemLayout { out_name, file_columns, feed: self.feed(), ..ItemLayout::default() };
         spec.set_layout(layout).map_err(|error| FormError::new("out-name", error))?;
+        if let [first, others @ ..] = &self.join[..] {
+            if command.pieces().any(|piece| *piece == Piece::In) {
+                let problem = format!(
+                    "a joined item has no {{in}}: its files are in directories such as {{indir}}/{first}"
+                );
+                return Err(FormError::new("join", problem));
+            }
+            spec.fields.set(&Joined(others.to_vec())).map_err(|error| FormError::new("join", error))?;
+        }
         if self.temporary {
             spec.fields.set(&Temporary).map_err(|error| FormError::new("temporary", error))?;
         }
@@ -123,6 +133,7 @@ pub(crate) fn check_names(
     let step = spec.step.as_ref().map_or("", |step| &step.name);
     let (key, remedy) = match spec.layout().out_name {
         Some(_) => ("out-name", "use a name with a value that differs, or with {#}"),
+        None if spec.has::<ValueNames>() => ("", "keep the extension with {out}, or set out-name"),
         None => (
             "cache",
             "cached outputs are named after their values, so remove one item, or add --out-name '{#}'",

@@ -2,10 +2,12 @@
 //! HTTP API and the Rust builder all fill the same [`BatchForm`].
 
 mod cache;
+mod edition;
 mod error;
 mod file;
 mod keys;
 mod layout;
+mod overrides;
 mod params;
 pub mod placeholders;
 mod plan;
@@ -15,9 +17,10 @@ mod template;
 mod values;
 
 pub use cache::CacheSetting;
+pub(crate) use edition::EDITION;
 pub use error::FormError;
 pub(crate) use file::{BATCH_FILE_BYTES_MAX, BatchFile};
 pub use keys::{BatchForm, LocalFiles};
 pub(crate) use layout::{check_names, naming_step};
 pub(crate) use values::parse_items;
-pub use values::{ItemValues, PoolFraming};
+pub use values::{Delimiter, ItemValues, PoolFraming};

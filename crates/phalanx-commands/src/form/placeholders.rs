@@ -407,7 +407,7 @@ mod tests {
         let columns = if values.len() == 2 { &columns[..] } else { &[] };
         let shape = Values { count: values.len(), columns, is_open: false, ..QUEUE };
         let words = parse_command(command, shape, is_pooled).map_err(|error| error.to_string())?;
-        let item = Item { values: values.iter().map(|value| Bytes::from(*value)).collect(), file: None };
+        let item = Item::new(values.iter().map(|value| Bytes::from(*value)).collect(), None);
         let expand =
             |word: &Word| String::from_utf8(word.expand(6, &item, &Default::default(), b"/d")).unwrap();
         Ok(words.iter().map(expand).collect::<Vec<_>>().join("|"))

@@ -1,10 +1,12 @@
 //! Checks the structure of a [`BatchForm`], and orders the steps of a pipeline.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use phalanx_batch::internal::Timetable;
 use phalanx_batch::{BatchError, Schedule};
 
+use super::EDITION;
 use super::error::FormError;
 use super::keys::BatchForm;
 use crate::text::likely_meant;
@@ -22,12 +24,14 @@ fn refuse(keys: impl IntoIterator<Item = (&'static str, bool)>, problem: &str) -
 
 impl BatchForm {
     /// Returns the batch under an empty name, or the steps of the pipeline with the settings that they inherit.
-    /// Each step follows those that it depends on, and its `each` also stands for `each_item` and `each_line`.
+    /// Each step follows those that it depends on, and its `each` also stands for `each_item`, `each_line` and the first
+    /// of `join`.
     ///
     /// # Errors
     /// Fails for an unknown step, and for keys that conflict or are in the wrong place. `plan_pipeline` refuses
     /// cycles.
     pub fn plan(&self) -> Result<Vec<(String, Self)>, FormError> {
+        self.check_edition()?;
         refuse(self.upstream().map(|(key, _)| (key, true)), "only a step can name steps")?;
         refuse([("temporary", self.temporary)], "only a step of a pipeline has this setting")?;
         if self.every.is_none() {
@@ -46,7 +50,9 @@ impl BatchForm {
             ("script", self.script.is_some()),
             ("out-name", self.out_name.is_some()),
             ("file-columns", !self.local.file_columns.is_empty()),
+            ("header", self.local.header),
             ("no-header", self.local.no_header),
+            ("delimiter", self.local.delimiter.is_some()),
             ("null", self.local.null),
         ];
         refuse(
@@ -107,7 +113,9 @@ impl BatchForm {
     fn upstream(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let sources = [("each", &self.each), ("each-item", &self.each_item), ("each-line", &self.each_line)];
         let sources = sources.into_iter().filter_map(|(key, name)| Some((key, name.as_ref()?)));
-        sources.chain(self.after.iter().map(|name| ("after", name)))
+        sources
+            .chain(self.join.iter().map(|name| ("join", name)))
+            .chain(self.after.iter().map(|name| ("after", name)))
     }
 
     fn directory_keys(&self) -> Keys<4> {
@@ -119,8 +127,9 @@ impl BatchForm {
         ]
     }
 
-    fn sources(&self) -> Keys<8> {
+    fn sources(&self) -> Keys<9> {
         [
+            ("join", !self.join.is_empty()),
             ("each-item", self.each_item.is_some()),
             ("each-line", self.each_line.is_some()),
             ("each", self.each.is_some() || self.local.each.is_some()),
@@ -159,13 +168,22 @@ impl BatchForm {
             "use `script` or `command`, not both",
         )?;
         let has_file_columns = !local.file_columns.is_empty();
-        let lacks_rows = matches!(self.source_key(), Some("each" | "each-item" | "each-line" | "range"));
+        let lacks_rows =
+            matches!(self.source_key(), Some("each" | "each-item" | "each-line" | "join" | "range"));
         refuse(
             [("file-columns", has_file_columns && lacks_rows)],
             "needs `csv`, `jsonl`, `lines` or `items`",
         )?;
         refuse([("null", local.null && local.lines.is_none())], "needs a file in `lines`")?;
-        refuse([("no-header", local.no_header && local.csv.is_none())], "needs a file in `csv`")?;
+        if local.csv.is_none() {
+            let keys = [
+                ("header", local.header),
+                ("no-header", local.no_header),
+                ("delimiter", local.delimiter.is_some()),
+            ];
+            refuse(keys, "needs a file in `csv`")?;
+        }
+        refuse([("header", local.header && local.no_header)], "cannot be combined with `no-header`")?;
         let uploads = self.dir.is_some() && !local.upload.is_empty();
         refuse([("cwd", uploads)], "uploads need a fresh directory: remove `cwd` or `upload`")?;
         let shares = self.dir.is_some() && !local.share.is_empty();
@@ -181,9 +199,25 @@ impl BatchForm {
             ("image", self.image.is_some()),
             ("stdout", self.stdout.is_some()),
             ("file-columns", has_file_columns),
+            ("join", !self.join.is_empty()),
             ("each-item", self.each_item.is_some()),
         ];
         refuse(unpooled.into_iter().filter(|_| self.pool.is_some()), "cannot be combined with `pool`")
+    }
+
+    fn check_join(&self) -> Result<(), FormError> {
+        let is_repeated = |(at, name)| self.join[..at].contains(name) || self.after.contains(name);
+        let problem = match self.join.len() {
+            0 => return Ok(()),
+            1 => "needs at least two steps: use `each-item` for one".to_owned(),
+            _ if self.join.iter().enumerate().any(is_repeated) => {
+                "name each step only once in `join` and `after`".to_owned()
+            }
+            // Otherwise a name may be a position, and unrelated items would match.
+            _ if !self.has_edition() => format!("needs `edition = {EDITION}` at the top of the file"),
+            _ => return Ok(()),
+        };
+        Err(FormError::new("join", problem))
     }
 
     fn check_step(&self, name: &str, step: &Self) -> Result<(), FormError> {
@@ -193,6 +227,7 @@ impl BatchForm {
         }
         let shared = [
             ("name", step.name.is_some()),
+            ("edition", self.steps[name].edition.is_some()),
             ("steps", !step.steps.is_empty()),
             ("params", !self.steps[name].params.is_empty()),
             ("out", step.local.out.is_some()),
@@ -202,6 +237,13 @@ impl BatchForm {
         let problem = "a step cannot have this setting: move it to the top, before the first step";
         refuse(shared.into_iter().chain(step.schedule_keys()), problem)?;
         step.check_conflicts()?;
+        step.check_join()?;
+        let names_step = |path: &PathBuf| path.to_str().is_some_and(|it| self.steps.contains_key(it));
+        refuse(
+            [("depends", self.steps[name].local.depends.iter().any(names_step))],
+            "takes paths: use `after` to wait for a step, or write ./NAME for a file of that name",
+        )?;
+
         let Some((key, unknown)) = step.upstream().find(|(_, name)| !self.steps.contains_key(*name)) else {
             return Ok(());
         };

@@ -60,6 +60,35 @@ fn expands(script: &str, name: &str) -> bool {
     starts.any(|before| ["$", "${", "${#"].iter().any(|start| before.ends_with(start)))
 }
 
+/// Returns whether a script certainly assigns a variable before it expands it, so that the variable is the script's own.
+fn assigns_first(script: &str, name: &str) -> bool {
+    let mut before = String::new();
+    for statement in code(script).flat_map(|line| line.split_inclusive(';')).map(str::trim) {
+        if expands(statement, name) {
+            return false;
+        }
+        if let Some(value) = statement.strip_prefix(name).and_then(|rest| rest.strip_prefix('=')) {
+            let is_conditional = ["if", "case", "for", "while", "until", "function"]
+                .iter()
+                .any(|word| occurrences(&before, word).next().is_some());
+            let is_nested = before.contains("()")
+                || before.contains("<<")
+                || before.contains("{ ")
+                || !is_complete(&before);
+            return !is_conditional && !is_nested && is_complete(value);
+        }
+        before.extend([statement, " "]);
+    }
+    false
+}
+
+/// Returns whether shell code leaves no quote or parenthesis open, and does not continue on the next line.
+fn is_complete(code: &str) -> bool {
+    let count = |letter| code.matches(letter).count();
+    let has_paired_quotes = ['"', '\'', '`'].into_iter().all(|quote| count(quote).is_multiple_of(2));
+    has_paired_quotes && count('(') == count(')') && !code.trim_end().ends_with(['\\', '&', '|'])
+}
+
 /// Returns the variables of the columns and parameters whose names occur in a script. Leaving out the others keeps a
 /// cached step valid when another step's parameter changes.
 fn named_variables(script: &str, values: Values<'_>) -> Result<BTreeMap<String, Word>, String> {
@@ -104,6 +133,7 @@ impl BatchForm {
             let exists = match name {
                 "indir" => values.takes_whole_items,
                 "inputs" => !self.after.is_empty(),
+                "out" | "outdir" => !assigns_first(&script, name),
                 _ => true,
             };
             // Otherwise the variable is the script's own, or bash reports that it is unbound.

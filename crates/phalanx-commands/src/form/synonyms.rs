@@ -21,7 +21,7 @@ pub(super) const BATCH_SYNONYMS: Synonyms = &[
     ("upload", "volumes artifact artifacts files"),
     ("data", "dataset"),
     ("steps", "tasks stages services"),
-    ("after", "dependson depends dependencies"),
+    ("after", "dependson dependencies"),
     ("every", "schedule cron crons periodic interval"),
     ("tz", "timezone"),
     ("overlap", "concurrencypolicy prohibitoverlap"),

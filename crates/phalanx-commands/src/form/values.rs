@@ -45,6 +45,23 @@ impl FromStr for PoolFraming {
     }
 }
 
+/// The character between the fields of a table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Delimiter(pub(crate) u8);
+
+impl FromStr for Delimiter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match text.as_bytes() {
+            b"tab" | b"\\t" => Ok(Self(b'\t')),
+            b"space" => Ok(Self(b' ')),
+            [byte] if !b"\"\r\n".contains(byte) => Ok(Self(*byte)),
+            _ => Err("use tab, space, or one ASCII character other than a quote"),
+        }
+    }
+}
+
 /// Returns the items of a list, and the number of values of each, unless the list is empty.
 pub(crate) fn parse_items(rows: &[ItemValues]) -> Result<Option<(Vec<Item>, usize)>, FormError> {
     let mut items = Vec::with_capacity(rows.len());
@@ -72,7 +89,7 @@ pub(crate) fn parse_items(rows: &[ItemValues]) -> Result<Option<(Vec<Item>, usiz
                 format!("item {number} exceeds {limit}: pass a path instead"),
             ));
         }
-        items.push(Item { values: values.iter().map(|value| value.clone().into()).collect(), file: None });
+        items.push(Item::new(values.iter().map(|value| value.clone().into()).collect(), None));
     }
     Ok(width.map(|width| (items, width)))
 }

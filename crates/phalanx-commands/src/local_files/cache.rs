@@ -13,7 +13,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-pub use crate::staging::missing_inputs::is_inherited;
+use crate::staging::environment::CACHED;
+use crate::staging::uploads::as_path;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -22,6 +23,7 @@ use phalanx_jobs::items::{
     ChunkHash, ChunkStore, Command, Content, ContentError, ContentWriter, Item, ItemEnd, WholeFiles, Word,
     transfer_files,
 };
+use serde::Serialize;
 
 use super::cache_directory::{CacheDirectory, ENTRIES, FILES};
 use super::entry::{Entry, blocking};
@@ -30,13 +32,27 @@ use super::store::{LocalFiles, number_of};
 /// The size of the entries at which one read ends.
 const READ_BYTES: usize = 1 << 20;
 
-/// Returns the inherited environment, and the hash of the program if it is installed on this machine.
-fn environment_of(command: &Command) -> Option<Vec<u8>> {
-    let variables = std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_inherited));
+/// The inputs of a local run's keys that are not in its spec.
+#[derive(Serialize)]
+pub(crate) struct LocalContext {
+    /// The inherited environment variables.
+    pub(crate) variables: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The hash of the program in the inherited `PATH`, and in the command's own.
+    pub(crate) programs: [Option<ChunkHash>; 2],
+}
+
+pub(crate) fn local_context(command: &Command) -> Option<LocalContext> {
+    let variables =
+        std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(|name| CACHED.includes(name)));
     let variables: BTreeMap<_, _> =
         variables.map(|(name, value)| (name.into_vec(), value.into_vec())).collect();
     let expand = |word: &Word| word.expand(0, &Item::default(), &Default::default(), b"");
     let name = PathBuf::from(OsString::from_vec(expand(command.words.first()?)));
+    // A relative path that is not uploaded starts at the current directory, even for an item in a fresh one.
+    let is_upload = command.uploads.iter().any(|file| name.strip_prefix(".") == Ok(as_path(&file.path)));
+    let name =
+        if name.components().count() > 1 && !is_upload { std::path::absolute(name).ok()? } else { name };
+
     let searches = [variables.get(&b"PATH"[..]).cloned(), command.environment.get("PATH").map(expand)];
     let programs = searches.map(|search| {
         let is_program =
@@ -45,7 +61,7 @@ fn environment_of(command: &Command) -> Option<Vec<u8>> {
             std::env::split_paths(OsStr::from_bytes(&search?)).map(|it| it.join(&name)).find(is_program)?;
         Some(Entry::hashed(&path).ok()?.1)
     });
-    postcard::to_extend(&(variables, programs), Vec::new()).ok()
+    Some(LocalContext { variables, programs })
 }
 
 #[derive(Clone)]
@@ -157,8 +173,10 @@ impl LocalCache {
         // The node reads trees, and outputs that become values, from its own store.
         let needs_chunks = self.files.claims.needs_chunks(scope.batch);
         for (at, (list, end)) in lists.into_iter().zip(ends).enumerate() {
-            for content in
-                list.into_iter().flatten().filter(|it| needs_chunks || end.tree().as_ref() == Some(it))
+            for content in list
+                .into_iter()
+                .flatten()
+                .filter(|it| needs_chunks || end.listings().any(|listing| listing == *it))
             {
                 exports
                     .push((content.size(), async move { (at, self.export(&content, &*scope.chunks).await) }));
@@ -190,7 +208,10 @@ impl ResultStore for LocalCache {
     fn context<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Option<Vec<u8>>> {
         let command = spec.command().filter(|command| command.image.is_none());
         Box::pin(self.unblocked(move |this| {
-            let mut context = command.as_ref().map_or(Some(Vec::new()), environment_of)?;
+            let mut context = match &command {
+                Some(command) => postcard::to_extend(&local_context(command)?, Vec::new()).ok()?,
+                None => Vec::new(),
+            };
             context.extend(this.is_remote.then_some(1));
             Some(context)
         }))

@@ -51,6 +51,13 @@ pub struct CacheDirectory {
     run: Option<File>,
 }
 
+/// Returns the directory of this user's caches.
+pub(crate) fn user_cache() -> Option<PathBuf> {
+    let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")));
+    Some(base?.join("phalanx"))
+}
+
 fn blocks(len: u64) -> u64 {
     len.next_multiple_of(BLOCK_BYTES)
 }
@@ -58,10 +65,8 @@ fn blocks(len: u64) -> u64 {
 impl CacheDirectory {
     /// Opens or creates the user's cache. `warn` receives the reason if results cannot be cached.
     pub fn open(warn: fn(&str)) -> Result<Self, BatchError> {
-        let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-        let base = directory("XDG_CACHE_HOME").or_else(|| Some(directory("HOME")?.join(".cache")));
         let missing = || invalid("cannot find a directory for the cache: set HOME or XDG_CACHE_HOME");
-        let root = base.ok_or_else(missing)?.join("phalanx/results");
+        let root = user_cache().ok_or_else(missing)?.join("results");
         let limit = std::env::var(LIMIT_VARIABLE).ok().filter(|text| !text.is_empty());
         let limit = limit.map(|text| text.parse::<Size>()).transpose();
         let limit = limit.map_err(|error| invalid(format!("{LIMIT_VARIABLE}: {error}")))?;

@@ -67,9 +67,11 @@ impl Claims {
                 (roles.entry(step.id_of(name)).or_default(), step.each.as_ref() == Some(name));
             role.is_upstream = true;
             role.needs_chunks |= is_each && (command.pool.is_some() || spec.layout().feed == Feed::Line);
-            role.consumers.extend(is_each.then_some((id, Use::Each)));
-            role.consumers
-                .extend((step.after.contains(name) && command.reads_inputs()).then_some((id, Use::After)));
+            let is_joined = spec.joined_steps().contains(name);
+            role.consumers.extend((is_each || is_joined).then_some((id, Use::Each)));
+            role.consumers.extend(
+                (spec.awaited_steps().contains(&name) && command.reads_inputs()).then_some((id, Use::After)),
+            );
         }
     }
 

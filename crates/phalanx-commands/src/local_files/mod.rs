@@ -15,8 +15,10 @@ mod tests;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use cache::{LocalCache, is_inherited};
+pub use cache::LocalCache;
+pub(crate) use cache::local_context;
 pub use cache_directory::CacheDirectory;
+pub(crate) use cache_directory::user_cache;
 pub use claims::Use;
 pub use launcher::LocalHandler;
 pub use space::{is_disk_full, space_hint};

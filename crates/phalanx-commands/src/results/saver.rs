@@ -1,6 +1,7 @@
 //! Saves the files of results in a [`Directory`].
 
-use std::time::{Duration, SystemTime};
+use std::path::PathBuf;
+use std::time::Duration;
 use std::{fmt, io};
 
 use bytes::Bytes;
@@ -9,7 +10,9 @@ use phalanx_batch::BatchError;
 use phalanx_batch::internal::{ItemResult, Spec};
 use phalanx_jobs::items::{BatchId, Content, ItemLayout, NamedFile, transfer_files};
 
-use crate::staging::directory::{Directory, Listed, is_name_taken};
+use crate::staging::directory::{
+    Directory, FileAttributes, Listed, Output, has_unusable_name, is_name_taken,
+};
 use crate::staging::uplink::{Store, Uplink};
 use crate::text::escape;
 
@@ -20,8 +23,8 @@ pub const STEP_CONCURRENCY: usize = 8;
 #[derive(Clone)]
 pub enum Destination {
     Top,
-    /// The subdirectory of a pipeline's final step.
-    FinalStep(String),
+    /// The subdirectory of a step whose files are among a pipeline's results.
+    Step(String),
     /// The subdirectory of any other step. Its items may share names, because the next step can take each item alone.
     EarlierStep(String),
 }
@@ -32,11 +35,15 @@ pub struct SaveError {
     pub item: u64,
     path: Bytes,
     pub cause: io::Error,
+    /// The path that the file got instead, because its name is taken.
+    pub kept_as: Option<PathBuf>,
 }
 
 impl fmt::Display for SaveError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot save {} of item {}: {}", escape::bytes(&self.path), self.item, self.cause)
+        write!(f, "cannot save {} of item {}: {}", escape::bytes(&self.path), self.item, self.cause)?;
+        let Some(path) = &self.kept_as else { return Ok(()) };
+        write!(f, "; the file is kept as {}", escape::bytes(path.as_os_str().as_encoded_bytes()))
     }
 }
 
@@ -61,7 +68,11 @@ pub struct Saver<'a> {
 }
 
 fn stored_size((_, file): &Listed) -> u64 {
-    if let Ok((NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file { *len } else { 0 }
+    if let Ok(Output::File(NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file {
+        *len
+    } else {
+        0
+    }
 }
 
 impl<'a> Saver<'a> {
@@ -107,7 +118,8 @@ impl<'a> Saver<'a> {
     }
 
     fn list<'s>(&'s self, files: &'s FileSet<'_>) -> impl Stream<Item = Listed> + 's {
-        let outputs = stream::iter(&files.outputs).map(|(index, file)| (*index, Ok((file.clone(), None))));
+        let outputs = stream::iter(&files.outputs)
+            .map(|(index, file)| (*index, Ok(Output::File(file.clone(), FileAttributes::default()))));
         self.directory.list(files.results, &self.lists).chain(outputs)
     }
 
@@ -136,41 +148,49 @@ impl<'a> Saver<'a> {
 
     async fn save_file(&self, listed: Listed) -> Result<(), SaveError> {
         let size = stored_size(&listed);
-        let (index, file) = listed;
+        let (index, output) = listed;
         let item = index + 1;
-        let (file, time) = file.map_err(|error| SaveError {
-            item,
-            path: "the files".into(),
-            cause: io::Error::other(error),
-        })?;
-
+        let error = |path, cause| SaveError { item, path, cause, kept_as: None };
+        let below = |prefix: &str, path: &[u8]| Bytes::from([prefix.as_bytes(), path].concat());
         let prefix = match &self.destination {
             Destination::Top => String::new(),
-            Destination::FinalStep(step) | Destination::EarlierStep(step) => format!("{step}/"),
+            Destination::Step(step) | Destination::EarlierStep(step) => format!("{step}/"),
         };
-        let mut outcome = self.save_below(&prefix, index, &file, time).await;
+
+        let (file, attributes) = match output {
+            Err(cause) => return Err(error("the files".into(), io::Error::other(cause))),
+            Ok(Output::File(file, attributes)) => (file, attributes),
+            Ok(Output::EmptyDirectory(path)) => {
+                let path = below(&prefix, &path);
+                return self.directory.save_directory(&path).map_err(|cause| error(path, cause));
+            }
+        };
+
+        let mut target = NamedFile { path: below(&prefix, &file.path), ..file };
+        let mut outcome = self.directory.save(index, &target, attributes, &self.contents).await;
         if let Destination::EarlierStep(step) = &self.destination
-            && outcome.as_ref().is_err_and(|error| is_name_taken(&error.cause))
+            && outcome.as_ref().is_err_and(is_name_taken)
         {
-            outcome = self.save_below(&format!("{step}@{item}/"), index, &file, time).await;
+            target.path = below(&format!("{step}@{item}/"), &file.path);
+            outcome = self.directory.save(index, &target, attributes, &self.contents).await;
         }
 
-        let was_present = outcome?;
-        if was_present || self.uplink.whole_files.is_some() {
-            self.uplink.meter.add_bytes(size);
+        match outcome {
+            Ok(was_present) => {
+                if was_present || self.uplink.whole_files.is_some() {
+                    self.uplink.meter.add_bytes(size);
+                }
+                Ok(())
+            }
+            // The item may have moved the user's only copy of the file into its result.
+            Err(cause)
+                if has_unusable_name(&cause) && !phalanx_base::planted!("colliding-results-vanish") =>
+            {
+                let kept =
+                    Box::pin(self.directory.save_aside(index, &target, attributes, &self.contents)).await;
+                Err(SaveError { kept_as: kept.ok(), ..error(target.path, cause) })
+            }
+            Err(cause) => Err(error(target.path, cause)),
         }
-        Ok(())
-    }
-
-    async fn save_below(
-        &self,
-        prefix: &str,
-        index: u64,
-        file: &NamedFile,
-        time: Option<SystemTime>,
-    ) -> Result<bool, SaveError> {
-        let target = NamedFile { path: [prefix.as_bytes(), &file.path].concat().into(), ..file.clone() };
-        let outcome = self.directory.save(index, &target, time, &self.contents).await;
-        outcome.map_err(|cause| SaveError { item: index + 1, path: target.path, cause })
     }
 }

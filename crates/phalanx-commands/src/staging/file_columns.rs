@@ -97,6 +97,15 @@ impl FileColumns {
         Ok(bytes)
     }
 
+    /// Returns the files that the items name.
+    pub(super) fn paths(&self, pages: &[Items]) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for item in pages.iter().flat_map(|page| (0..).map_while(|at| page.get(at))) {
+            paths.extend(self.cells(&item).flat_map(|(_, value)| self.find(value)).map(|(path, _)| path));
+        }
+        paths
+    }
+
     /// Stores the files of the items, and yields the pages with their lists of files.
     pub fn send<'a>(
         &'a self,

@@ -5,6 +5,7 @@ use std::path::Path;
 use phalanx_batch::internal::TICK_VARIABLE;
 use phalanx_jobs::items::{Piece, TreeEntry};
 
+use super::environment::CACHED;
 use super::part::Part;
 use super::uploads::as_path;
 use crate::form::BatchForm;
@@ -12,15 +13,10 @@ use crate::form::BatchForm;
 /// The variables that a shell or the worker sets.
 const PROVIDED: [&str; 7] = ["_", "HOSTNAME", "OLDPWD", "PWD", "SHELL", "SHLVL", "TMPDIR"];
 
-/// Returns whether the items of a cached local run inherit an environment variable, which their keys then cover.
-pub fn is_inherited(name: &str) -> bool {
-    matches!(name, "PATH" | "HOME" | "TZ" | "LANG" | "LANGUAGE") || name.starts_with("LC_")
-}
-
 /// Returns the warnings for a batch or step. `top` is the batch or the whole pipeline, and `step` is its plan.
-pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part, is_local: bool) -> Vec<String> {
+pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part) -> Vec<String> {
     let Part { spec, command, uploads, .. } = part;
-    let is_isolated = is_local && command.image.is_none() && top.uses_cache();
+    let is_isolated = !spec.inheritance().other_variables && command.image.is_none();
     let mut warnings = Vec::new();
     if !is_isolated && !spec.is_cached() && step.params.is_empty() {
         return warnings;
@@ -29,7 +25,7 @@ pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part, is_local:
         |name: &&str| !command.environment.contains_key(*name) && !step.secrets.contains_key(*name);
     let hidden = [
         (!spec.layout().shows_position(command)).then_some("PHALANX_INDEX"),
-        (spec.is_cached() && top.every.is_some() && !command.mentions(TICK_VARIABLE))
+        (spec.layout().hides_position && top.every.is_some() && !command.mentions(TICK_VARIABLE))
             .then_some(TICK_VARIABLE),
     ];
     let words =
@@ -38,7 +34,7 @@ pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part, is_local:
     for (path, text) in uploads.scripts(command) {
         if let Some(name) = hidden.into_iter().flatten().filter(is_unset).find(|name| text.contains(name)) {
             warnings.push(format!(
-                "{path} uses {name}, which a cached item gets only if its command mentions it: add --env USES={name}"
+                "{path} uses {name}, which an item gets only if its command mentions it: add --env USES={name}"
             ));
         }
         let is_lost = |name: &&str| step.params.contains_key(*name) && !command.mentions(name);
@@ -51,15 +47,19 @@ pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part, is_local:
     }
     if is_isolated {
         let is_dropped = |name: &&str| {
-            let is_kept = is_inherited(name) || PROVIDED.contains(name) || name.starts_with("PHALANX_");
+            let is_kept = CACHED.includes(name) || PROVIDED.contains(name) || name.starts_with("PHALANX_");
             !is_kept && std::env::var_os(name).is_some()
         };
-        warnings.extend(free_variables(&code).filter(is_unset).find(is_dropped).map(|name| {
-            format!("the items of a cached run do not inherit ${name}: add --env {name}=\"${name}\"")
-        }));
-        warnings.extend(unsent_script(part).map(|path| {
-            format!("the items of a cached run start in a fresh directory: add --upload {}", path.display())
-        }));
+        warnings.extend(
+            free_variables(&code)
+                .filter(is_unset)
+                .find(is_dropped)
+                .map(|name| format!("the items do not inherit ${name}: add --env {name}")),
+        );
+        warnings
+            .extend(unsent_script(part, step.has_edition()).map(|path| {
+                format!("the items start in a fresh directory: add --upload {}", path.display())
+            }));
     }
     warnings
 }
@@ -80,12 +80,13 @@ fn free_variables(code: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Returns the program or its first argument, if that is a file below the current directory that is not uploaded.
-fn unsent_script(Part { command, uploads, .. }: &Part) -> Option<&Path> {
+fn unsent_script(Part { command, uploads, .. }: &Part, has_edition: bool) -> Option<&Path> {
     command.words.iter().take(2).filter(|_| command.directory.is_none()).find_map(|word| {
         let [Piece::Text(text)] = &word.0[..] else { return None };
         let path = as_path(text.strip_prefix(b"./").unwrap_or(text));
         let covers = |entry: &TreeEntry| path.starts_with(as_path(entry.path()));
-        let is_script = text.contains(&b'.') && path.is_relative() && path.is_file();
+        let is_path = text.contains(&b'.') || (has_edition && text.contains(&b'/'));
+        let is_script = is_path && path.is_relative() && path.is_file();
         (is_script && !uploads.trees[0].iter().any(covers)).then_some(path)
     })
 }

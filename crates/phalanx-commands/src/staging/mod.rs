@@ -7,19 +7,24 @@
 
 pub mod content;
 pub mod definition;
+pub mod dependencies;
 pub mod directory;
+pub mod environment;
 pub mod file_columns;
 pub mod forecast;
+pub mod last_run;
 pub mod lines;
-pub mod missing_inputs;
+mod missing_inputs;
 #[cfg(test)]
 mod outage_tests;
+pub mod pages;
 pub mod part;
 pub mod pattern;
 mod records;
 pub mod requirements;
 pub mod schedule;
 pub mod source;
+pub mod stream;
 pub mod submission;
 mod table;
 mod untracked_files;
@@ -27,6 +32,7 @@ pub mod uplink;
 pub mod upload_overlay;
 pub mod upload_paths;
 pub mod uploads;
+mod user_records;
 pub mod uv;
 pub mod walk;
 pub mod warnings;

@@ -1,13 +1,15 @@
 //! A batch or step that is ready to be sent, and the checks of a dry run.
 
 use std::fs::File;
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 
 use phalanx_batch::internal::Spec;
 use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::{BatchId, Command, Item, Word};
 
+use super::dependencies::Dependency;
 use super::source::Source;
+use super::stream::ItemStream;
 use super::uploads::{UploadPlan, as_path};
 use super::warnings::WarningSink;
 use crate::compat::warn_of_lost_links;
@@ -21,11 +23,41 @@ pub struct Part {
     pub command: Command,
     pub uploads: UploadPlan,
     pub source: Source,
+    /// The items that a pipe has yet to deliver, which are added while the batch runs.
+    pub stream: Option<ItemStream>,
+
     /// Whether the items come from files on this machine.
     pub is_local: bool,
+    /// The files and directories on this machine that the batch reads, and that no result may replace.
+    pub inputs: Vec<PathBuf>,
+    pub dependencies: Vec<Dependency>,
 }
 
 impl Part {
+    /// Creates a part without local files.
+    pub fn new(id: BatchId, spec: Spec, command: Command, source: Source) -> Self {
+        Self {
+            id,
+            spec,
+            command,
+            source,
+            uploads: UploadPlan::default(),
+            is_local: false,
+            stream: None,
+            inputs: Vec::new(),
+            dependencies: Vec::new(),
+        }
+    }
+
+    /// Changes the command, and also its copy in the spec, which lists the uploads.
+    pub(super) fn edit_command(&mut self, edit: impl Fn(&mut Command)) -> Result<(), BatchError> {
+        let mut stored = self.spec.command().unwrap_or_default();
+        edit(&mut stored);
+        edit(&mut self.command);
+        self.spec.template = postcard::to_extend(&stored, Vec::new()).map_err(storage_error)?.into();
+        Ok(())
+    }
+
     /// Asks the cluster whether it would accept the batch.
     pub async fn check(&self, batches: &Batches, warnings: &WarningSink) -> Result<(), BatchError> {
         warn_of_lost_links(batches, &self.spec, warnings).await;
@@ -71,13 +103,11 @@ pub fn refuse_empty(spec: &Spec, is_open: bool) -> Result<(), BatchError> {
 }
 
 /// Makes the working directory of a command without uploads absolute.
-pub fn resolve_directory(Part { spec, command, .. }: &mut Part) -> Result<(), BatchError> {
-    let path = path::absolute(command.directory.as_deref().unwrap_or(".")).ok();
+pub fn resolve_directory(part: &mut Part) -> Result<(), BatchError> {
+    let path = path::absolute(part.command.directory.as_deref().unwrap_or(".")).ok();
     let problem = "the current directory is missing, or its path is not UTF-8: give an absolute --cwd";
     let path = path.as_deref().and_then(Path::to_str).ok_or_else(|| invalid(problem))?;
-    command.directory = Some(path.to_owned());
-    spec.template = postcard::to_extend(command, Vec::new()).map_err(storage_error)?.into();
-    Ok(())
+    part.edit_command(|command| command.directory = Some(path.to_owned()))
 }
 
 /// Returns the program and the arguments of an item. Fails if a worker would refuse the name of its `stdout` file.

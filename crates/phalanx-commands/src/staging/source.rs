@@ -1,48 +1,37 @@
-//! The sources of a batch's items, which are read page by page on a thread of their own.
+//! The sources of a batch's items.
 
-use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufReader, IsTerminal};
 use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{self, Stream};
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec};
-use phalanx_jobs::items::{Content, INLINE_BYTES_MAX, Item};
-use tokio::sync::mpsc;
-use tokio::time::Instant;
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, Spec};
+use phalanx_jobs::items::{Content, Item};
 
 use super::file_columns::FileColumns;
 use super::lines::{Lines, too_large};
+use super::pages::{ItemIterator, Pages, encoded_size};
 use super::pattern::Patterns;
 use super::records::{self, Records, Rows};
 use super::table;
 use super::walk::{Selection, Walk};
 use super::warnings::WarningSink;
-use crate::error::{invalid, storage_error, unreadable};
+use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
-use crate::form::{BatchForm, FormError, ItemValues, parse_items};
+use crate::form::{BatchForm, Delimiter, FormError, ItemValues, parse_items};
 
 /// The argument that starts a list of values.
 pub const LIST: &str = ":::";
 
-/// The number of pages that are read ahead of the upload.
-const PAGES_AHEAD: usize = 2;
-
 /// The number of items in memory whose files are sent before any of them is added.
 const ROWS_PER_PORTION: usize = 8_192;
 
-/// The longest time for which an item of a stream waits for its page to fill.
-const FLUSH_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The number of items of a stream that are read ahead of their page.
-const ITEMS_AHEAD: usize = 64;
+/// The limit on [`Origins::jumps`], because a pipe may never end.
+const JUMPS_MAX: usize = 1 << 20;
 
 /// The options that select the items. Those without a comment have the meaning of the flag of `phalanx batch run`.
 #[derive(Clone, Default)]
@@ -56,12 +45,16 @@ pub struct SourceOptions {
     pub lines: Option<PathBuf>,
     pub null: bool,
     pub csv: Option<PathBuf>,
+    pub header: bool,
     pub no_header: bool,
+    pub delimiter: Option<Delimiter>,
     pub jsonl: Option<PathBuf>,
     /// The output directory, which `--each` must skip.
     pub output: Option<PathBuf>,
     /// Whether a partial page of text is sent when the input is slow.
     pub is_streamed: bool,
+    /// Whether the files of `--each` keep their modification times.
+    pub keeps_times: bool,
     pub warnings: WarningSink,
 }
 
@@ -90,16 +83,6 @@ pub struct Origins {
     /// The index and the line of each item that is not on the line after the previous item.
     jumps: Vec<(u64, u64)>,
 }
-
-/// The items of a source, in portions. The writer cuts those into the pages of its requests.
-#[derive(Default)]
-pub struct Pages {
-    ready: VecDeque<Items>,
-    /// The thread that reads further portions, until the input ends.
-    reader: Option<mpsc::Receiver<Result<Option<Items>, String>>>,
-}
-
-type ItemIterator = Box<dyn Iterator<Item = Result<Item, String>> + Send>;
 
 /// Refuses the separators of GNU parallel that would otherwise become arguments or items.
 pub fn check_separators(words: &[OsString]) -> Result<(), BatchError> {
@@ -142,6 +125,7 @@ impl Source {
             file_columns: None,
             bytes: None,
             origins: Arc::default(),
+
             pages,
         }
     }
@@ -160,7 +144,8 @@ impl Source {
     pub fn label(&self, index: u64) -> String {
         let line = self.origins.lock().ok().and_then(|origins| {
             let (first, line) = origins.jumps.iter().rfind(|(first, _)| *first <= index)?;
-            Some(format!("line {} of {}", line + index - first, origins.name))
+            let is_known = origins.jumps.get(JUMPS_MAX - 1).is_none_or(|(last, _)| index <= *last);
+            is_known.then(|| format!("line {} of {}", line + index - first, origins.name))
         });
         line.unwrap_or_else(|| format!("item {}", index + 1))
     }
@@ -168,7 +153,7 @@ impl Source {
     /// Warns if the header of a CSV file seems to be its first item.
     pub fn check_header(&self, warnings: &WarningSink) -> Result<(), String> {
         let text = "1 row is not run, because it is taken as the header although it looks like data: add --no-header, \
-                    or refer to a column by its name";
+                    or confirm the header with --header";
         if self.is_header_doubtful { warnings.input(text) } else { Ok(()) }
     }
 }
@@ -190,7 +175,9 @@ impl SourceOptions {
             lines: resolve(&form.local.lines),
             null: form.local.null,
             csv: resolve(&form.local.csv),
+            header: form.local.header,
             no_header: form.local.no_header,
+            delimiter: form.local.delimiter,
             jsonl: resolve(&form.local.jsonl),
             ..Self::default()
         }
@@ -207,7 +194,7 @@ impl SourceOptions {
         Some(root.join("").into_os_string().into_vec().into())
     }
 
-    fn text_file(&self) -> Option<&PathBuf> {
+    pub(super) fn text_file(&self) -> Option<&PathBuf> {
         self.lines
             .as_ref()
             .or(self.csv.as_ref())
@@ -224,6 +211,11 @@ impl SourceOptions {
     pub fn file_columns(&self, spec: &Spec, directory: &Path) -> Option<FileColumns> {
         let beside_table = self.text_file().and_then(|path| path.parent()).unwrap_or(directory);
         FileColumns::of(spec, [directory, beside_table].map(Path::to_owned))
+    }
+
+    /// Returns whether the items come from standard input or from a named pipe. `has_lists` says whether `:::` gives them.
+    pub(super) fn reads_pipe(&self, has_lists: bool) -> bool {
+        !has_lists && self.range.is_none() && !self.is_finite()
     }
 
     pub fn has_header(&self) -> bool {
@@ -300,11 +292,21 @@ impl SourceOptions {
             follows_links: self.follow_links,
             output: self.output.as_ref().and_then(|path| fs::canonicalize(path).ok()),
         };
-        let (walk, no_copy) = (Walk::new(root.clone(), selection, self.warnings.clone())?, self.no_copy);
+        let walk = Walk::new(root.clone(), selection, self.warnings.clone())?;
+        let Self { no_copy, keeps_times, .. } = *self;
         Ok(Box::new(walk.map(move |path| {
-            let (path, file) =
-                if no_copy { (root.join(path?), None) } else { (path?, Some(Content::default())) };
-            Ok(Item { values: vec![path.into_os_string().into_vec().into()], file })
+            let path = path?;
+            let absolute = root.join(&path);
+            if no_copy {
+                return Ok(Item::new(vec![absolute.into_os_string().into_vec().into()], None));
+            }
+
+            let mut item = Item::new(vec![path.into_os_string().into_vec().into()], Some(Content::default()));
+            if keeps_times {
+                let time = absolute.metadata().and_then(|it| it.modified());
+                item.set_modified(time.map_err(|error| unreadable(&absolute, &error))?);
+            }
+            Ok(item)
         })))
     }
 
@@ -317,29 +319,35 @@ impl SourceOptions {
         };
         let lines = lines.map_err(|error| invalid(format!("cannot read {name}: {error}")))?;
         let opened = match (&self.csv, &self.jsonl) {
-            (Some(_), _) => table::open(lines, !self.no_header, &self.warnings),
+            (Some(_), _) => table::open(lines, !self.no_header, self.delimiter, &self.warnings),
             (_, Some(_)) => records::json_lines(lines),
             _ => Ok(records::plain(lines)),
         };
         let Records { columns, width, is_header_doubtful, rows } =
             opened.map_err(|error| invalid(format!("{name}: {error}")))?;
         let origins = Arc::new(Mutex::new(Origins { name: name.clone(), jumps: Vec::new() }));
-        let items = items_of(name, rows, (!self.is_streamed || self.is_finite()).then(|| origins.clone()));
+        let items = items_of(name, rows, origins.clone());
         let pages = if self.is_streamed { Pages::streamed(items) } else { Pages::of(items) }?;
-        Ok(Source { columns, is_header_doubtful, origins, ..Source::new(width.max(1), pages) })
+        Ok(Source {
+            columns,
+            is_header_doubtful: is_header_doubtful && !self.header,
+            origins,
+            ..Source::new(width.max(1), pages)
+        })
     }
 }
 
-fn items_of(name: String, mut rows: Rows, origins: Option<Arc<Mutex<Origins>>>) -> ItemIterator {
+fn items_of(name: String, mut rows: Rows, origins: Arc<Mutex<Origins>>) -> ItemIterator {
     let mut expected = 0;
     Box::new(std::iter::from_fn(move || rows().transpose()).zip(0..).map(move |(row, index)| {
         let (line, values) = row.map_err(|error| format!("{name}: {error}"))?;
         if std::mem::replace(&mut expected, line + 1) != line
-            && let Some(Ok(mut origins)) = origins.as_ref().map(|it| it.lock())
+            && let Ok(mut origins) = origins.lock()
+            && origins.jumps.len() < JUMPS_MAX
         {
             origins.jumps.push((index, line));
         }
-        checked(Item { values, file: None }).map_err(|error| format!("{name}: line {line}: {error}"))
+        checked(Item::new(values, None)).map_err(|error| format!("{name}: line {line}: {error}"))
     }))
 }
 
@@ -352,14 +360,8 @@ fn product(lists: Vec<Vec<Bytes>>) -> Result<ItemIterator, BatchError> {
         for (value, list) in values.iter_mut().zip(&lists).rev() {
             (*value, rest) = (list[rest % list.len()].clone(), rest / list.len());
         }
-        checked(Item { values, file: None })
+        checked(Item::new(values, None))
     })))
-}
-
-/// Returns an upper bound of an item's encoded size, once its file is filled in.
-fn encoded_size(item: &Item) -> usize {
-    let file = if item.file.is_some() { INLINE_BYTES_MAX + 8 } else { 0 };
-    item.values.iter().map(|value| value.len() + 3).sum::<usize>() + 4 + file
 }
 
 fn checked(item: Item) -> Result<Item, String> {
@@ -368,102 +370,6 @@ fn checked(item: Item) -> Result<Item, String> {
         Ok(item)
     } else {
         Err(too_large())
-    }
-}
-
-impl Pages {
-    fn in_memory(portions: impl Into<VecDeque<Items>>) -> Self {
-        Self { ready: portions.into(), reader: None }
-    }
-
-    fn of(items: ItemIterator) -> Result<Self, BatchError> {
-        Self::split(items.map(Some))
-    }
-
-    /// Like [`of`](Self::of), but also ends a page after each [`FLUSH_INTERVAL`].
-    fn streamed(items: ItemIterator) -> Result<Self, BatchError> {
-        let (sender, receiver) = sync_channel(ITEMS_AHEAD);
-        let read = move || items.map(Some).chain([None]).all(|item| sender.send(item).is_ok());
-        std::thread::Builder::new().spawn(read).map_err(storage_error)?;
-        let mut flushed = Instant::now();
-        Self::split(std::iter::from_fn(move || {
-            let left = FLUSH_INTERVAL.checked_sub(Instant::now() - flushed);
-            match left.map(|left| receiver.recv_timeout(left)) {
-                Some(Ok(item)) => item.map(Some),
-                Some(Err(RecvTimeoutError::Disconnected)) => Some(Some(Err("cannot read the items".into()))),
-                Some(Err(RecvTimeoutError::Timeout)) | None => {
-                    flushed = Instant::now();
-                    Some(None)
-                }
-            }
-        }))
-    }
-
-    /// Fills pages with items. `None` ends a page early.
-    fn split(
-        items: impl Iterator<Item = Option<Result<Item, String>>> + Send + 'static,
-    ) -> Result<Self, BatchError> {
-        let mut items = items.fuse().peekable();
-        Self::spawn(std::iter::from_fn(move || {
-            let (mut page, mut bytes) = (Vec::new(), 8);
-            while let Some(item) = items.next_if(|item| {
-                bytes += item.iter().flatten().map(encoded_size).sum::<usize>();
-                bytes <= PAGE_BYTES_MAX
-            }) {
-                match item {
-                    Some(Ok(item)) => page.push(item),
-                    Some(Err(error)) => return Some(Err(error)),
-                    None if page.is_empty() => {}
-                    None => break,
-                }
-            }
-            (!page.is_empty()).then_some(Ok(Items::List(page)))
-        }))
-    }
-
-    /// Reads on a thread, because a slow pipe must block neither the connection nor Ctrl-C.
-    fn spawn(
-        pages: impl Iterator<Item = Result<Items, String>> + Send + 'static,
-    ) -> Result<Self, BatchError> {
-        let (sender, receiver) = mpsc::channel(PAGES_AHEAD);
-        std::thread::Builder::new()
-            .spawn(move || {
-                for page in pages.map(|page| page.map(Some)).chain([Ok(None)]) {
-                    let is_error = page.is_err();
-                    if sender.blocking_send(page).is_err() || is_error {
-                        return;
-                    }
-                }
-            })
-            .map_err(storage_error)?;
-        Ok(Self { ready: VecDeque::new(), reader: Some(receiver) })
-    }
-
-    pub async fn next(&mut self) -> Result<Option<Items>, BatchError> {
-        self.peek().await?;
-        Ok(self.ready.pop_front())
-    }
-
-    /// Returns the next portion without consuming it.
-    pub(super) async fn peek(&mut self) -> Result<Option<&Items>, BatchError> {
-        if self.ready.is_empty()
-            && let Some(reader) = &mut self.reader
-        {
-            match reader
-                .recv()
-                .await
-                .ok_or_else(|| storage_error("cannot read the items"))?
-                .map_err(invalid)?
-            {
-                Some(items) => self.ready.push_back(items),
-                None => self.reader = None,
-            }
-        }
-        Ok(self.ready.front())
-    }
-
-    pub fn into_stream(self) -> impl Stream<Item = Result<Items, BatchError>> {
-        stream::try_unfold(self, async |mut pages| Ok(pages.next().await?.map(|page| (page, pages))))
     }
 }
 
@@ -552,6 +458,7 @@ mod tests {
             table::open(
                 Lines::new(text.as_bytes(), false).unwrap(),
                 true,
+                None,
                 &WarningSink::default().strict(true),
             )
         };
@@ -612,7 +519,7 @@ mod tests {
 
     #[tokio::test]
     async fn stream_yields_a_page_before_it_ends() {
-        let (sender, receiver) = sync_channel(1);
+        let (sender, receiver) = std::sync::mpsc::sync_channel(1);
         let mut pages = Pages::streamed(Box::new(receiver.into_iter())).unwrap();
         sender.send(Ok(Item::default())).unwrap();
         assert_eq!(pages.next().await.unwrap().unwrap().count(), 1);

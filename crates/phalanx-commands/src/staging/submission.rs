@@ -8,9 +8,11 @@ use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 
 use super::content::{Discard, send_pages};
+use super::dependencies::Dependency;
 use super::part::{Part, refuse_empty};
 use super::source::{Source, SourceOptions};
 use super::untracked_files;
+use super::untracked_files::Declarations;
 use super::uplink::Uplink;
 use super::warnings::WarningSink;
 use crate::compat::warn_of_lost_links;
@@ -58,7 +60,10 @@ impl<'a> Submission<'a> {
     }
 
     async fn send(&mut self, part: Part) -> Result<(), BatchError> {
-        let Part { id, spec, uploads, mut source, .. } = part;
+        let Part { id, spec, uploads, mut source, dependencies, .. } = part;
+        if !spec.has::<DryRun>() {
+            dependencies.iter().for_each(Dependency::begin_run);
+        }
         if source.pages.peek().await?.is_none() {
             refuse_empty(&spec, self.is_open)?;
         }
@@ -156,7 +161,13 @@ impl<'a> Appender<'a> {
             }
         }
 
-        if let Some(text) = untracked_files::warning(spec, &[], &mut source, local.is_some()).await?
+        if let Some(text) = untracked_files::warning(
+            spec,
+            &[],
+            &mut source,
+            &Declarations::of_addition(spec, local.is_some()),
+        )
+        .await?
             && (spec.has::<Strict>() || self.warnings.input(&text).is_err())
         {
             self.refuse_if_new(&text).await?;

@@ -12,6 +12,7 @@ use phalanx_batch::internal::ITEM_BYTES_MAX;
 use super::lines::Lines;
 use super::records::{Records, Row, next_filled};
 use super::warnings::WarningSink;
+use crate::form::Delimiter;
 
 struct Line {
     number: u64,
@@ -33,11 +34,22 @@ struct Table {
 }
 
 /// Opens a table, whose first row names the columns if it `has_header`.
-pub(super) fn open(mut lines: Lines, has_header: bool, warnings: &WarningSink) -> Result<Records, String> {
+pub(super) fn open(
+    mut lines: Lines,
+    has_header: bool,
+    delimiter: Option<Delimiter>,
+    warnings: &WarningSink,
+) -> Result<Records, String> {
     let text = next_filled(&mut lines)?.unwrap_or_default();
     let (delimiter, pending) = match text[..] {
-        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared] => (declared, VecDeque::new()),
-        _ => (detect_delimiter(&text), [Line { number: lines.number, separator: b"", text }].into()),
+        [b's' | b'S', b'e' | b'E', b'p' | b'P', b'=', declared] => {
+            (delimiter.map_or(declared, |it| it.0), VecDeque::new())
+        }
+        _ => {
+            let delimiter =
+                delimiter.map_or_else(|| choose_delimiter(&text, has_header, warnings), |it| it.0);
+            (delimiter, [Line { number: lines.number, separator: b"", text }].into())
+        }
     };
     let mut table = Table { lines, pending, delimiter, warnings: Some(warnings.clone()) };
     let header = if has_header { table.row()?.unwrap_or_default().1 } else { Vec::new() };
@@ -84,11 +96,25 @@ fn are_plain_words(columns: &[String], values: &[String]) -> bool {
         && !columns.iter().any(|name| LABELS.iter().any(|label| name.eq_ignore_ascii_case(label)))
 }
 
-/// Returns a tab if the line has one outside quotes, and otherwise the more frequent of comma and semicolon.
-fn detect_delimiter(line: &[u8]) -> u8 {
+/// Detects the delimiter from a table's first line. Says which one it is if a row of data could be split in another way.
+fn choose_delimiter(line: &[u8], has_header: bool, warnings: &WarningSink) -> u8 {
     let parts = || line.split(|byte| *byte == b'"');
     // An odd number of quotes encloses nothing.
-    let text = parts().step_by(1 + parts().count() % 2).collect::<Vec<_>>().join(&b'"');
+    let unquoted = parts().step_by(1 + parts().count() % 2).collect::<Vec<_>>().join(&b'"');
+    let delimiter = detect_delimiter(&unquoted);
+
+    if !has_header && let Some(other) = b",;".iter().find(|it| **it != delimiter && unquoted.contains(it)) {
+        warnings.note(&format!(
+            "the table's rows are split at {:?}, and not at {:?}: choose with --delimiter",
+            char::from(delimiter),
+            char::from(*other)
+        ));
+    }
+    delimiter
+}
+
+/// Returns a tab if the text has one, and otherwise the more frequent of comma and semicolon.
+fn detect_delimiter(text: &[u8]) -> u8 {
     let count = |candidate| text.iter().filter(|byte| **byte == candidate).count();
     let decimals = text.windows(3).filter(|it| matches!(it, [b'0'..=b'9', b',', b'0'..=b'9'])).count();
     match (count(b','), count(b';')) {
@@ -149,10 +175,14 @@ impl Table {
 
     /// Returns the content and the end of a field, if quotes enclose it.
     fn quoted(&mut self, start: Position) -> Result<Option<(Vec<u8>, Position)>, String> {
-        if self.pending[start.0].text.get(start.1) != Some(&b'"') {
+        // People type a space after a comma or a semicolon.
+        let text = &self.pending[start.0].text[start.1..];
+        let allows_spaces = start.1 > 0 && !self.delimiter.is_ascii_whitespace();
+        let spaces = if allows_spaces { text.iter().take_while(|byte| **byte == b' ').count() } else { 0 };
+        if text.get(spaces) != Some(&b'"') {
             return Ok(None);
         }
-        let (mut field, mut line, mut at) = (Vec::new(), start.0, start.1 + 1);
+        let (mut field, mut line, mut at) = (Vec::new(), start.0, start.1 + spaces + 1);
         let mut bytes: usize = self.pending.range(..line).map(|line| line.text.len() + 1).sum();
         while bytes <= ITEM_BYTES_MAX {
             match self.pending[line].text[at..] {
@@ -171,6 +201,7 @@ impl Table {
                     field.push(byte);
                     at += 1;
                 }
+                [] if spaces > 0 => return Ok(None),
                 [] => {
                     (line, at, bytes) = (line + 1, 0, bytes + at + 1);
                     if !self.has_line(line)? {

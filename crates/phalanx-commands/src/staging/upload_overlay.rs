@@ -1,16 +1,18 @@
 //! Combines the files of `batch retry --upload` with those that the batch already has.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::{SharedSort, SortedSet};
-use phalanx_batch::internal::{Amendment, BatchState, Patch, Spec, Status};
+use phalanx_batch::internal::{Amendment, BatchState, Patch, Spec, Status, UploadExclusions};
 use phalanx_batch::{BatchError, BatchErrorKind};
 use phalanx_jobs::items::{
     BatchId, ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order,
 };
 
 use super::content::Discard;
+use super::pattern::Patterns;
 use super::uplink::Uplink;
 use super::upload_paths::{Root, find};
 use super::uploads::{SHARED_AGE_MIN, UploadPlan, as_path, check_reserved, reserved, warn_of_skipped};
@@ -70,6 +72,7 @@ struct Overlay {
     revision: u32,
     command: Command,
     old: Trees,
+    exclusions: UploadExclusions,
     /// The new paths. Each replaces whatever the batch has at or below its name.
     roots: Vec<Root>,
 }
@@ -95,7 +98,8 @@ impl Overlay {
                 store.explain(transfer_error("cannot read the batch's uploads", &error.0))
             })?;
             let roots = roots.iter().filter(|root| has(&old, root)).cloned().collect();
-            overlays.push(Self { id, revision: spec.revision(), command, old, roots });
+            let exclusions = spec.fields.get().map_err(invalid)?.unwrap_or_default();
+            overlays.push(Self { id, revision: spec.revision(), command, old, exclusions, roots });
         }
         roots.retain(|root| !overlays.iter().any(|it| has(&it.old, root)));
         overlays.retain(|it| !it.roots.is_empty() || !roots.is_empty() && targets.contains(&it.id));
@@ -120,7 +124,12 @@ impl Overlay {
     }
 
     /// Hashes the new files, and combines them with the old ones.
-    async fn plan(self, warnings: &WarningSink) -> Result<(UploadPlan, Uploads), BatchError> {
+    async fn plan(mut self, warnings: &WarningSink) -> Result<(UploadPlan, Uploads), BatchError> {
+        let excluded = Arc::new(Patterns::new(&self.exclusions.0).map_err(invalid)?);
+        for root in &mut self.roots {
+            root.excluded = excluded.clone();
+        }
+
         let found = find(&self.roots, reserved(&self.command)).map_err(invalid)?;
         warn_of_skipped(&found, warnings).map_err(invalid)?;
         let mut plan = UploadPlan::hash(found, &Discard).await?;

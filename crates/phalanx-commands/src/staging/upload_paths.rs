@@ -4,11 +4,13 @@ use std::fs::{self, Metadata};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
 use super::directory::{is_kept_aside, is_same_directory};
+use super::pattern::Patterns;
 use crate::error::unreadable;
 
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");
@@ -19,10 +21,12 @@ pub struct Root {
     /// The path in the item's directory. It is empty for `.`.
     pub name: PathBuf,
     path: PathBuf,
-    canonical: PathBuf,
+    pub(super) canonical: PathBuf,
     pub is_shared: bool,
-    /// The real path of a subdirectory that is skipped.
-    pub output: Option<PathBuf>,
+    /// The real paths of the subdirectories that are skipped.
+    pub skipped: Vec<PathBuf>,
+    /// The paths below the root that are skipped. They are matched by their names in the item's directory.
+    pub excluded: Arc<Patterns>,
 }
 
 impl Root {
@@ -34,12 +38,20 @@ impl Root {
         let name = if is_below { name } else { path.file_name().unwrap_or_default().into() };
         let path = directory.join(path);
         let canonical = path.canonicalize().map_err(|error| unreadable(&path, &error))?;
-        Ok(Self { name, path, canonical, is_shared, output: None })
+        Ok(Self { name, path, canonical, is_shared, skipped: Vec::new(), excluded: Arc::default() })
     }
 
     fn skips(&self, directory: &Path) -> bool {
-        let is_output = |output| directory.canonicalize().is_ok_and(|path| is_same_directory(&path, output));
-        is_kept_aside(directory) || self.output.as_deref().is_some_and(is_output)
+        let is_same =
+            |other: &PathBuf| directory.canonicalize().is_ok_and(|path| is_same_directory(&path, other));
+        self.skipped.iter().any(is_same)
+    }
+
+    /// Returns whether a path below the root is excluded. If the user has named an excluded path, all of it is sent.
+    fn excludes(&self, name: &Path, is_directory: bool) -> bool {
+        let is_match =
+            |name: &Path, is_directory| self.excluded.matches(&name.to_string_lossy(), is_directory);
+        is_match(name, is_directory) && (self.name.as_os_str().is_empty() || !is_match(&self.name, true))
     }
 }
 
@@ -152,8 +164,15 @@ fn walk<'a>(root: &'a Root, found: &mut Vec<Found<'a>>) -> Result<(), String> {
                 return Err(format!(
                     "there are more than {TREE_ENTRIES_MAX} files: pack them into an archive"
                 ));
-            } else if kind != Kind::Directory || !root.skips(&path) {
-                found.push(Found { name: name.join(entry.file_name()), root, kind });
+            }
+
+            let name = name.join(entry.file_name());
+            let is_directory = kind == Kind::Directory;
+            let is_skipped = is_kept_aside(&path)
+                || root.excludes(&name, is_directory)
+                || (is_directory && root.skips(&path));
+            if !is_skipped {
+                found.push(Found { name, root, kind });
             }
         }
     }

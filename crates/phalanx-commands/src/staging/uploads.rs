@@ -3,18 +3,21 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{PAGE_BYTES_MAX, Spec};
+use phalanx_batch::internal::{PAGE_BYTES_MAX, Spec, UploadExclusions};
 use phalanx_jobs::items::{
     ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
     write_tree,
 };
 
 use super::content::{Discard, send_file, send_file_to};
+use super::pattern::Patterns;
+use super::source::SourceOptions;
 use super::upload_paths::{Found, Kind, Root, find};
 use super::warnings::WarningSink;
 use crate::error::{storage_error, transfer_error};
@@ -50,10 +53,9 @@ pub struct UploadPlan {
 
 impl UploadPlan {
     /// Hashes the uploads of a form by writing them to `store`, and adds them to the `spec` of its `command`.
-    /// A cached batch skips the directory `out`, because its own results would change its keys.
     pub async fn new(
         directory: &Path,
-        out: Option<&Path>,
+        source: &SourceOptions,
         form: &BatchForm,
         (spec, command): (&mut Spec, &Command),
         store: &dyn ChunkStore,
@@ -68,11 +70,25 @@ impl UploadPlan {
                     .push(Root::new(directory, path, is_shared).map_err(|error| FormError::new(key, error))?);
             }
         }
-        let output = out.filter(|_| spec.is_cached()).and_then(|path| path.canonicalize().ok());
-        for root in &mut roots {
-            root.output.clone_from(&output);
+        let skipped = skipped_directories(directory, source, spec.is_cached() || form.has_edition());
+        let excluded =
+            Patterns::new(&form.upload_exclusions()).map_err(|it| FormError::new("upload-exclude", it))?;
+        let excluded = Arc::new(excluded);
+        if !excluded.is_empty() {
+            let stored = spec.fields.set(&UploadExclusions(form.upload_exclusions()));
+            stored.map_err(|error| FormError::new("upload-exclude", error))?;
         }
+        for root in &mut roots {
+            root.skipped.clone_from(&skipped);
+            root.excluded = excluded.clone();
+        }
+
         let plan = async {
+            let output = source.output.as_ref().and_then(|path| path.canonicalize().ok());
+            if form.has_edition() && roots.iter().any(|root| Some(&root.canonical) == output.as_ref()) {
+                warnings.input("the output directory itself is sent, so a rerun gets this run's results: use a subdirectory for --out")?;
+            }
+
             let found = find(&roots, reserved(command))?;
             warn_of_skipped(&found, warnings)?;
             let mut plan = Self::hash(found, store).await.map_err(|error| error.to_string())?;
@@ -215,6 +231,21 @@ impl UploadPlan {
     }
 }
 
+/// Returns the real paths of the directories that uploads omit. With `skips_results`, that includes the output directory,
+/// whose files would change the next run. A directory `in` cannot be uploaded, and need not be if it holds the items.
+fn skipped_directories(directory: &Path, source: &SourceOptions, skips_results: bool) -> Vec<PathBuf> {
+    let mut skipped = Vec::new();
+    if skips_results {
+        skipped.extend(source.output.iter().flat_map(|path| path.canonicalize()));
+    }
+    if let Some(Ok(items)) = source.each.as_ref().map(|path| path.canonicalize())
+        && directory.join("in").canonicalize().is_ok_and(|path| path == items)
+    {
+        skipped.push(items);
+    }
+    skipped
+}
+
 /// Returns the age for each file, given its modification time and whether it is shared. The ages of shared files have
 /// gaps for the uploads. Unless a gap overflows, the shared tree is therefore the same with any uploads.
 fn spaced_ages<T: Ord>(files: &[(T, bool)]) -> Vec<u32> {
@@ -250,7 +281,9 @@ pub fn reserved(command: &Command) -> &'static [&'static str] {
 pub fn check_reserved(tree: &[TreeEntry], command: &Command) -> Result<(), String> {
     let is_taken = |name: &&&str| tree.iter().any(|entry| as_path(entry.path()).starts_with(name));
     match reserved(command).iter().find(is_taken) {
-        Some(name) => Err(format!("{name} collides with the item's own directory {name}/: rename it")),
+        Some(name) => Err(format!(
+            "{name} collides with the item's own directory {name}/: rename it, or skip it with --upload-exclude /{name}"
+        )),
         None => Ok(()),
     }
 }

@@ -72,7 +72,7 @@ impl Walk {
         let Selection { include, exclude, follows_links, .. } = &self.selection;
         let (text, is_directory) = (path.to_string_lossy(), target.as_ref().is_ok_and(FileType::is_dir));
         let is_included = is_directory || include.is_empty() || include.matches(&text, false);
-        if !is_included || exclude.matches(&text, is_directory) {
+        if !is_included || is_kept_aside(&self.root.join(&path)) || exclude.matches(&text, is_directory) {
             return Ok(None);
         }
         let kind = match follows_links {
@@ -83,7 +83,7 @@ impl Walk {
             return Ok(Some(path));
         } else if !kind.is_dir() {
             self.special.get_or_insert((path, 0)).1 += 1;
-        } else if !is_kept_aside(&self.root.join(&path)) {
+        } else {
             self.enter(&path)?;
         }
         Ok(None)

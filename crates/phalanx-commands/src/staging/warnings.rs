@@ -9,6 +9,7 @@ use crate::text::escape;
 pub struct WarningSink {
     is_strict: bool,
     handler: Arc<dyn Fn(&str) + Send + Sync>,
+    note_handler: fn(&str),
 }
 
 impl Default for WarningSink {
@@ -19,12 +20,22 @@ impl Default for WarningSink {
 
 impl WarningSink {
     pub fn new(handler: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self { is_strict: false, handler: Arc::new(handler) }
+        Self { is_strict: false, handler: Arc::new(handler), note_handler: |text| tracing::info!("{text}") }
+    }
+
+    /// Sets the receiver of notes, which are otherwise logged.
+    pub fn with_notes(self, note_handler: fn(&str)) -> Self {
+        Self { note_handler, ..self }
+    }
+
+    /// Reports a fact that may surprise the user. Unlike a warning, it never fails a batch.
+    pub(crate) fn note(&self, text: &str) {
+        (self.note_handler)(&escape::line(text));
     }
 
     /// Returns a sink with the same handler. A strict one turns warnings about the input into errors.
     pub fn strict(&self, is_strict: bool) -> Self {
-        Self { is_strict, handler: self.handler.clone() }
+        Self { is_strict, ..self.clone() }
     }
 
     /// Reports a warning about the input, or returns it as an error.

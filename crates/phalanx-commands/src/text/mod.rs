@@ -24,3 +24,13 @@ pub fn plural(count: impl std::fmt::Display, noun: &str) -> String {
     let suffix = if count == "1" { "" } else { "s" };
     format!("{count} {noun}{suffix}")
 }
+
+/// Joins the first few entries with commas, and counts the others.
+pub(crate) fn abridged_list(entries: &[impl ToString]) -> String {
+    const LISTED_MAX: usize = 5;
+    let listed = Vec::from_iter(entries.iter().take(LISTED_MAX).map(ToString::to_string)).join(", ");
+    match entries.len().saturating_sub(LISTED_MAX) {
+        0 => listed,
+        others => format!("{listed} and {others} more"),
+    }
+}

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_jobs::items::{
-    Cause, ChunkStore, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile, WarningKind,
+    Cause, ChunkStore, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile, OutputAttributes,
+    WarningKind,
 };
 
 use super::streams::{LiveStreams, Streams};
@@ -47,7 +48,7 @@ impl Capture {
         Self {
             directory,
             streams: Arc::default(),
-            partial_files: Vec::new(),
+            partial_files: Collected::default(),
             stdout_file,
             tail: Vec::new(),
             warning: None,
@@ -116,18 +117,19 @@ impl Capture {
         self.warning.get_or_insert_with(|| ItemWarning::new(kind, detail));
     }
 
-    /// Warns if an attempt whose `files` are all empty has left one in another place, or was expected to write one.
+    /// Warns if an attempt whose collected files are all empty has left one in another place, or was expected to write one.
     pub(crate) fn explain_empty_result(
         &mut self,
         template: &Template,
-        files: &Collected,
+        collected: &Collected,
         leftover: Option<&str>,
     ) {
         // Beside a collected standard output, a file in the working directory is probably temporary.
         let has_stdout_file = self.stdout_file.is_some() && self.has_output();
         if let Some(path) = leftover.filter(|path| !has_stdout_file || path.starts_with("in/")) {
             self.warn(WarningKind::DiscardedFile, path);
-        } else if files.is_empty() && self.stdout_file.is_none() && template.command.writes_files() {
+        } else if collected.files.is_empty() && self.stdout_file.is_none() && template.command.writes_files()
+        {
             self.warn(WarningKind::NoFile, "");
         }
     }
@@ -138,9 +140,9 @@ impl Capture {
         outcome: Result<Collected, ItemFailure>,
         store: &dyn ChunkStore,
     ) -> Result<ItemEnd, ItemFailure> {
-        let (mut end, mut files) = match outcome {
-            Ok(files) => (ItemEnd::default(), files),
-            Err(failure) => (failure.into(), Vec::new()),
+        let (mut end, Collected { mut files, attributes }) = match outcome {
+            Ok(collected) => (ItemEnd::default(), collected),
+            Err(failure) => (failure.into(), Collected::default()),
         };
         let is_excessive = end
             .failure
@@ -151,9 +153,20 @@ impl Capture {
         let [stdout, stderr] = &*streams.spools.read().await;
         end.output = stdout.store(0..stdout.len().min(kept), store).await?;
         end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), store).await?;
-        if !self.partial_files.is_empty() {
-            Box::pin(end.set_partial_files(std::mem::take(&mut self.partial_files), store)).await;
+        let partial = std::mem::take(&mut self.partial_files);
+        if !partial.files.is_empty() {
+            // A failed attempt's files are kept only if they stay as private as they were.
+            let attributes = OutputAttributes { empty_directories: Vec::new(), ..partial.attributes };
+            if attributes.private_files.is_empty()
+                || Box::pin(end.set_attributes(&attributes, store)).await.is_ok()
+            {
+                Box::pin(end.set_partial_files(partial.files, store)).await;
+            }
         }
+        if attributes != OutputAttributes::default() {
+            Box::pin(end.set_attributes(&attributes, store)).await?;
+        }
+
         if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
             let content = std::mem::take(&mut end.output);
             // Equal files of a local run have different handles.

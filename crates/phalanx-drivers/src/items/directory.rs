@@ -77,6 +77,23 @@ impl Directory {
         }
     }
 
+    /// Like [`descend`](Self::descend), but new directories get the usual mode 755, for use inside a private one.
+    pub(crate) fn create_readable(&self, path: &Path, owner: Owner) -> io::Result<Self> {
+        let mut directory = Self(self.0.try_clone()?);
+        for name in path {
+            directory = match directory.child(name.as_ref(), None) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    let child = directory.child(name.as_ref(), Some(None))?;
+                    // A concurrent call may already have set the mode, and given the directory away.
+                    let _ = child.0.set_permissions(Permissions::from_mode(0o755));
+                    give(&child.0, owner).map(|()| child)?
+                }
+                opened => opened?,
+            };
+        }
+        Ok(directory)
+    }
+
     /// Calls `act` with the parent directory and the last component of `path`. See [`descend`](Self::descend).
     pub(crate) fn at<T>(
         &self,

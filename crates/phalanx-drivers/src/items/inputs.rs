@@ -80,10 +80,7 @@ impl Reader<'_> {
                  values repeat in a cached step, set out-name = \"{{#}}\" there"
             ));
         }
-        let path = [b"inputs/", path].concat().into();
-        Ok(match file.path.ends_with(b"/") {
-            true => TreeEntry::Directory(path),
-            false => TreeEntry::File(NamedFile { path, ..file }, age),
-        })
+        let path = [b"inputs/", &file.path[..]].concat().into();
+        Ok(TreeEntry::of_input(NamedFile { path, ..file }, age))
     }
 }

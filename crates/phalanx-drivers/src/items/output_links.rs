@@ -87,12 +87,18 @@ impl OutputLinks {
         Ok(())
     }
 
-    /// Adds an output for each file that a link leads to. `locate` receives that file, and returns the new location.
+    /// Adds the directories, and an output for each file that a link leads to. `locate` receives that file, and returns the
+    /// new location.
     pub(crate) fn expand<T: Send>(
         mut self,
         mut outputs: Outputs<T>,
         locate: fn(&mut Output<T>) -> T,
     ) -> Result<Outputs<T>, ItemFailure> {
+        for (path, entry) in &self.entries {
+            if let Entry::Directory = entry {
+                outputs.add_directory(path);
+            }
+        }
         if !self.entries.values().any(|entry| matches!(entry, Entry::Link(_))) {
             return Ok(outputs);
         }
@@ -138,7 +144,7 @@ impl<T: Send> Resolver<'_, T> {
             match entry {
                 Entry::File(position) => self.copy_file(*position, &name)?,
                 Entry::Link(_) => self.copy_target(path, &name, &outer)?,
-                Entry::Directory => {}
+                Entry::Directory => self.outputs.add_directory(&name),
             }
         }
         Ok(())

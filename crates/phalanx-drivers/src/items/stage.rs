@@ -13,7 +13,7 @@ use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{CHUNK_BYTES, ItemFailure, NamedFile, TreeEntry, WholeFiles, transfer_files};
 
 use super::cache::{Claim, Hit};
-use super::directory::{Directory, Owner, as_path};
+use super::directory::{Directory, Owner, as_path, give};
 use super::source::{Lookup, Source, verify};
 
 /// The number of received chunks that are written in one go.
@@ -57,11 +57,18 @@ impl Stager {
         };
         let (directory, owner) = (self.directory.clone(), self.owner);
         let create = move || match target {
-            Some(target) => directory.link(as_path(&path), &target, owner),
-            None => directory.descend(as_path(&path), Some(owner)).map(drop),
+            Some(target) => create_parents(&directory, as_path(&path), owner)
+                .and_then(|(parent, name)| parent.link(name, &target, owner)),
+            None => directory.create_readable(as_path(&path), owner).map(drop),
         };
         self.source.blocking(create).await
     }
+}
+
+/// Returns the directory that contains `path`, and the path's last component.
+fn create_parents<'a>(root: &Directory, path: &'a Path, owner: Owner) -> io::Result<(Directory, &'a Path)> {
+    let parent = root.create_readable(path.parent().unwrap_or("".as_ref()), owner)?;
+    Ok((parent, path.file_name().unwrap_or_default().as_ref()))
 }
 
 /// A file to create. Its methods block unless they are `async`.
@@ -112,7 +119,13 @@ impl Target {
 
     fn create(&self) -> io::Result<File> {
         self.stager.source.cache.make_space(self.file.content.size().max(1));
-        self.stager.directory.create(self.path(), self.file.is_executable, self.stager.owner)
+        let Stager { directory, owner, .. } = &*self.stager;
+        let (parent, name) = create_parents(directory, self.path(), *owner)?;
+
+        // The slot's directory keeps other users out. With a stricter mode, an item's copy of the file would count as private.
+        let file = parent.create(name, self.file.is_executable, None)?;
+        file.set_permissions(Permissions::from_mode(if self.file.is_executable { 0o755 } else { 0o644 }))?;
+        give(&file, *owner).map(|()| file)
     }
 
     fn set_metadata(&self, file: &File) -> io::Result<bool> {

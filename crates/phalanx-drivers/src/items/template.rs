@@ -67,7 +67,8 @@ impl Template {
             if is_reserved || !paths.insert(path) {
                 let path = path.escape_ascii();
                 return Err(format!(
-                    "the upload \"{path}\" collides with another upload, in/, inputs/ or out/: rename it"
+                    "the upload \"{path}\" collides with another upload, in/, inputs/ or out/: rename it, or skip \
+                     it with --upload-exclude"
                 ));
             }
             bytes = size.saturating_add(bytes);
@@ -137,7 +138,8 @@ impl Template {
             return Err(format!("the input exceeds the worker's limit of {} bytes", self.bytes_max));
         }
         for (file, _) in &mut files {
-            file.path = [b"in/", valid(&file.path)?].concat().into();
+            valid(file.directory_path().as_ref().unwrap_or(&file.path))?;
+            file.path = [b"in/", &file.path[..]].concat().into();
         }
         Ok(files)
     }
@@ -146,7 +148,7 @@ impl Template {
 impl Invocation {
     /// Returns the entries that only this attempt has: its input files, and the directories of its output paths.
     pub(crate) fn entries(&self) -> Vec<TreeEntry> {
-        let input = self.inputs.iter().map(|(file, age)| TreeEntry::File(file.clone(), *age));
+        let input = self.inputs.iter().map(|(file, age)| TreeEntry::of_input(file.clone(), *age));
         let directories = self.directories.iter().filter(|path| *path != b"out");
         directories.map(|path| TreeEntry::Directory(path.clone().into())).chain(input).collect()
     }

@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::TryStreamExt;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ChunkStore, Command, Content, ContentError, END_BYTES_MAX, Item, ItemEnd,
-    ItemRun, Launcher, NamedFile, Piece, Transform, TreeEntry, Uploads, WarningKind, Word, write_tree,
+    BatchId, Cause, ChunkHash, ChunkStore, Command, Content, ContentError, END_BYTES_MAX, Inheritance, Item,
+    ItemEnd, ItemRun, Launcher, NamedFile, Piece, Transform, TreeEntry, Uploads, WarningKind, Word,
+    write_tree,
 };
 
 pub(crate) const ID: BatchId = BatchId(0xba7c);
@@ -106,7 +107,7 @@ impl Batch {
             owner: String::new(),
             template: self.template(),
             index: 6,
-            item: Item { values: vec![Bytes::copy_from_slice(value.as_ref())], file: None },
+            item: Item::new(vec![Bytes::copy_from_slice(value.as_ref())], None),
             inputs: None,
             uploads: None,
             attempt: 2,
@@ -115,6 +116,7 @@ impl Batch {
             devices: Vec::new(),
             layout: Default::default(),
             caches_outputs: true,
+            inheritance: Inheritance::ALL,
             limits_threads: false,
             is_followed: false,
             reactor: tokio::runtime::Handle::current(),

@@ -164,6 +164,7 @@ impl Word {
                     None => add(&[value(layout.file_columns.first().copied().unwrap_or(0))]),
                 },
                 Piece::Out(transform) => {
+                    let transform = if layout.has_extension(item) { *transform } else { Transform::Whole };
                     add(&[directory, b"/out/", transform.apply(&item.name(index, layout))])
                 }
                 Piece::OutDirectory => add(&[directory, b"/out"]),

@@ -72,6 +72,8 @@ pub struct ItemRun {
     pub devices: Vec<(String, String)>,
     /// The names of the item's input files and result.
     pub layout: super::ItemLayout,
+    /// The parts of the worker's context that the item inherits.
+    pub inheritance: super::Inheritance,
     /// Whether the thread pools of the item's program are limited to the cores that it needs.
     pub limits_threads: bool,
     /// Whether large outputs stay in the worker's cache, where they would outlive a short retention.

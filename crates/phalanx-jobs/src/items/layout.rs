@@ -1,6 +1,7 @@
 //! The names of an item's result and of its input files.
 
 use bytes::Bytes;
+use phalanx_base::extensions::Extension;
 use serde::{Deserialize, Serialize};
 
 use super::{Command, Content, Item, NamedFile, Piece, Transform, Word};
@@ -14,15 +15,33 @@ pub struct ItemLayout {
     /// The directory of the input files, if they are not shipped. Another field of the batch stores it.
     #[serde(skip)]
     pub input_root: Option<Bytes>,
-    /// Whether an item's position must not affect its result. This follows from the batch's use of the result cache.
+    /// Whether an item's position must not affect its result. This follows from the result cache and from `value_names`.
     #[serde(skip)]
     pub hides_position: bool,
+    /// The rules for names that are made of values, if the batch has any. Another field of the batch stores them.
+    #[serde(skip)]
+    pub value_names: Option<ValueNames>,
     /// The name of each item's result, made of text, values and the item's number.
     pub out_name: Option<Word>,
     /// The positions of the values that name shipped files.
     pub file_columns: Vec<u32>,
     /// How the results of an earlier step become items.
     pub feed: Feed,
+}
+
+/// Names the results of items without an input file after their values, whether or not the batch is cached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ValueNames {
+    /// The width to which the numbers of a range are padded with zeros.
+    pub digits: u8,
+    /// Whether the items keep the names of an earlier step, which are made of values too.
+    pub are_inherited: bool,
+}
+
+/// A field of the batch's spec.
+impl Extension for ValueNames {
+    const TAG: u16 = 23;
+    const IS_CRITICAL: bool = true;
 }
 
 /// The part of an earlier step's results that becomes one item.
@@ -113,6 +132,13 @@ impl ItemLayout {
         }
     }
 
+    /// Returns whether a dot in an item's name starts an extension. The dot in a value such as `0.1` does not.
+    pub(super) fn has_extension(&self, item: &Item) -> bool {
+        let Some(names) = self.value_names else { return true };
+        let has_file = self.file_columns.is_empty() && self.feed != Feed::Line && item.file.is_some();
+        self.out_name.is_some() || self.relative_path(item).is_some() || (has_file && !names.are_inherited)
+    }
+
     /// Returns the path of an item's file below the [`input_root`](Self::input_root), if the file is not shipped.
     pub(super) fn relative_path(&self, item: &Item) -> Option<Bytes> {
         let root = self.input_root.as_ref()?;
@@ -157,9 +183,24 @@ impl Item {
         match (layout.input_name(self), layout.relative_path(self)) {
             (Some(name), _) if layout.file_columns.is_empty() => name,
             (_, Some(path)) => path,
-            _ if layout.hides_position => name_of_values(&self.values).into(),
+            _ if layout.hides_position => self.name_from_values(layout).into(),
             _ => (index + 1).to_string().into(),
         }
+    }
+
+    fn name_from_values(&self, layout: &ItemLayout) -> Vec<u8> {
+        let mut name = name_of_values(&self.values);
+        let Some(ValueNames { digits, .. }) = layout.value_names else { return name };
+
+        if name.iter().all(u8::is_ascii_digit) {
+            let zeros = usize::from(digits).saturating_sub(name.len());
+            name.splice(..0, std::iter::repeat_n(b'0', zeros));
+        }
+        // No other name ends like this, because a value with an `@` gets a long hash.
+        if self.repetition() > 0 {
+            name.extend(format!("@{}", self.repetition() + 1).bytes());
+        }
+        name
     }
 }
 

@@ -4,6 +4,8 @@ pub mod artifact;
 mod command;
 mod content;
 mod file_name;
+mod inheritance;
+mod item;
 mod launcher;
 mod layout;
 mod outputs;
@@ -30,8 +32,11 @@ pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
 };
 pub use file_name::file_name_key;
+pub use inheritance::{Inheritance, VariableGroup};
+pub use item::{Item, Repetitions};
 pub use launcher::{ItemRun, Launcher};
-pub use layout::{Feed, FileList, ItemLayout};
+pub use layout::{Feed, FileList, ItemLayout, ValueNames};
+pub use outputs::OutputAttributes;
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};
 #[cfg(feature = "tokio")]
 pub use stop::{STOP_GRACE, StopListener, StopSignal};
@@ -53,16 +58,6 @@ impl fmt::Display for BatchId {
     }
 }
 
-/// The input of one item.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Item {
-    /// The item's fields. An item of a job class has one, the encoded task. An item with a file has one, the file's
-    /// relative path.
-    pub values: Vec<Bytes>,
-    /// The item's input file, or a [`FileList`] if the batch's [`ItemLayout`] says so.
-    pub file: Option<Content>,
-}
-
 /// A file that is shipped to workers, or collected from an item.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NamedFile {
@@ -72,6 +67,20 @@ pub struct NamedFile {
     pub is_executable: bool,
     /// The file's bytes.
     pub content: Content,
+}
+
+impl NamedFile {
+    /// Returns the entry for a directory, in the lists of inputs that have no other type of entry.
+    #[must_use]
+    pub fn directory(path: &[u8]) -> Self {
+        Self { path: [path, b"/"].concat().into(), is_executable: false, content: Content::default() }
+    }
+
+    /// Returns the path of the [directory](Self::directory), if the entry is one.
+    #[must_use]
+    pub fn directory_path(&self) -> Option<Bytes> {
+        self.path.strip_suffix(b"/").map(|path| self.path.slice_ref(path))
+    }
 }
 
 /// The outcome of one attempt of an item. Its encoding has at most [`END_BYTES_MAX`] bytes.
@@ -91,8 +100,13 @@ pub struct ItemEnd {
 
 impl Extensible for ItemEnd {
     const KIND: u8 = 4;
-    const TAGS: &'static [u16] =
-        &[ItemWarning::TAG, ItemUsage::TAG, outputs::PartialFiles::TAG, outputs::Ages::TAG];
+    const TAGS: &'static [u16] = &[
+        ItemWarning::TAG,
+        ItemUsage::TAG,
+        outputs::PartialFiles::TAG,
+        outputs::Ages::TAG,
+        outputs::AttributeList::TAG,
+    ];
 }
 
 /// The size limit of an encoded [`ItemEnd`].

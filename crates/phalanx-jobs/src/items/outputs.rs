@@ -4,12 +4,15 @@
 //! its tree with a *placeholder* in [`ItemEnd::files`]. A reader of 0.1.13 can neither save nor read that file, because
 //! its path is absolute and its size is wrong. The path ends with the tree's size.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_base::extensions::Extension;
 use phalanx_base::sorted::SharedSort;
 use serde::{Deserialize, Serialize};
 
-use super::tree::{TreeEntry, ages, damaged, invalid, read_tree, tree_order, write_tree};
+use super::tree::{TREE_BYTES_MAX, TreeEntry, ages, damaged, invalid, read_tree, tree_order, write_tree};
 use super::{ChunkStore, Content, ContentError, ItemEnd, NamedFile, transfer_files};
 use crate::compat::placeholder;
 
@@ -34,6 +37,24 @@ pub(super) struct Ages(Vec<u32>);
 
 impl Extension for Ages {
     const TAG: u16 = 4;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The properties of an attempt's outputs that its list of files cannot express. A reader must validate the paths.
+#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputAttributes {
+    /// The directories that contain nothing.
+    pub empty_directories: Vec<Bytes>,
+    /// The files that only their owner may access.
+    pub private_files: BTreeSet<Bytes>,
+}
+
+/// The encoded [`OutputAttributes`], unless they are empty.
+#[derive(Serialize, Deserialize)]
+pub(super) struct AttributeList(Content);
+
+impl Extension for AttributeList {
+    const TAG: u16 = 13;
     const IS_CRITICAL: bool = false;
 }
 
@@ -87,6 +108,41 @@ impl ItemEnd {
         let Ages(ages) = self.fields.get().ok().flatten().unwrap_or_default();
         let ages = ages.into_iter().chain(std::iter::repeat(0));
         stream::iter(self.files.clone().into_iter().zip(ages).map(Ok)).boxed()
+    }
+
+    /// Attaches the attributes of the outputs.
+    ///
+    /// # Errors
+    /// Fails if the store does.
+    pub async fn set_attributes(
+        &mut self,
+        attributes: &OutputAttributes,
+        store: &dyn ChunkStore,
+    ) -> Result<(), ContentError> {
+        let bytes = postcard::to_allocvec(attributes).map_err(|_| damaged())?;
+        let list = AttributeList(Content::write(store, &bytes).await?);
+        self.fields.set(&list).map_err(|error| ContentError(error.to_string()))
+    }
+
+    fn attribute_list(&self) -> Option<Content> {
+        self.fields.get().ok()?.map(|AttributeList(list)| list)
+    }
+
+    /// Returns the attributes of the outputs.
+    ///
+    /// # Errors
+    /// Fails if their list is unreadable.
+    pub async fn read_attributes(&self, store: &dyn ChunkStore) -> Result<OutputAttributes, ContentError> {
+        match self.attribute_list() {
+            None => Ok(OutputAttributes::default()),
+            Some(list) if list.size() > TREE_BYTES_MAX => Err(damaged()),
+            Some(list) => postcard::from_bytes(&list.read(store).await?).map_err(|_| damaged()),
+        }
+    }
+
+    /// Returns the contents that describe the outputs, which must be kept and copied with them.
+    pub fn listings(&self) -> impl Iterator<Item = Content> + use<> {
+        self.tree().into_iter().chain(self.attribute_list())
     }
 
     /// Attaches the files that a failed attempt has left, unless their list cannot be stored.

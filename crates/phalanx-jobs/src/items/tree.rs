@@ -44,6 +44,12 @@ pub enum TreeEntry {
 }
 
 impl TreeEntry {
+    /// Returns the entry for an input, which may stand for a [directory](NamedFile::directory).
+    #[must_use]
+    pub fn of_input(file: NamedFile, age: u32) -> Self {
+        file.directory_path().map_or(Self::File(file, age), Self::Directory)
+    }
+
     /// Returns the relative path.
     #[must_use]
     pub fn path(&self) -> &Bytes {

@@ -190,7 +190,7 @@ async fn sweep_spares_files_that_are_shared_or_still_being_added() {
     queue.pass(4).await;
     for (key, (file, is_kept)) in (0..).zip(files.iter().zip([false, true, true, true])) {
         assert_eq!(file.read(&*store).await.is_ok(), is_kept);
-        let items = Items::List(vec![Item { values: Vec::new(), file: Some(file.clone()) }]);
+        let items = Items::List(vec![Item::new(Vec::new(), Some(file.clone()))]);
         assert_eq!(queue.catalog.add(QUEUE, key, &items, true).await.is_ok(), is_kept);
     }
 }

@@ -191,7 +191,7 @@ async fn submit_pipeline(catalog: &Catalog, id: BatchId) -> Vec<BatchId> {
     };
     let steps = vec![step("a", &[], None), step("b", &[], Some("a")), step("c", &["a"], None)];
     let steps = plan_pipeline("p", id, steps).unwrap();
-    let photo = Item { values: vec!["photo".into()], file: Some(Content::default()) };
+    let photo = Item::new(vec!["photo".into()], Some(Content::default()));
     let items = [Items::List(vec![photo, Item::default(), Item::default()]), range(0), range(1)];
     for ((step, spec), items) in steps.iter().zip(items) {
         assert!(catalog.change(id, Change::Start(Start { is_open: false })).await.is_err());

@@ -38,7 +38,7 @@ pub(super) struct WaitingItems<'a> {
 
 impl WaitingItems<'_> {
     fn large_input(&self, index: u64) -> Option<u32> {
-        let item = Item { values: Vec::new(), file: self.pages.file(index).cloned() };
+        let item = Item::new(Vec::new(), self.pages.file(index).cloned());
         match self.spec.layout().contents(&item).iter().max_by_key(|file| file.size())? {
             Content::Stored { len, hash } if *len > SMALL_BYTES => Some(Cached::key(hash)),
             _ => None,

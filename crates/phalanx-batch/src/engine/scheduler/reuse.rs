@@ -14,7 +14,7 @@ use crate::engine::protocol::{Ticket, encode};
 use crate::engine::ranges::Ranges;
 use crate::entry::Header;
 use crate::model::Totals;
-use crate::reuse::{CacheEntry, DryRun, Found, Recipe, ResultKey};
+use crate::reuse::{CacheEntry, DryRun, Execution, Found, Recipe, ResultKey};
 
 /// The limit on the items of one lookup.
 const LOOKUP_ITEMS: u64 = 1_024;
@@ -37,6 +37,8 @@ pub(super) struct Reuse {
     /// The index from which items await their lookup.
     pub(super) frontier: u64,
     is_looking_up: bool,
+    /// The batch's ID if it is a step, whose cached results name their execution.
+    step: Option<BatchId>,
     recipe: Option<Recipe>,
     /// The key of each miss, and the MAC of its last grant.
     misses: BTreeMap<u64, (ResultKey, Option<[u8; 16]>)>,
@@ -53,7 +55,7 @@ impl Reuse {
         (header.spec.is_cached() || header.spec.has::<DryRun>()).then(|| {
             let approval = blake3::derive_key("phalanx pool approval", &encode(&(id, epoch, header.key)));
             let pool = header.spec.command().and_then(|command| Some((command.pool?, approval)));
-            Self { pool, ..Self::default() }
+            Self { pool, step: header.spec.step.is_some().then_some(id), ..Self::default() }
         })
     }
 
@@ -92,7 +94,12 @@ impl Reuse {
             && end.failure.is_none()
             && is_repeatable
         {
-            self.unsaved.push((key, CacheEntry { end: end.clone(), approval: self.pool.map(|it| it.1) }));
+            let mut end = end.clone();
+            if let Some(id) = self.step {
+                // Without the field, the steps after this one merely run once more.
+                let _ = end.fields.set(&Execution::of_item(id, index));
+            }
+            self.unsaved.push((key, CacheEntry { end, approval: self.pool.map(|it| it.1) }));
         }
     }
 

@@ -428,8 +428,8 @@ impl Bridge {
         mut payload: Bytes,
     ) -> Result<u64, BatchError> {
         let item = |(part, index)| match part {
-            Part::Inline(len) => Ok(Item { values: vec![take(&mut payload, len)?], file: None }),
-            Part::Stored(content) => Ok(Item { values: vec![Bytes::new()], file: Some(content) }),
+            Part::Inline(len) => Ok(Item::new(vec![take(&mut payload, len)?], None)),
+            Part::Stored(content) => Ok(Item::new(vec![Bytes::new()], Some(content))),
             Part::Held { held } => self.held.place(held, index).ok_or_else(|| invalid("the batch has ended")),
         };
         let mut items: Vec<_> =

@@ -2,13 +2,14 @@
 
 use phalanx_batch::internal::Spec;
 use phalanx_commands::form::placeholders::show_word;
+use phalanx_commands::staging::definition::Definition;
 use phalanx_commands::staging::part::{Part, expand_command};
 use phalanx_jobs::items::{Command, Feed, Item, ItemLayout, Word};
 use phalanx_operator::api::batches::FileTotals;
 use serde_json::{Value, json};
 
 use super::connection::Connection;
-use super::login_node::pin_directory;
+use super::login_node::use_login_context;
 use super::views::{file_totals, quote};
 use super::{forecast, warnings};
 use crate::exit::Failure;
@@ -18,17 +19,18 @@ use crate::target::Target;
 /// Checks a batch or the steps of a pipeline, and prints their commands.
 pub(super) async fn run(
     target: &Target,
+    definition: &Definition,
     mut parts: Vec<Part>,
-    is_open: bool,
     format: Format,
 ) -> Result<(), Failure> {
+    let is_open = definition.form.open;
     let opened = Connection::open(target).await;
     if let Ok(connection) = &opened {
-        pin_directory(target, connection, &mut parts).await?;
+        use_login_context(target, connection, &mut parts).await?;
     }
     let checked = match opened {
         Ok(connection) if !is_open && parts.iter().any(|part| part.spec.is_cached()) => {
-            return Box::pin(forecast::run(connection, parts, format)).await;
+            return Box::pin(forecast::run(connection, definition, parts, format)).await;
         }
         Ok(connection) => check(&connection, &parts).await,
         Err(failure) => Err(failure),
@@ -66,12 +68,13 @@ async fn check(connection: &Connection, parts: &[Part]) -> Result<(), Failure> {
 fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), Failure> {
     let Some(step) = &spec.step else { return Ok(()) };
     let words = command.words.iter().map(|word| show_word(word, &spec.columns));
-    let after =
-        if step.after.is_empty() { String::new() } else { format!(", after {}", step.after.join(", ")) };
+    let awaited = Vec::from_iter(spec.awaited_steps().into_iter().cloned());
+    let after = if awaited.is_empty() { String::new() } else { format!(", after {}", awaited.join(", ")) };
     match (format, &step.each) {
         (Format::Table, None) => print_while_read(&format!("# {}{after}\n", step.name)),
         (Format::Table, Some(each)) => {
             let line = words.map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ");
+            let each = [vec![each.clone()], spec.joined_steps()].concat().join(" and ");
             let unit = match spec.layout().feed {
                 Feed::File => "result",
                 Feed::Item => "item",

@@ -27,15 +27,15 @@ pub(super) fn create(out: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Returns the steps that are neither final nor temporary.
+/// Returns the steps that are neither results nor temporary.
 pub(super) fn select(parts: &[Part]) -> impl Iterator<Item = &Part> {
-    let is_earlier = |spec: &Spec| !spec.is_final(parts.iter().map(|other| &other.spec));
+    let is_earlier = |spec: &Spec| !spec.is_saved(parts.iter().map(|other| &other.spec));
     parts.iter().filter(move |part| is_earlier(&part.spec) && !part.spec.is_temporary())
 }
 
 /// Names the steps whose files a run without an output directory discards.
 pub(super) fn report_discarded(parts: &[Part]) {
-    let writers = select(parts).filter(|part| part.command.writes_files());
+    let writers = parts.iter().filter(|part| part.command.writes_files() && !part.spec.is_temporary());
     for step in writers.flat_map(|part| &part.spec.step) {
         errln!(
             "phalanx: the files of step {} are not kept: add --out DIR to save them, or set `temporary = true`",

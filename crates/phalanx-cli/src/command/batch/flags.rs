@@ -29,7 +29,7 @@ pub(super) struct ProgramArguments {
     /// Collect each item's standard output as a file of this name, such as '{}.gz'
     #[arg(long, value_name = "NAME", conflicts_with = "pool")]
     stdout: Option<String>,
-    /// Name each item's {out} after its values, such as '{sample}.bam' [default: its file's name, or its number]
+    /// Name each item's {out} after its values, such as '{sample}.bam' [default: its file's name, its values or its number]
     #[arg(long, value_name = "NAME")]
     out_name: Option<String>,
     /// Send the files that these columns name, such as r1,r2; {r1} is then the file's path on the worker
@@ -38,9 +38,6 @@ pub(super) struct ProgramArguments {
     /// Run this text with `bash -euo pipefail` instead of a command; it has $in, $out, $item and $COLUMN
     #[arg(long, value_name = "TEXT")]
     script: Option<String>,
-    /// Set an environment variable, whose value may have placeholders; can be repeated
-    #[arg(long, value_name = "NAME=VALUE")]
-    env: Vec<String>,
     /// Pass a secret of the vault in an environment variable, or with file:NAME as a file; can be repeated
     #[arg(long = "secret", value_name = "VARIABLE=NAME")]
     secrets: Vec<String>,
@@ -61,6 +58,56 @@ pub(super) struct ProgramArguments {
     pool: Option<Framing>,
 }
 
+/// The options that say what the items depend on. They also apply to a batch file
+#[derive(Debug, Args)]
+#[command(next_help_heading = "Reproducibility")]
+pub(super) struct DeclarationArguments {
+    /// With 2027, results and their names depend neither on where the batch runs nor on --cache
+    #[arg(long, value_name = "YEAR")]
+    edition: Option<u32>,
+    /// Set an environment variable, whose value may have placeholders, or pass on one of yours; can be repeated
+    #[arg(long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+    /// Run cached items again when this file or directory changes, without sending it; can be repeated
+    #[arg(long, value_name = "PATH")]
+    depends: Vec<LocalPath>,
+    /// Accept that the cache does not notice changes at or below this path; can be repeated
+    #[arg(long, value_name = "PATH")]
+    untracked: Vec<LocalPath>,
+    /// Run every item, and replace its cached result
+    #[arg(long, conflicts_with = "every")]
+    refresh: bool,
+    /// Skip the paths in uploaded and shared directories that match a pattern, such as '*.log'; can be repeated
+    #[arg(long, value_name = "PATTERN")]
+    upload_exclude: Vec<String>,
+}
+
+impl DeclarationArguments {
+    /// Returns the form with these settings.
+    pub(super) fn form(&self) -> Result<BatchForm, Failure> {
+        let absolute = |paths: &[LocalPath]| paths.iter().map(std::path::absolute).collect::<Result<_, _>>();
+        let mut form = BatchForm {
+            edition: self.edition,
+            refresh: self.refresh,
+            untracked: absolute(&self.untracked)?,
+            ..BatchForm::default()
+        };
+        form.local.depends = absolute(&self.depends)?;
+        form.local.upload_exclude.clone_from(&self.upload_exclude);
+
+        for text in &self.env {
+            match text.split_once('=') {
+                Some(("", _)) => {
+                    return Err(Failure::usage("an environment variable has no name: use --env NAME=VALUE"));
+                }
+                Some((name, value)) => _ = form.env.insert(name.to_owned(), value.to_owned()),
+                None => form.local.pass_env.push(text.clone()),
+            }
+        }
+        Ok(form)
+    }
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Framing {
     /// One line for each item and each result
@@ -75,9 +122,9 @@ pub(super) struct SchedulingArguments {
     /// Label selector that workers must match, such as 'zone=a && !spot'
     #[arg(long = "where", value_name = "SELECTOR")]
     selector: Option<Selector>,
-    /// How often to run a failed item again
-    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
-    retries: u32,
+    /// How often to run a failed item again [default: 0]
+    #[arg(long, value_name = "NUMBER")]
+    retries: Option<u32>,
     /// Minimum time between a failure and the next attempt, such as 1m
     #[arg(long, value_name = "DURATION")]
     retry_delay: Option<TimeSpan>,
@@ -90,9 +137,9 @@ pub(super) struct SchedulingArguments {
     /// Abort the batch when this many items have failed
     #[arg(long, value_name = "NUMBER", value_parser = value_parser!(u64).range(1..))]
     max_failures: Option<u64>,
-    /// Batches with a higher priority get free resources first
-    #[arg(long, value_name = "NUMBER", default_value_t = 0, allow_negative_numbers = true)]
-    priority: i32,
+    /// Batches with a higher priority get free resources first [default: 0]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    priority: Option<i32>,
     /// How long a worker may be unreachable before its items run elsewhere [default: 30s]
     #[arg(long, value_name = "DURATION")]
     lost_after: Option<TimeSpan>,
@@ -157,17 +204,12 @@ fn parse_needs(text: &str) -> Result<Resources, String> {
 impl ProgramArguments {
     /// Returns the form with these settings.
     pub(super) fn form(&self) -> Result<BatchForm, Failure> {
-        let variable = |text: &String| match text.split_once('=') {
-            Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-            _ => Err(Failure::usage(format!("invalid environment variable {text:?}: use --env NAME=VALUE"))),
-        };
         // Clap would quote the text in its error, which may be a value in the wrong place.
         let secret = |text: &String| match text.parse::<SecretRef>() {
             Ok(secret) => Ok((secret.variable().to_owned(), secret.source())),
             Err(error) => Err(Failure::usage(format!("--secret: {error}"))),
         };
         Ok(BatchForm {
-            env: self.env.iter().map(variable).collect::<Result<_, _>>()?,
             secrets: self.secrets.iter().map(secret).collect::<Result<_, _>>()?,
             dir: self.cwd.clone(),
             out_name: self.out_name.clone(),
@@ -199,11 +241,11 @@ impl SchedulingArguments {
             needs: resources.needs()?.iter().map(|(name, amount)| (name.to_owned(), amount)).collect(),
             max_memory: resources.max_memory.map(|size| size.0),
             retry_delay: self.retry_delay.map(Text),
-            retries: Some(self.retries),
+            retries: self.retries,
             timeout: self.timeout.map(Text),
             max_running: self.max_running,
             max_failures: self.max_failures,
-            priority: Some(self.priority),
+            priority: self.priority,
             retention: self.retention.map(Text),
             lost_after: self.lost_after.map(Text),
             kill_when_lost: self.kill_when_lost,

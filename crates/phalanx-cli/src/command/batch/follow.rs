@@ -46,9 +46,9 @@ pub(super) struct Reader<'a> {
     pub(super) directory: Option<&'a Directory>,
     /// The saver into `directory`, once the reading has begun.
     pub(super) saver: Option<Saver<'a>>,
-    /// The directory for the files of the steps that are neither final nor temporary, if those are saved too.
+    /// The directory for the files of the steps that are neither results nor temporary, if those are saved too.
     pub(super) earlier_steps: Option<&'a Directory>,
-    /// Whether this reader saves such a step. It then reads all results, but prints only the failures.
+    /// Whether this reader saves a step that is not final. It then reads all results, but prints only the failures.
     pub(super) is_earlier_step: bool,
     pub(super) progress: &'a Progress,
     /// The number of files and outputs that could not be downloaded. Each has been reported.
@@ -144,8 +144,10 @@ impl<'a> Reader<'a> {
         if let Some(directory) = self.directory {
             let destination = match self.step.clone() {
                 None => Destination::Top,
-                Some(step) if self.is_earlier_step => Destination::EarlierStep(step),
-                Some(step) => Destination::FinalStep(step),
+                Some(step) if self.is_earlier_step && !directory.is_tracked() => {
+                    Destination::EarlierStep(step)
+                }
+                Some(step) => Destination::Step(step),
             };
             let saver = Saver::new(self.connection.uplink(self.progress), self.id, directory, destination);
             self.saver = Some(saver.with_step_outputs(&status.spec).await?);
@@ -162,11 +164,13 @@ impl<'a> Reader<'a> {
     /// Returns the reader of one step, unless the step is skipped.
     fn of_step(&self, step: &Status, pipeline: &Status) -> Option<Self> {
         let is_final = step.spec.is_final(pipeline.steps.iter().map(|step| &step.spec));
-        let is_earlier_step = !is_final && self.earlier_steps.is_some() && !step.spec.is_temporary();
+        let is_result = step.spec.is_saved(pipeline.steps.iter().map(|step| &step.spec));
+        let destination = if is_result { self.directory } else { self.earlier_steps };
+        let is_earlier_step = !is_final && destination.is_some() && !step.spec.is_temporary();
         let (filter, directory) = if is_final {
             (self.filter, self.directory)
         } else if is_earlier_step {
-            (Filter::Final, self.earlier_steps)
+            (Filter::Final, destination)
         } else {
             (self.upstream?, None)
         };
@@ -256,13 +260,10 @@ impl<'a> Reader<'a> {
                     let message = format!("{error}; free space, or use another --out");
                     return Err(BatchError::new(BatchErrorKind::Storage, message));
                 }
-                ErrorKind::AlreadyExists if !is_local => {
-                    format!(
-                        ", or fetch this one with `phalanx batch get BATCH OTHER_DIR --item {}`",
-                        error.item
-                    )
+                ErrorKind::AlreadyExists if self.is_earlier_step => {
+                    "; a step with `temporary = true` is not saved"
                 }
-                _ => String::new(),
+                _ => "",
             };
             self.progress.suspend(|| errln!("phalanx: {error}{hint}"));
             Ok(())

@@ -126,7 +126,7 @@ impl HeldItems {
         let held = state.items.get_mut(&key)?;
         held.index = Some(index);
         let len = (held.bytes.len() as u64).to_le_bytes();
-        Some(Item { values: vec![Bytes::new(), Bytes::copy_from_slice(&len)], file: None })
+        Some(Item::new(vec![Bytes::new(), Bytes::copy_from_slice(&len)], None))
     }
 
     /// Frees an item that has its final result.

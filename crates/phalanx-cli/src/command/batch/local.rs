@@ -161,8 +161,8 @@ impl Local {
         }
         let connection = Connection::open(target).await?;
         let lost_after = parts.iter().map(|part| part.spec.lost_after).max();
-        let has_cache = parts.iter().any(|part| part.spec.is_cached());
-        let workers = Workers::start(self.hosts.clone(), target.clone(), lost_after, has_cache)?;
+
+        let workers = Workers::start(self.hosts.clone(), target.clone(), lost_after)?;
         let workers = self.workers.get_or_init(|| workers);
         workers.ready().await?;
         for part in parts {

@@ -34,7 +34,7 @@ pub(super) fn flag_warning<A: Args>(command: &[OsString]) -> Option<String> {
     })
 }
 
-/// Returns a hint if the first word of `command` seems to be a batch file or a host.
+/// Returns a hint if the first word of `command` seems to be a batch file, a host or a salt.
 pub(super) fn program_hint(command: &[OsString]) -> Option<String> {
     let program = Path::new(command.first()?);
     let name = quote(program.as_os_str().as_encoded_bytes());
@@ -44,6 +44,9 @@ pub(super) fn program_hint(command: &[OsString]) -> Option<String> {
         _ if program.extension().is_some_and(|it| it == "toml") => format!("a batch file, write -f {name}"),
         [.., flag, hosts] if flag == "--ssh" && !name.contains('/') && !is_installed() => {
             format!("a host, write --ssh {},{name}", quote(hosts.as_encoded_bytes()))
+        }
+        [.., flag] if flag == "--cache" && !name.contains('/') && !is_installed() => {
+            format!("a salt, write --cache={name}")
         }
         _ => return None,
     };

@@ -7,6 +7,7 @@ mod call_output;
 mod connection;
 mod dry_run;
 mod earlier_batches;
+mod earlier_files;
 mod earlier_steps;
 mod flags;
 mod follow;

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
-use phalanx_commands::staging::directory::{Directory, REPLACED, Totals};
-use phalanx_commands::staging::pattern::Patterns;
-use phalanx_commands::staging::walk::{Selection, Walk};
+use phalanx_commands::staging::directory::{Directory, Totals};
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::batches::{BatchView, attempts, find, item_index};
 use phalanx_operator::forms::TimeSpan;
@@ -15,6 +13,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
+use super::earlier_files::{self, Saving};
 use super::follow::Reader;
 use super::live::LiveReader;
 use super::printer::Printer;
@@ -64,7 +63,7 @@ impl Wait {
         };
         let batch = BatchView::from(&status);
         self.format.done(&batch)?;
-        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, None))
+        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, &[]))
     }
 }
 
@@ -149,39 +148,6 @@ pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<()
         Ok(())
     } else {
         Err(Failure::failed(format!("{} failed{hint}", plural(errors, "download"))))
-    }
-}
-
-/// Returns the warning about the files that were replaced in a directory, if there are any.
-pub(super) fn replacement_warning(directory: &Directory, path: &Path) -> Option<String> {
-    let (count, kept) =
-        (directory.totals.get().replaced, quote(path.join(REPLACED).as_os_str().as_encoded_bytes()));
-    let remedy = "use a new directory for each run, or name results after their items, as in {outdir}/{}";
-    (count > 0)
-        .then(|| format!("results replaced {}, now in {kept}: {remedy}", plural(count, "different file")))
-}
-
-/// Reports the earlier files in the directory of a cached run. Such runs are meant to be repeated, so this is no warning.
-pub(super) fn report_earlier_files(directory: &Directory, path: &Path, is_finished: bool) {
-    let show = |name: &Path| quote(path.join(name).as_os_str().as_encoded_bytes());
-    if let count @ 1.. = directory.totals.get().replaced {
-        errln!("results replaced {}, now in {}", plural(count, "different file"), show(REPLACED.as_ref()));
-    }
-    let selection = Selection {
-        include: Patterns::default(),
-        exclude: Patterns::new(&[".*".to_owned()]).unwrap_or_default(),
-        follows_links: false,
-        // The current directory is expected to hold other files.
-        output: std::env::current_dir().ok(),
-    };
-    if is_finished
-        && let Ok(walk) = Walk::new(path.to_owned(), selection, warnings::sink().strict(true))
-        && let Some(other) = walk.flatten().find(|file| !directory.is_result(file))
-    {
-        errln!(
-            "the output directory keeps other files that are not results of this run, such as {}",
-            show(&other)
-        );
     }
 }
 
@@ -296,7 +262,10 @@ impl Logs {
 A file appears only once it is complete and verified, and all files are synced to the disk before the command \
 succeeds. A different file of the same name moves to DIR/.replaced. \
 Repeat the command to resume: files that are already there are not downloaded again.
-For a pipeline, saves the files of each final step in DIR/STEP. Name PIPELINE:STEP for any other step.")]
+For a pipeline, saves the files of each final step in DIR/STEP. Name PIPELINE:STEP for any other step. \
+With an edition, saves every step that is not temporary.
+
+With --strict, exits with 1 unless the batch has succeeded.")]
 pub(crate) struct Get {
     /// Name or ID of the batch or pipeline, or PIPELINE:STEP
     batch: String,
@@ -341,7 +310,8 @@ impl Get {
         connection.batches.prepare_transfers();
         let status = find(&connection.cx, &self.batch).await?;
         let filter = self.item.map_or(Ok(Filter::Final), |item| item_filter(&status, item))?;
-        let (directory, progress) = (Directory::open(&self.directory)?, Progress::new(self.format.output));
+        let directory = Directory::open(&self.directory)?.tracking_download(&status);
+        let progress = Progress::new(self.format.output);
         let mut reader =
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
         let status = match self.item.filter(|_| self.failed) {
@@ -354,9 +324,12 @@ impl Get {
         };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
+        if status.state == BatchState::Succeeded && errors == 0 && self.item.is_none() {
+            directory.retire_obsolete()?;
+        }
         directory.sync().await?;
 
-        let Totals { files, bytes, unchanged, replaced } = directory.totals.get();
+        let Totals { files, bytes, unchanged, replaced, .. } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let batch = BatchView::from(&status);
         let complete = is_done && errors == 0 && !self.failed && (batch.expired == 0 || self.item.is_some());
@@ -372,13 +345,22 @@ impl Get {
             errln!("phalanx: to save the files of a failed or cancelled attempt, add --failed");
         }
         let is_finished = status.state.is_finished();
-        let reports_end = self.follow || !is_done && is_finished && directory.is_unused();
+        let needs_success =
+            self.warnings.strict && !self.failed && !phalanx_base::planted!("strict-get-accepts-failures");
+        let reports_end =
+            self.follow || (!is_done && (needs_success || (is_finished && directory.is_unused())));
         if !is_done && !reports_end && (self.item.is_some() || batch.succeeded < batch.items) {
             let yet = if is_finished { "" } else { " yet" };
             errln!("phalanx: some items have no files{yet}: {}", headline(&batch));
         }
+
+        let saving = Saving {
+            is_finished: is_finished && self.item.is_none(),
+            is_cached: false,
+            is_strict: self.warnings.strict || batch.strict,
+        };
         let warned =
-            self.warnings.results(&batch, replacement_warning(&directory, &self.directory).as_deref());
+            self.warnings.results(&batch, &earlier_files::report(&directory, &self.directory, saving));
         if errors > 0 && status.spec.is_temporary() {
             errln!(
                 "phalanx: the files of a temporary step are deleted once the steps after it have succeeded"

@@ -1,5 +1,6 @@
 //! `phalanx batch run`: submits a batch or a pipeline and, unless it detaches, collects the results.
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::mem::take;
 use std::os::unix::ffi::OsStrExt;
@@ -7,14 +8,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use phalanx::{Entropy, SystemEntropy};
+use futures_util::future::{Either, select};
+use phalanx::{BatchErrorKind, BatchState, Entropy, SystemEntropy};
 use phalanx_batch::internal::{CLEANUP_TIMEOUT, Change, Filter, Start, Status};
 use phalanx_commands::form::{BatchForm, CacheSetting};
 use phalanx_commands::local_files::LocalFiles;
 use phalanx_commands::staging::definition::{Definition, LocalAccess};
+use phalanx_commands::staging::dependencies::Dependency;
 use phalanx_commands::staging::directory::{Directory, check_step_output};
+use phalanx_commands::staging::last_run::KeyInputs;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::source::SourceOptions;
+use phalanx_commands::staging::stream::ItemStream;
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::batches::BatchView;
 use rustix::process::Signal;
@@ -22,17 +27,19 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
+use super::earlier_files::{self, Saving};
 use super::flags::{
-    ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments, read_definition,
+    DeclarationArguments, ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments,
+    read_definition,
 };
 use super::follow::Reader;
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
-use super::login_node::pin_directory;
+use super::login_node::use_login_context;
 use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
-use super::results::{check_downloads, replacement_warning, report_earlier_files, report_files, summarize};
+use super::results::{check_downloads, report_files, summarize};
 use super::source::SourceArguments;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
@@ -53,10 +60,12 @@ file name, its directory, and its file name without the extension. Without any p
 appended. No shell is involved.
 A batch file is TOML whose keys are these flags, and `command`. Its [steps.NAME] tables form a pipeline: \
 after = [\"STEP\"] waits for a step, whose files are then in {inputs}, and each = \"STEP\" takes its files as items. \
-each-item takes all files of an item together with its values, and each-line takes lines. --out saves the final steps in \
+each-item takes all files of an item together with its values, and each-line takes lines. \
+join = [\"A\", \"B\"] pairs the items of steps by name. With an edition, --out saves each step that is not temporary \
+in DIR/STEP. Otherwise it saves the final steps in \
 DIR/STEP. With --local, --ssh or --slurm, it keeps the others in DIR/.steps/STEP, unless they are temporary.
 --cache does not notice changes of installed programs, of files that items read by absolute path, or of the \
-network: use a new SALT then. With --local, cached items start in a fresh directory, so upload their scripts.
+network: use --depends, --refresh or a new SALT. With --local, cached items start in a fresh directory, so upload their scripts.
 With --every, local files are captured once, and every run uses those copies.
 Ctrl-C cancels the batch. If the terminal or the connection is lost, the batch continues.
 Examples: phalanx batch run --each photos --out thumbs -- convert {in} -resize 200 {out}
@@ -70,8 +79,7 @@ pub(crate) struct Run {
     command: Vec<OsString>,
     /// Batch file that defines the batch or pipeline, or - to read it from standard input
     #[arg(short, long, conflicts_with_all = [
-        "command", "open", "columns", "SourceArguments", "ProgramArguments", "SchedulingArguments",
-        "ResourceArguments",
+        "command", "open", "columns", "SourceArguments", "ProgramArguments",
     ])]
     file: Option<LocalPath>,
     /// Set one of the batch file's parameters; can be repeated
@@ -83,7 +91,7 @@ pub(crate) struct Run {
     /// Print the batch's name and exit once the cluster has accepted it
     #[arg(short, long)]
     detach: bool,
-    /// Run the batch on this machine without a cluster, in the current directory and environment
+    /// Run the batch on this machine without a cluster
     #[arg(long, conflicts_with_all = ["ssh", "slurm"])]
     local: bool,
     #[command(flatten)]
@@ -124,6 +132,8 @@ pub(crate) struct Run {
     source: SourceArguments,
     #[command(flatten)]
     program: ProgramArguments,
+    #[command(flatten)]
+    declarations: DeclarationArguments,
     #[command(flatten, next_help_heading = "Scheduling")]
     resources: ResourceArguments,
     #[command(flatten)]
@@ -132,11 +142,11 @@ pub(crate) struct Run {
     schedule: ScheduleArguments,
 }
 
-/// The open directories in which a run saves files.
-#[derive(Default)]
-struct Directories {
+/// The open directories in which a run saves files, and the paths that must not change meanwhile.
+struct RunPaths {
     results: Option<Directory>,
     earlier_steps: Option<Directory>,
+    dependencies: Vec<Dependency>,
 }
 
 impl Run {
@@ -199,13 +209,17 @@ impl Run {
                         "the header of --csv names the columns: remove --columns, or add --no-header",
                     ));
                 }
-                let form = self.scheduling.fill(&self.resources, self.program.form()?)?;
+                let form = self.program.form()?;
                 let form = BatchForm { open: self.open, columns: take(&mut self.columns), ..form };
                 Definition::of_flags(form, take(&mut self.command), source)
             }
         };
-        (definition.has_hosts, definition.warnings) = (self.has_hosts(), warnings::sink());
+        definition.has_hosts = self.has_hosts();
+        definition.accepts_stream = (self.local || self.has_hosts()) && !self.dry_run;
+        definition.warnings = warnings::sink();
+
         let form = &mut definition.form;
+        form.override_with(&self.scheduling.fill(&self.resources, self.declarations.form()?)?);
         form.name = self.name.clone().or(form.name.take());
         form.strict |= self.warnings.strict;
         self.warnings.strict = form.strict;
@@ -254,22 +268,33 @@ impl Run {
             Box::pin(local.start_workers(&self.target, &parts)).await?;
         }
         if self.dry_run {
-            return dry_run::run(&self.target, parts, form.open, self.format.output).await;
+            return dry_run::run(&self.target, definition, parts, self.format.output).await;
         }
         let connection = Connection::open(&self.target).await?;
-        pin_directory(&self.target, &connection, &mut parts).await?;
+        use_login_context(&self.target, &connection, &mut parts).await?;
         let has_directory = parts.iter().any(|part| part.command.directory.is_some());
-        let hint = file_hint(&parts, has_directory || self.hosts.slurm || store.0.is_some());
-        let directories = self.open_directories(&parts, store.0.as_ref())?;
-        let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: form.open }));
+        let inherits_directory =
+            parts[0].spec.inheritance().directory && (self.hosts.slurm || store.0.is_some());
+        let hint = file_hint(&parts, has_directory || inherits_directory);
+        let paths = self.open_paths(&parts, store.0.as_ref())?;
+        let key_inputs =
+            Vec::from_iter(parts.iter().filter_map(|part| KeyInputs::of(definition, part, self.local)));
+        let stream = parts[0].stream.take();
+
+        let mut interrupts = Interrupts::listen()?;
+        let start = Some(Start { is_open: form.open || stream.is_some() });
         let items =
             submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
+        key_inputs.iter().for_each(KeyInputs::save);
+
         if !self.detach {
             let hint = hint.as_deref();
             let following =
-                Box::pin(self.attach(&connection, (id, &name), form, &directories, hint, &mut interrupts));
+                Box::pin(self.attach(&connection, (id, &name), form, &paths, hint, &mut interrupts));
             return match local {
-                Some(local) => local.follow(&connection, id, following).await,
+                Some(local) => {
+                    follow_stream(&connection, id, stream, local.follow(&connection, id, following)).await
+                }
                 None => following.await,
             };
         }
@@ -286,27 +311,28 @@ impl Run {
     /// Returns the directory below which the files of a batch or step are saved, if they are.
     fn destination(&self, part: &Part, parts: &[Part]) -> Option<PathBuf> {
         let out = self.out.as_deref()?;
-        if part.spec.is_final(parts.iter().map(|other| &other.spec)) {
+        if part.spec.is_saved(parts.iter().map(|other| &other.spec)) {
             return Some(out.to_owned());
         }
         (self.local && !part.spec.is_temporary()).then(|| earlier_steps::path(out))
     }
 
-    fn open_directories(
-        &self,
-        parts: &[Part],
-        files: Option<&Arc<LocalFiles>>,
-    ) -> Result<Directories, Failure> {
-        let Some(out) = self.out.as_deref() else { return Ok(Directories::default()) };
+    fn open_paths(&self, parts: &[Part], files: Option<&Arc<LocalFiles>>) -> Result<RunPaths, Failure> {
+        let dependencies = parts.iter().flat_map(|part| part.dependencies.clone()).collect();
+        let mut paths = RunPaths { results: None, earlier_steps: None, dependencies };
+        let Some(out) = self.out.as_deref() else { return Ok(paths) };
+
         let open = |path: &Path| {
             Directory::open(path).map(|it| it.with_local_files(files.map(|files| files.clone() as _)))
         };
 
-        let mut directories = Directories { results: Some(open(out)?), earlier_steps: None };
+        let results =
+            open(out)?.tracking(&parts[0].spec).protecting(parts.iter().flat_map(|part| &part.inputs));
+        paths.results = Some(results);
         if self.local && earlier_steps::select(parts).next().is_some() {
-            directories.earlier_steps = Some(open(&earlier_steps::create(out)?)?);
+            paths.earlier_steps = Some(open(&earlier_steps::create(out)?)?);
         }
-        Ok(directories)
+        Ok(paths)
     }
 
     /// Checks that the files of the batch, or of the pipeline's saved steps, have a destination that holds no input.
@@ -346,7 +372,7 @@ impl Run {
         connection: &Connection,
         (id, name): (BatchId, &str),
         form: &BatchForm,
-        directories: &Directories,
+        paths: &RunPaths,
         hint: Option<&str>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
@@ -356,8 +382,8 @@ impl Run {
             (self.line_buffer && format == Format::Table).then(|| LiveReader::new(connection, id, &progress));
         let reader = Reader::new(connection, id, &progress);
         let upstream = Some(Filter::Failed);
-        let directory = directories.results.as_ref();
-        let earlier_steps = directories.earlier_steps.as_ref();
+        let directory = paths.results.as_ref();
+        let earlier_steps = paths.earlier_steps.as_ref();
         let mut reader = Reader {
             keeps_order: self.keep_order,
             printer,
@@ -371,8 +397,16 @@ impl Run {
         let errors = reader.errors;
         drop(progress);
 
-        // Without a lasting cluster, the files of an interrupted run have no other copy either.
-        if connection.is_local || matches!(outcome, Ok(Ok(_))) {
+        if let (Some(directory), Ok(Ok(Status { state: BatchState::Succeeded, .. })), 0) =
+            (directory, &outcome, errors)
+        {
+            directory.retire_obsolete()?;
+        }
+
+        // Without a lasting cluster, the files of an interrupted run have no other copy either. The sync also writes
+        // the manifest.
+        if connection.is_local || directory.is_some_and(Directory::is_tracked) || matches!(outcome, Ok(Ok(_)))
+        {
             for directory in directory.into_iter().chain(earlier_steps) {
                 directory.sync().await?;
             }
@@ -381,14 +415,15 @@ impl Run {
             earlier_steps::report_saved(directory, out);
         }
 
-        let mut saved = directory.zip(self.out.as_deref());
-        if let Some((directory, path)) = saved.take_if(|_| form.uses_cache()) {
-            report_earlier_files(directory, path, matches!(outcome, Ok(Ok(_))));
+        let is_finished = matches!(outcome, Ok(Ok(_)));
+        let saving = Saving { is_finished, is_cached: form.uses_cache(), is_strict: form.strict };
+        let saved = directory.zip(self.out.as_deref());
+        let mut doubts =
+            saved.map(|(directory, path)| earlier_files::report(directory, path, saving)).unwrap_or_default();
+        if !is_finished {
+            doubts.iter().for_each(|text| warnings::print(text));
         }
-        let replaced = saved.and_then(|(it, path)| replacement_warning(it, path));
-        if !matches!(outcome, Ok(Ok(_))) {
-            replaced.as_deref().inspect(|text| warnings::print(text));
-        }
+
         let reattach = match &self.out {
             Some(out) => format!("phalanx batch get {name} {} --follow", quote(out.as_os_str().as_bytes())),
             None => format!("phalanx batch logs {name} --follow"),
@@ -415,10 +450,40 @@ impl Run {
             }
             (Format::Table, None) => {}
         }
+
+        // The items of a failed batch may still be retried.
+        if status.state == BatchState::Succeeded {
+            doubts.extend(BTreeSet::from_iter(paths.dependencies.iter().filter_map(Dependency::end_run)));
+        }
         let summary = summarize(connection, &status, format).await.and(check_downloads(connection, errors));
         let hint = hint.filter(|_| status.totals.succeeded == 0 && status.totals.failed > 0);
         let summary = summary.map_err(|failure| failure.with_optional_hint(hint));
-        summary.and(self.warnings.results(&BatchView::from(&status), replaced.as_deref()))
+        summary.and(self.warnings.results(&BatchView::from(&status), &doubts))
+    }
+}
+
+/// Runs `following` while the rest of a pipe is added to the batch. After an invalid item, the earlier ones still finish.
+async fn follow_stream(
+    connection: &Connection,
+    id: BatchId,
+    stream: Option<ItemStream>,
+    following: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let Some(stream) = stream else { return following.await };
+    let adding = Box::pin(stream.add_to(&connection.batches, id));
+
+    let (added, followed) = match select(adding, Box::pin(following)).await {
+        Either::Left((added, following)) => (added, following.await),
+        // A batch succeeds only after it was closed, so this does not wait for the pipe.
+        Either::Right((Ok(()), adding)) => (adding.await, Ok(())),
+        Either::Right((failed, _)) => return failed,
+    };
+    match (added, followed) {
+        (Err(error), Err(failure)) if error.kind() == BatchErrorKind::Invalid => {
+            Err(failure.with_hint(&error.to_string()))
+        }
+        (Err(error), Ok(())) => Err(Failure::from(error).with_hint("only a part of the input has run")),
+        (_, followed) => followed,
     }
 }
 

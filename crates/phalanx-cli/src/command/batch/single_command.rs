@@ -8,9 +8,9 @@ use clap::{ArgAction, Args};
 use phalanx::{Entropy, Selector, SystemEntropy};
 use phalanx_batch::internal::{BatchState, Start};
 use phalanx_commands::form::BatchForm;
+use phalanx_commands::staging::environment::pass_search_paths;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::source::Source;
-use phalanx_commands::staging::uploads::UploadPlan;
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{BatchId, Cause, Command, Piece, Word};
 use phalanx_operator::api::Text;
@@ -41,7 +41,8 @@ const NO_EXIT_CODE: Exit = Exit::Program(255);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Prints the name of a batch with one item, which the `phalanx batch` commands manage. The program gets its arguments \
-unchanged, no input, and your current directory, PATH and HOME, so workers must share your file system.
+unchanged, no input, and your current directory, HOME, PATH and library paths, \
+so workers must share your file system.
 With --wait, Ctrl-C cancels the program. The exit code is 255 if it could not start, timed out or was cancelled.
 Examples: phalanx submit --cores 4 --memory 8GiB -- sh job.sh
           phalanx submit --wait --gpu 1 -- python3 train.py")]
@@ -58,7 +59,7 @@ pub(crate) struct Submit {
     /// Working directory, under one of the worker's roots [default: the current directory]
     #[arg(long, value_name = "PATH")]
     cwd: Option<LocalPath>,
-    /// Run in a fresh directory, without your PATH and HOME, for workers that do not share your file system
+    /// Run in a fresh directory, without your HOME and search paths, for workers that do not share your file system
     #[arg(long, conflicts_with = "cwd")]
     scratch: bool,
     /// Set an environment variable, or pass on one of yours; can be repeated
@@ -121,7 +122,6 @@ impl Submit {
     }
 
     fn environment(&self) -> Result<BTreeMap<String, Word>, Failure> {
-        let inherited = ["PATH", "HOME"].into_iter().filter(|it| !self.scratch && env::var_os(it).is_some());
         let variable = |text: &str| match text.split_once('=') {
             Some(("", _)) => Err(Failure::usage("an environment variable has no name: use --env NAME=VALUE")),
             Some((name, value)) => Ok((name.to_owned(), literal(value))),
@@ -131,7 +131,7 @@ impl Submit {
                 ))
             }),
         };
-        inherited.map(variable).chain(self.env.iter().map(|text| variable(text))).collect()
+        self.env.iter().map(|text| variable(text)).collect()
     }
 
     fn part(&self) -> Result<Part, Failure> {
@@ -158,8 +158,12 @@ impl Submit {
         let mut spec = form.spec(name, &command, form.values(0, &[], false)).map_err(Failure::usage)?;
         let secrets = self.secrets.iter().map(|text| text.parse::<SecretRef>()).collect::<Result<_, _>>();
         spec.secrets = secrets.map_err(|error| Failure::usage(format!("--secret: {error}")))?;
-        let source = Source::single();
-        Ok(Part { id, spec, command, uploads: UploadPlan::default(), source, is_local: false })
+
+        let mut part = Part::new(id, spec, command, Source::single());
+        if !self.scratch {
+            pass_search_paths(&mut part)?;
+        }
+        Ok(part)
     }
 
     async fn execute(&self, part: Part) -> Result<(), Failure> {
@@ -205,7 +209,7 @@ impl Submit {
         if format == Format::Json {
             print_json_line(&json!({"batch": batch}))?;
         }
-        Warnings { strict: false }.results(&batch, None)?;
+        Warnings { strict: false }.results(&batch, &[])?;
         match status.totals.failures.first().map(|group| group.cause) {
             _ if status.state == BatchState::Succeeded => check_downloads(connection, reader.errors),
             Some(Cause::Exit(code @ 1..=255)) => Err(Failure::new(Exit::Program(code as u8), "")),

@@ -1,6 +1,7 @@
 //! The flags that select a batch's items.
 
 use clap::Args;
+use phalanx_commands::form::Delimiter;
 use phalanx_commands::staging::source::SourceOptions;
 
 use crate::local_path::LocalPath;
@@ -39,6 +40,12 @@ pub(super) struct SourceArguments {
     /// The first row of the CSV file is an item too
     #[arg(long, requires = "csv")]
     no_header: bool,
+    /// Confirm that the first row of the CSV file names the columns
+    #[arg(long, requires = "csv", conflicts_with_all = ["no_header", "range", "each", "lines", "jsonl"])]
+    header: bool,
+    /// Character between the fields of the CSV file, or tab [default: a comma, semicolon or tab in its first row]
+    #[arg(long, value_name = "CHARACTER", requires = "csv", conflicts_with_all = ["range", "each", "lines", "jsonl"])]
+    delimiter: Option<Delimiter>,
     /// One item for each line of a JSON Lines file
     #[arg(long, value_name = "FILE", group = "source")]
     jsonl: Option<LocalPath>,
@@ -57,6 +64,8 @@ impl From<SourceArguments> for SourceOptions {
             null,
             csv,
             no_header,
+            header,
+            delimiter,
             jsonl,
         } = flags;
         Self {
@@ -70,6 +79,8 @@ impl From<SourceArguments> for SourceOptions {
             null,
             csv: csv.map(Into::into),
             no_header,
+            header,
+            delimiter,
             jsonl: jsonl.map(Into::into),
             ..Self::default()
         }

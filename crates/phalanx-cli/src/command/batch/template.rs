@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::connection::Connection;
 use super::dry_run;
-use super::login_node::pin_directory;
+use super::login_node::use_login_context;
 use super::submit::submit;
 use super::warnings::Warnings;
 use crate::command::interrupts::Interrupts;
@@ -39,11 +39,11 @@ pub(crate) async fn apply_schedule(
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;
-        return dry_run::run(target, parts, false, format.output).await;
+        return dry_run::run(target, definition, parts, format.output).await;
     }
 
     let connection = Connection::open(target).await?;
-    pin_directory(target, &connection, &mut parts).await?;
+    use_login_context(target, &connection, &mut parts).await?;
     submit(&connection, (id, &template), (parts, None), format.output, &mut Interrupts::listen()?).await?;
     let previous = connection.batches.schedules().describe(&name).await.map(|status| status.schedule);
     let status = match connection.batches.schedules().adopt(schedule, id).await {

@@ -21,9 +21,10 @@ impl Warnings {
         sink().strict(self.strict).input(text)
     }
 
-    /// Prints the warnings about a batch's results, and one about saving them. In strict mode, then fails.
-    pub(super) fn results(self, batch: &BatchView, saving: Option<&str>) -> Result<(), Failure> {
-        let texts = batch.warnings.iter().map(|warning| &*warning.message).chain(saving);
+    /// Prints the warnings about a batch's results, and those about saving them. In strict mode, then fails.
+    pub(super) fn results(self, batch: &BatchView, saving: &[String]) -> Result<(), Failure> {
+        let texts =
+            batch.warnings.iter().map(|warning| &*warning.message).chain(saving.iter().map(String::as_str));
         match texts.inspect(|text| print(text)).count() {
             1.. if self.strict || batch.strict => {
                 Err(Failure::failed("--strict turns these warnings into a failure"))
@@ -34,5 +35,5 @@ impl Warnings {
 }
 
 pub(super) fn sink() -> WarningSink {
-    WarningSink::new(print)
+    WarningSink::new(print).with_notes(|text| errln!("phalanx: note: {text}"))
 }

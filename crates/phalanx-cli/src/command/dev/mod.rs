@@ -129,7 +129,7 @@ impl Arguments {
             })??;
             if !hosts.is_empty() {
                 let control = Target::at_socket(sockets.socket(&nodes.all[0].name));
-                remote.insert(Workers::start(hosts, control, None, false)?).ready().await?;
+                remote.insert(Workers::start(hosts, control, None)?).ready().await?;
             }
             let banner = banner(&nodes, data, last.is_some(), &link_text(&dashboard, sockets)?)?;
             print(&banner)?;

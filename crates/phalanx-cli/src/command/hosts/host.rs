@@ -36,6 +36,21 @@ const STEP_VARIABLES: [&str; 13] = [
     "SLURM_STDERRMODE",
 ];
 
+/// The environment variables of the job that the options of the worker's step set or replace.
+const OVERWRITTEN_VARIABLES: [&str; 11] = [
+    "SLURM_JOB_NAME",
+    "SLURM_JOB_NUM_NODES",
+    "SLURM_NNODES",
+    "SLURM_NODELIST",
+    "SLURM_NPROCS",
+    "SLURM_NTASKS",
+    "SLURM_NTASKS_PER_NODE",
+    "SLURM_TASKS_PER_NODE",
+    "SLURM_MPI_TYPE",
+    "SLURM_OVERLAP",
+    "SLURM_WHOLE",
+];
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Host {
     /// The name in messages.
@@ -79,10 +94,13 @@ impl Host {
                 srun.env("SLURM_OVERLAP", "1").env("SLURM_WHOLE", "1");
                 srun.args(["--nodes=1", "--ntasks=1", "--ntasks-per-node=1", "--nodelist", &self.name]);
                 srun.args(["--cpu-bind=none", "--mpi=none", "--export=ALL", "--quiet", "--job-name=phalanx"]);
-                // The worker and its items still need the variables.
-                let restored =
-                    STEP_VARIABLES.map(|name| std::env::var(name).map(|it| format!("{name}={it}")));
-                srun.arg("/usr/bin/env").args(restored.iter().flatten()).arg("/bin/sh");
+
+                // The worker and its items get the job's values back.
+                let names = STEP_VARIABLES.into_iter().chain(OVERWRITTEN_VARIABLES);
+                srun.arg("/usr/bin/env")
+                    .args(OVERWRITTEN_VARIABLES.into_iter().flat_map(|name| ["-u", name]));
+                srun.args(names.flat_map(|name| std::env::var(name).map(|value| format!("{name}={value}"))));
+                srun.arg("/bin/sh");
                 srun
             }
         }

@@ -52,7 +52,6 @@ pub(super) struct Launcher {
     pub(super) executable: Executable,
     /// How long a worker outlives the loss of its connection.
     pub(super) lost_after: Duration,
-    pub(super) has_cache: bool,
 }
 
 impl Launcher {
@@ -140,10 +139,10 @@ impl Launcher {
         let mut arguments = Vec::from_iter(fixed.split(' ').map(String::from));
         arguments.extend([format!("--node={name}"), format!("--orphan-exit={}s", self.lost_after.as_secs())]);
         arguments.extend(host.cores.map(|cores| format!("--resources=cores={cores}")));
-        arguments.extend(self.has_cache.then(|| "--isolated".to_owned()));
+
         if !matches!(host.route, Route::Slurm) {
             arguments.push(format!("--reach=phalanx://127.0.0.1:{port};transport=tls"));
-            arguments.extend((!self.has_cache).then(|| "--fresh-directories".to_owned()));
+            arguments.push("--fresh-directories".to_owned());
         }
         arguments
     }

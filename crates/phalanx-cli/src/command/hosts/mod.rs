@@ -56,7 +56,6 @@ impl Workers {
         hosts: Vec<Host>,
         target: Target,
         lost_after: Option<Duration>,
-        has_cache: bool,
     ) -> Result<Self, Failure> {
         let executable = Executable::read()
             .map_err(|error| Failure::failed(format!("cannot read this executable: {error}")))?;
@@ -69,7 +68,6 @@ impl Workers {
             hosts,
             target,
             executable,
-            has_cache,
         });
         let mut tasks: JoinSet<()> =
             (0..launcher.hosts.len()).map(|at| launcher.clone().supervise(at)).collect();

@@ -281,8 +281,7 @@ async fn each_front_end_repeats_the_key_of_any_other_and_refuses_the_same_items(
 async fn addition_that_a_released_front_end_began_is_completed() {
     let fixture = Fixture::start().await;
     let items = many_items();
-    let stored =
-        Vec::from_iter(items.iter().map(|value| Item { values: vec![value.clone().into()], file: None }));
+    let stored = Vec::from_iter(items.iter().map(|value| Item::new(vec![value.clone().into()], None)));
 
     // The CLI and the HTTP API of 0.1.14 put this many of these items into a page.
     for page_len in [2_296, 2_118] {
@@ -368,11 +367,32 @@ async fn doubtful_items_are_refused_unless_their_key_has_added_them() {
             assert_eq!(fixture.add(front_end, "k", &items).await, Err(Usage), "{front_end:?}: {values:?}");
         }
 
-        let page = Items::List(values.map(|value| Item { values: vec![value.into()], file: None }).into());
+        let page = Items::List(values.map(|value| Item::new(vec![value.into()], None)).into());
         Writer::new(&fixture.batches, id, None).add_page(id, first_page_key(), page, true).await.unwrap();
         for front_end in FRONT_ENDS {
             assert_eq!(fixture.add(front_end, "k", &items).await, Ok(2), "{front_end:?}: {values:?}");
         }
         assert!(fixture.batches.withdraw(id).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edition_gives_the_same_files_through_every_front_end() {
+    let fixture = Fixture::start().await;
+    let form = json!({"edition": 2027, "steps": {
+        "a": {"items": ["y", "x", "y"], "script": "echo a$item"},
+        "b": {"items": ["y", "y", "x"], "script": "echo b$item"},
+        "both": {"join": ["a", "b"], "script": "cat $indir/*/*"},
+        "last": {"after": ["both"], "script": "cat $inputs/both.list"},
+    }});
+
+    for front_end in FRONT_ENDS {
+        assert_eq!(fixture.submit(front_end, &form).await, Ok(Vec::new()));
+        let out = fixture.env.path(&format!("{front_end:?}"));
+        CommandBatch::attach(&fixture.batches, NAME).await.unwrap().save_files(&out).await.unwrap();
+
+        let saved = ["both/y@2", "last/1"].map(|path| fs::read_to_string(out.join(path)).unwrap());
+        assert_eq!(saved, ["ay\nby\n", "both/y\nboth/x\nboth/y@2\n"]);
+        fixture.take().await;
     }
 }

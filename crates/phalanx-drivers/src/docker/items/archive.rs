@@ -93,9 +93,18 @@ impl Archive {
         let pieces = self.start()?;
         let list = template.source(run, Scope::Inputs);
         let uploads = template.uploads(run).await?;
+
+        // An age is a number of seconds, so it can also express the time that an input keeps.
+        let mut own = invocation.entries();
+        if let Some(TreeEntry::File(_, age)) = own.last_mut()
+            && let Some(kept) = run.item.modified().and_then(|time| time.duration_since(UNIX_EPOCH).ok())
+        {
+            *age = self.modified.saturating_sub(kept.as_secs()) as u32;
+        }
+
         let parts = [
             (stream::iter(uploads.iter().cloned().map(Ok)).boxed(), Scope::Uploads),
-            (stream::iter(invocation.entries()).map(Ok).boxed(), Scope::Item),
+            (stream::iter(own).map(Ok).boxed(), Scope::Item),
             (read_inputs(run, &list, ITEM_BYTES_MAX), Scope::Inputs),
         ];
         let write = async move {

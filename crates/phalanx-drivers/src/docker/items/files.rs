@@ -70,7 +70,7 @@ pub(super) async fn collect(
         (Some(Err(error)), _)
             if is_not_found(&error) && crate::docker::daemon::inspect(api, container).await.is_ok() =>
         {
-            return Ok(Vec::new());
+            return Ok(Collected::default());
         }
         (first, rest) => {
             stream::iter(first).chain(rest).map_err(|error| disk_failure(to_docker_error(error)))
@@ -87,7 +87,9 @@ pub(super) async fn collect(
             (EntryType::Regular, _) => Some(spool.len()..spool.len().saturating_add(entry.len)),
             (EntryType::Link, _) => ranges.get(&entry.link).cloned(),
             (EntryType::Directory, _) => {
-                links.add_directory(as_path(below.unwrap_or_default()))?;
+                let path = as_path(below.unwrap_or_default());
+                files.note_mode(path, entry.mode);
+                links.add_directory(path)?;
                 continue;
             }
             (EntryType::Symlink, Some(path)) => {

@@ -206,7 +206,8 @@ impl ContainerLauncher {
         }
         let mut files = collect(ITEM_BYTES_MAX).await?;
         wrapper::take_report(&mut files, capture)?;
-        if files.iter().all(|(file, _)| file.content.size() == 0) {
+        files.omit_prepared(&invocation.directories);
+        if !files.has_data() {
             let leftover = files::leftover(api, container, (template, invocation), modified).await?;
             capture.explain_empty_result(template, &files, leftover.as_deref());
         }

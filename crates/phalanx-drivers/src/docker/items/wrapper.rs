@@ -75,7 +75,10 @@ pub(super) async fn terminate(api: &Api, container: &str) -> Result<(), Error> {
 }
 
 /// Removes the wrapper's report from the collected files, and turns it into a failure or a warning.
-pub(super) fn take_report(files: &mut Collected, capture: &mut Capture) -> Result<(), ItemFailure> {
+pub(super) fn take_report(
+    Collected { files, .. }: &mut Collected,
+    capture: &mut Capture,
+) -> Result<(), ItemFailure> {
     if let Some(position) = files.iter().position(|(file, _)| file.path == REPORT) {
         if files.remove(position).0.content == Content::Inline("output".into()) {
             return Err(killed_writer("a background process"));

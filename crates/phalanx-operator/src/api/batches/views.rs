@@ -494,6 +494,12 @@ pub struct ItemView {
     pub log: Option<String>,
     pub log_bytes: u64,
     pub files: Vec<FileView>,
+    /// The directories among the outputs that contain nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub empty_directories: Vec<String>,
+    /// The paths of the files that only their owner could access.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub private_files: Vec<String>,
     /// The end of the standard output. Only the route `batch/logs` has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub output_tail: Option<String>,
@@ -528,6 +534,7 @@ impl ItemView {
         let view =
             |(file, _): (NamedFile, u32)| FileView { path: lossy(&file.path), bytes: file.content.size() };
         let files = end.read_files(store).map_ok(view).try_collect().await?;
+        let attributes = end.read_attributes(store).await?;
         Ok(Self {
             attempt: result.into(),
             values: item.values.iter().map(|value| lossy(value)).collect(),
@@ -539,6 +546,8 @@ impl ItemView {
             log: inline(&end.log).as_deref().map(lossy),
             log_bytes: end.log.size(),
             files,
+            empty_directories: attributes.empty_directories.iter().map(|path| lossy(path)).collect(),
+            private_files: attributes.private_files.iter().map(|path| lossy(path)).collect(),
             output_tail: None,
             partial_files: Vec::new(),
         })

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
@@ -21,6 +21,15 @@ use crate::items::{
 
 /// The number of outputs that are opened by the thread that lists them, which saves a change of threads for each.
 const EAGER_FILES_MAX: usize = 8;
+
+/// Whether the worker's umask makes every new file private, so that a file's mode does not show the program's intent.
+static HAS_PRIVATE_UMASK: LazyLock<bool> = LazyLock::new(|| {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let umask = status.lines().find_map(|line| line.strip_prefix("Umask:"));
+    umask
+        .and_then(|text| u32::from_str_radix(text.trim(), 8).ok())
+        .is_some_and(|umask| umask & 0o066 == 0o066)
+});
 
 pub(super) async fn create(
     site: &Site,
@@ -97,8 +106,9 @@ pub(super) async fn stage_input(
         return Ok(());
     }
     check_capacity(site, entries.iter().map(size).sum())?;
-    Box::pin(stager(site, template.source(run, Scope::Item)).stage(stream::iter(entries).map(Ok).boxed()))
-        .await
+    let mut stager = stager(site, template.source(run, Scope::Item));
+    stager.newest = run.item.modified().unwrap_or(stager.newest);
+    Box::pin(stager.stage(stream::iter(entries).map(Ok).boxed())).await
 }
 
 /// Writes the files of the steps that the item's step waits for.
@@ -188,6 +198,7 @@ fn list(out: &Directory, bytes_max: u64) -> Result<Outputs<Location>, ItemFailur
                 location: Location::default(),
             })
         } else if metadata.is_dir() {
+            outputs.note_mode(path, metadata.mode());
             links.add_directory(path)
         } else if metadata.is_symlink() {
             links.add_link(path, fs::read_link(parent.entry(path.file_name().unwrap_or_default()))?)
@@ -240,5 +251,13 @@ pub(super) async fn collect(
         }
         Ok(content)
     };
-    outputs?.store(&*run.store, move |output| save(output).boxed()).await
+    let mut collected = outputs?.store(&*run.store, move |output| save(output).boxed()).await?;
+
+    if !collected.attributes.empty_directories.is_empty() {
+        collected.omit_prepared(&template.expand(run, b"")?.directories);
+    }
+    if run.inheritance.umask && *HAS_PRIVATE_UMASK {
+        collected.attributes.private_files.clear();
+    }
+    Ok(collected)
 }

@@ -137,7 +137,7 @@ impl Batch {
             capture.warning = capture.warning.take().or(warning);
             self.is_tested.store(true, Ordering::Relaxed);
         }
-        capture.explain_empty_result(&self.template, &Vec::new(), leftover.as_deref());
+        capture.explain_empty_result(&self.template, &Collected::default(), leftover.as_deref());
         Ok(())
     }
 
@@ -244,10 +244,10 @@ impl ProcessLauncher {
             .extend(files.variables(secrets).into_iter().map(|(name, text)| (name, text.into())));
         let permit = self.permit(template, &invocation, &site.path).map_err(not_started)?;
         let Invocation { words, mut environment, inputs, .. } = invocation;
-        add_default_variables(&mut environment, &self.policy, site);
+        add_default_variables(&mut environment, &site.inherited, &self.policy, site);
         let limits = thread_limits(run, |name| environment.contains_key(name));
         environment.extend(limits.into_iter().map(|(name, count)| (name, count.into())));
-        let is_in_place = self.policy.runs_items_in_place() && site.uploads == 0;
+        let is_in_place = self.policy.runs_items_in_place() && run.inheritance.directory && site.uploads == 0;
         let is_fresh = template.command.directory.is_none() && !is_in_place;
         let directory = if is_fresh { site.path.clone() } else { permit.directory };
         Ok(Request::Start(Spawn {
@@ -276,6 +276,8 @@ impl ProcessLauncher {
         let writable = Vec::from_iter(directory.map(|_| permit.directory));
         let mut slot = start_slot(&self.policy, permit.limits, writable, template, run).await?;
         let files = SecretStore::new(&self.policy.logs).write("", &run.secrets, self.policy.user);
+        let inherited = self.policy.inherited().filter(|(name, _)| run.inheritance.includes(name));
+        slot.site.inherited = inherited.map(|(name, value)| (name.clone(), value.clone())).collect();
         slot.site.secrets = (run.secrets.clone(), files.map_err(not_started)?);
         Ok(slot)
     }
@@ -306,7 +308,7 @@ impl ProcessLauncher {
             Ok(Outcome::Exited { exit, .. }) => {
                 Err(blame_disk(slot.failure(&capture, cause(exit)), &slot.site))
             }
-            outcome => outcome.map(|_| Vec::new()),
+            outcome => outcome.map(|_| Collected::default()),
         };
         if let Err(failure @ ItemFailure { lacks_resources: true, cause: Cause::Storage, .. }) = &mut files
             && self.cache.yield_to(&template.files.lease).await
@@ -338,14 +340,14 @@ impl ProcessLauncher {
             }
             capture.warn(WarningKind::KilledProcess, &name);
         }
-        let mut files = Vec::new();
+        let mut files = Collected::default();
         if std::mem::take(&mut slot.has_files) {
             let collected =
                 Box::pin(files::collect(&slot.site, template, run, self.policy.item_bytes_max)).await;
             slot.send(&Request::Reset).await;
             files = slot.site.check_present().and(collected)?;
         }
-        if files.iter().all(|(file, _)| file.content.size() == 0) {
+        if !files.has_data() {
             capture.explain_empty_result(template, &files, remains.leftover.as_deref());
         }
         Ok(files)
@@ -407,7 +409,9 @@ impl ProcessLauncher {
             let written = capture.write(Stream::Stdout, output).await;
             capture.is_provisional = slot.is_opaque() && !slot.is_spent;
             batch.put(slot, run);
-            return capture.finish(failure.map_or(written, Err).map(|()| Vec::new()), &*run.store).await;
+            return capture
+                .finish(failure.map_or(written, Err).map(|()| Collected::default()), &*run.store)
+                .await;
         }
     }
 
@@ -474,7 +478,7 @@ async fn start_slot(
         sampled_limits: policy.sampled_limits(own, &site.groups),
         sandbox: policy.sandbox(environments::readable(policy, &run.owner), writable),
     };
-    let slot = Slot::start(site, policy, restrictions, template.command.pool.is_some(), &run.reactor).await;
+    let slot = Slot::start(site, policy, restrictions, template.command.pool.is_some(), run).await;
     slot.map(Box::new).map_err(|error| {
         not_started(described(format!("cannot start the item's supervisor process: {error}"), error))
     })
@@ -487,8 +491,13 @@ impl Fault for ProcessError {
 }
 
 /// Adds the environment variables that a program gets unless its batch sets them.
-fn add_default_variables(environment: &mut BTreeMap<String, Vec<u8>>, policy: &Policy, site: &Site) {
-    for (name, value) in policy.inherited() {
+fn add_default_variables<'a>(
+    environment: &mut BTreeMap<String, Vec<u8>>,
+    inherited: impl IntoIterator<Item = (&'a String, &'a String)>,
+    policy: &Policy,
+    site: &Site,
+) {
+    for (name, value) in inherited {
         environment.entry(name.clone()).or_insert_with(|| value.clone().into());
     }
     environment.entry("PATH".to_owned()).or_insert_with(|| SEARCH.join(":").into());

@@ -1,5 +1,6 @@
 //! The directories and cgroups of slots, and their removal.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -111,6 +112,8 @@ pub(super) struct Site {
     pub(super) supervisor: Option<Child>,
     /// The secrets of every item that runs here, and their files.
     pub(super) secrets: (Arc<SecretValues>, SecretFiles),
+    /// The worker's environment variables that the commands of the batch inherit.
+    pub(super) inherited: BTreeMap<String, String>,
     /// The `TMPDIR` and the disk usage of an isolated slot.
     pub(super) temporary: Option<PathBuf>,
     pub(super) account: Option<Arc<DiskAccount>>,
@@ -148,13 +151,14 @@ impl Site {
             groups,
             supervisor: None,
             secrets: Default::default(),
+            inherited: BTreeMap::new(),
             temporary: None,
             account: None,
         };
-        site.directory.descend("in".as_ref(), Some(policy.user))?;
+        site.directory.create_readable("in".as_ref(), policy.user)?;
         site.sentinels = vec![
             site.base.create(site.canary().file_name().unwrap_or_default().as_ref(), false, None)?,
-            site.directory.descend("out".as_ref(), Some(policy.user))?.0,
+            site.directory.create_readable("out".as_ref(), policy.user)?.0,
         ];
         if policy.isolation.is_some() {
             let parent = temporary::beside(&site.path);

@@ -15,7 +15,6 @@ use rustix::io::ioctl_fionread;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::net::unix::pipe;
-use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::activity::{Activity, activity};
@@ -133,7 +132,7 @@ impl Slot {
         policy: &Policy,
         restrictions: Restrictions,
         is_pool: bool,
-        reactor: &Handle,
+        run: &ItemRun,
     ) -> io::Result<Self> {
         let ((socket, theirs), stdout, stderr) =
             (std::os::unix::net::UnixStream::pair()?, io::pipe()?, io::pipe()?);
@@ -158,6 +157,7 @@ impl Slot {
             shared: site.shared_paths().0.into_iter().map(Into::into).collect(),
             cgroup_joins: site.groups.procs_files(),
             restrictions,
+            inherits_umask: run.inheritance.umask,
             is_isolated: policy.isolation.is_some(),
             user: policy.user,
             user_groups: policy.user_groups.clone(),
@@ -165,7 +165,7 @@ impl Slot {
         };
         socket.set_nonblocking(true)?;
         let stdout = {
-            let _entered = is_pool.then(|| reactor.enter());
+            let _entered = is_pool.then(|| run.reactor.enter());
             pipe::Receiver::from_owned_fd(stdout.0.into())?
         };
         let mut slot = Self {

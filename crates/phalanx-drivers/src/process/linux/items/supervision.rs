@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use phalanx_base::sorted::SortedMap;
-use rustix::fs::{OFlags, fcntl_setfl};
+use rustix::fs::{Mode, OFlags, fcntl_setfl};
 use rustix::io::dup;
 use rustix::process::{Pid, getpid, set_child_subreaper};
 use serde::{Deserialize, Serialize};
@@ -69,6 +69,7 @@ pub(super) struct Setup {
     pub(super) shared: Vec<OsString>,
     pub(super) cgroup_joins: Vec<PathBuf>,
     pub(super) restrictions: Restrictions,
+    pub(super) inherits_umask: bool,
     pub(super) is_isolated: bool,
     pub(super) user: Owner,
     pub(super) user_groups: Vec<u32>,
@@ -234,7 +235,7 @@ impl Workspace {
                 || (inputs.len() == INPUTS_MAX && path.starts_with("in"))
                 || is_incidental(path.as_os_str().as_bytes());
             if path.starts_with("out") {
-                remains.has_files |= !metadata.is_dir();
+                remains.has_files |= !metadata.is_dir() || path != Path::new("out");
             } else if metadata.is_file() && !is_ignored && before.map(content) != Some(content(&now)) {
                 remains.leftover.get_or_insert_with(|| path.to_string_lossy().into_owned());
             }
@@ -260,6 +261,10 @@ pub(in crate::process) fn run() -> i32 {
     let Ok(socket) = io::stdin().as_fd().try_clone_to_owned().map(File::from) else { return 1 };
     let mut requests = BufReader::new(&socket);
     let Ok(Some(setup)) = read::<Setup>(&mut requests) else { return 1 };
+    if !setup.inherits_umask {
+        rustix::process::umask(Mode::WGRP | Mode::WOTH);
+    }
+
     let (workspace, stdin, limiter) = match prepare(&setup) {
         Ok(prepared) => prepared,
         Err(error) => {

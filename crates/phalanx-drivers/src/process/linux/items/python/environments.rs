@@ -3,14 +3,13 @@
 //! A build runs in a slot of its own, so it has the user and the limits of programs.
 
 use std::collections::BTreeMap;
-use std::fs;
-use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::panic::RefUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use std::{fs, io};
 
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::items::{BatchId, Cause, Command, Content, Item, ItemEnd, ItemFailure, ItemRun};
@@ -223,7 +222,7 @@ impl Environments {
         let text = recipe.requirements.read(&*run.store).await?;
         files::append(file.map_err(before_start)?, text).await.map_err(before_start)?;
         let mut environment = build_variables(policy, recipe, [&downloads.path, &pythons.path]);
-        add_default_variables(&mut environment, policy, &slot.site);
+        add_default_variables(&mut environment, policy.inherited(), policy, &slot.site);
         let words =
             ["sh", "-c", BUILD, &self.uv, &entry.path.to_string_lossy(), &recipe.python].map(Vec::from);
         let request = Request::Start(Spawn {

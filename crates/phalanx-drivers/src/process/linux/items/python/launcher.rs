@@ -20,7 +20,7 @@ use super::deliveries::Deliveries;
 use super::environments::{Environments, Recipe, blame_worker, prepend_path};
 use super::interpreter::{Interpreter, Response};
 use super::shared_values;
-use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
+use crate::items::{Cache, Capture, Collected, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
 use crate::process::linux::isolation::{DENIAL_HINT, reports_denial};
 use crate::process::linux::items::supervision::{Request, Spawn};
@@ -245,7 +245,7 @@ impl PythonLauncher {
         environment.extend(files.variables(&key.secrets).into_iter().map(|(name, text)| (name, text.into())));
         slot.site.secrets = (key.secrets.clone(), files);
         environment.insert(shared_values::VARIABLE.to_owned(), "1".into());
-        add_default_variables(&mut environment, policy, &slot.site);
+        add_default_variables(&mut environment, policy.inherited(), policy, &slot.site);
         for name in THREAD_VARIABLES {
             environment.entry(name.to_owned()).or_insert_with(|| threads(run).to_string().into());
         }
@@ -345,7 +345,7 @@ impl PythonLauncher {
             let line = format!("phalanx: warning: {}\n", warning.describe("a call"));
             capture.write(Stream::Stderr, line.as_bytes()).await?;
         }
-        let mut end = capture.finish(failure.map_or(Ok(Vec::new()), Err), &*run.store).await?;
+        let mut end = capture.finish(failure.map_or(Ok(Collected::default()), Err), &*run.store).await?;
         end.output = match file {
             Some(file) => file.store(0..file.len(), &*run.store).await?,
             None if output.len() <= INLINE_OUTPUT_BYTES_MAX => Content::Inline(output),

@@ -1,5 +1,9 @@
 //! The planner: turns a batch file, flags, a builder or an HTTP request into batches that are ready to be submitted.
 
+mod cache_checks;
+mod identity;
+
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,15 +13,16 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{InputRoot, Spec, StepPlan, plan_pipeline};
+use phalanx_batch::internal::{InputRoot, Spec, StepPlan, TrackedOutput, plan_pipeline};
 use phalanx_jobs::items::{BatchId, ChunkStore, Command, Piece};
 
 use super::content::Discard;
 use super::part::{Part, resolve_directory};
 use super::source::{LIST, Source, SourceOptions, check_separators};
+use super::stream::ItemStream;
 use super::uploads::UploadPlan;
 use super::warnings::WarningSink;
-use super::{missing_inputs, untracked_files};
+use super::{dependencies, environment, missing_inputs};
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{Values, spelling_warning};
 use crate::form::{
@@ -33,7 +38,11 @@ pub struct Definition {
     pub directory: PathBuf,
     /// Whether the command starts its own workers, which isolate cached items as a local run does.
     pub has_hosts: bool,
+    /// Whether the batch may start before a pipe has delivered all its items. They are then in [`Part::stream`].
+    pub accepts_stream: bool,
     pub warnings: WarningSink,
+    /// The real path of the batch file, and the parameters that override its own.
+    file: Option<(PathBuf, BTreeMap<String, String>)>,
     origin: Origin,
 }
 
@@ -66,10 +75,16 @@ enum Origin {
 
 /// Returns whether one of the texts refers to a column by a name that cannot be a position.
 fn names_column<'a>(texts: impl Iterator<Item = &'a [u8]>, columns: &[String]) -> bool {
+    const ENDS: [&str; 5] = ["", ".", "/", "//", "/."];
     let is_name =
         |name: &&String| !name.is_empty() && !name.parse().is_ok_and(|at: usize| at <= columns.len());
     let mut texts = texts.map(String::from_utf8_lossy);
-    texts.any(|text| columns.iter().filter(is_name).any(|name| text.contains(&format!("{{{name}}}"))))
+    texts.any(|text| {
+        columns
+            .iter()
+            .filter(is_name)
+            .any(|name| ENDS.iter().any(|end| text.contains(&format!("{{{name}{end}}}"))))
+    })
 }
 
 /// Validates the graph of the pipeline `name`, and gives each part the ID and the spec of its step.
@@ -81,7 +96,7 @@ fn link_steps(
 ) -> Result<(), FormError> {
     let plans = steps.iter().zip(&*parts).map(|((name, form), part)| StepPlan {
         name: name.clone(),
-        after: form.after.clone(),
+        after: [form.after.clone(), part.spec.joined_steps()].concat(),
         each: form.each.clone(),
         spec: part.spec.clone(),
     });
@@ -119,7 +134,12 @@ impl Definition {
         };
         read.map_err(|error| invalid(unreadable(path, &error)))?;
         let directory = path.parent().unwrap_or(path).to_owned();
-        Ok(Self { directory, ..Self::parse(&name, &bytes, params)? })
+        let file = path
+            .canonicalize()
+            .ok()
+            .filter(|path| path.is_file())
+            .zip(Some(params.iter().cloned().collect()));
+        Ok(Self { directory, file, ..Self::parse(&name, &bytes, params)? })
     }
 
     /// Parses a batch file whose paths are relative to the current directory. `name` appears in errors.
@@ -167,26 +187,33 @@ impl Definition {
         access: Option<LocalAccess<'_>>,
     ) -> Result<Vec<Part>, BatchError> {
         let steps = self.form.plan().map_err(|error| self.locate(&error))?;
+        self.check_cache_keys(&steps).map_err(|error| self.locate(&error))?;
+
         let mut parts: Vec<Part> = Vec::new();
         for (step, form) in &steps {
             let upstream = steps.iter().zip(&parts).find(|((name, _), _)| form.each.as_ref() == Some(name));
-            let part =
-                Box::pin(self.part(form, upstream.map(|(_, part)| &part.spec), name, id, access)).await;
-            let mut part = part.map_err(|error| self.locate(&error.in_step(step)))?;
-
-            let Part { spec, command, source, .. } = &mut part;
-            if let Some(text) =
-                untracked_files::warning(spec, &command.words, source, access.is_some()).await?
-            {
-                self.warnings.strict(form.strict).input(&text).map_err(invalid)?;
-            }
-            parts.push(part);
+            let upstream = upstream
+                .map(|((_, form), part)| (&part.spec, form.each.is_some() || part.source.root.is_some()));
+            let part = Box::pin(self.part(form, upstream, name, id, access)).await;
+            parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
         }
+        Box::pin(self.report_untracked(&steps, &mut parts, access.is_some())).await?;
 
         if !self.form.steps.is_empty() {
             link_steps(name, id, &steps, &mut parts).map_err(|error| self.locate(&error))?;
         }
-        self.check_names(parts).await
+        let parts = self.check_names(parts).await?;
+
+        let specs = Vec::from_iter(parts.iter().map(|part| &part.spec));
+        if let Some(text) = self.form.edition_note(&specs, self.runs_here(access)) {
+            self.warnings.note(&text);
+        }
+        Ok(parts)
+    }
+
+    /// Returns whether the command runs the items itself, or on workers that it starts.
+    fn runs_here(&self, access: Option<LocalAccess<'_>>) -> bool {
+        self.has_hosts || access.is_some_and(|access| access.store.whole_files().is_some())
     }
 
     /// Checks the output names that are known before any item runs.
@@ -207,10 +234,11 @@ impl Definition {
         Ok(parts)
     }
 
+    /// Plans a batch or step. `upstream` is the step that it takes its items from, with whether that step's items are files.
     async fn part(
         &self,
         form: &BatchForm,
-        upstream: Option<&Spec>,
+        upstream: Option<(&Spec, bool)>,
         name: &str,
         id: BatchId,
         access: Option<LocalAccess<'_>>,
@@ -235,11 +263,25 @@ impl Definition {
             return Err(FormError::new("script", "use a script or a command, not both"));
         }
 
-        let mut source = self.source(form, upstream, &options, lists)?;
+        options.keeps_times =
+            form.has_edition() && !form.open && !phalanx_base::planted!("inputs-lose-their-times");
+        options.is_streamed = self.accepts_stream
+            && self.form.steps.is_empty()
+            && form.local.file_columns.is_empty()
+            && self.reads_pipe(form);
+
+        let mut source = self.source(form, upstream.map(|(spec, _)| spec), &options, lists)?;
         let values = form.values(source.width, &source.columns, source.root.is_some());
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
-        let command = form.template(&words, values)?;
+        let mut command = form.template(&words, values)?;
         self.warn_of_mistakes(form, &words, &command, &source, values)?;
+        if options.has_header() && !options.header {
+            self.check_header(form, &words, &command, &source)
+                .map_err(|error| FormError::new("csv", error))?;
+        }
+        if access.is_some() {
+            environment::pass_declared(form, &mut command)?;
+        }
 
         let mut spec = form.spec(name.to_owned(), &command, values)?;
         if let Some(root) = options.input_root() {
@@ -248,30 +290,75 @@ impl Definition {
         if let Some(problem) = spec.cache_conflict() {
             return Err(FormError::new("cache", problem));
         }
-        let Some(LocalAccess { out, store }) = access else {
-            return Ok(Part { id, spec, command, uploads: UploadPlan::default(), source, is_local: false });
-        };
+        if form.has_edition() {
+            let names = form.value_names(options.range.as_deref(), upstream);
+            let output = TrackedOutput { identity: self.identity(access.is_some()) };
+            form.resolve_edition(&mut spec, names, output)
+                .map_err(|error| FormError::new("edition", error))?;
+            form.check_numbering(&spec, &command)?;
+            if options.each.is_none() && (command.writes_files() || !self.form.steps.is_empty()) {
+                source.pages.mark_repetitions();
+            }
+        } else if self.runs_here(access) && self.form.uses_cache() {
+            spec.fields.set(&environment::CACHED).map_err(|error| FormError::new("cache", error))?;
+        }
 
-        if let Some(columns) = options.file_columns(&spec, &self.directory) {
+        let mut part = Part::new(id, spec, command, source);
+        if options.is_streamed {
+            let rest =
+                part.source.pages.split_off_stream().await.map_err(|error| FormError::new("", error))?;
+            part.stream = rest.map(|pages| ItemStream { pages, check: None });
+        }
+        if let Some(access) = access {
+            self.attach_local_files(&mut part, form, &options, access).await?;
+        }
+        Ok(part)
+    }
+
+    /// Checks the files on this machine that a batch or step names, and hashes its uploads and dependencies.
+    async fn attach_local_files(
+        &self,
+        part: &mut Part,
+        form: &BatchForm,
+        options: &SourceOptions,
+        access: LocalAccess<'_>,
+    ) -> Result<(), FormError> {
+        let warnings = &options.warnings;
+        let Part { spec, command, source, inputs, .. } = part;
+        let named = [&form.local.upload, &form.local.share, &form.local.depends];
+        inputs.extend(named.into_iter().flatten().map(|path| self.directory.join(path)));
+        inputs.extend(options.each.iter().chain(options.text_file()).cloned());
+
+        if let Some(columns) = options.file_columns(spec, &self.directory) {
             let pages = source.read_ahead().await;
             let pages = pages.map_err(|error| FormError::new(form.source_key().unwrap_or(""), error))?;
             let bytes = columns.check(&pages, |index| source.label(index), warnings);
             source.bytes = Some(bytes.map_err(|error| FormError::new("file-columns", error))?);
+            inputs.extend(columns.paths(&pages));
             source.file_columns = Some(columns);
         }
-        let is_local = options.is_local() || source.file_columns.is_some();
-        let uploads =
-            UploadPlan::new(&self.directory, out, form, (&mut spec, &command), store, warnings).await?;
+        part.is_local = options.is_local() || source.file_columns.is_some();
+        part.uploads =
+            UploadPlan::new(&self.directory, options, form, (spec, command), access.store, warnings).await?;
+        dependencies::attach(part, form, &self.directory, access.out)
+            .map_err(|error| FormError::new("depends", error))?;
 
-        let mut part = Part { id, spec, command, uploads, source, is_local };
         if self.has_hosts && form.dir.is_some() && form.image.is_none() {
-            resolve_directory(&mut part).map_err(|error| FormError::new("cwd", error))?;
+            resolve_directory(part).map_err(|error| FormError::new("cwd", error))?;
         }
-        let runs_here = self.has_hosts || store.whole_files().is_some();
-        for text in missing_inputs::warnings(&self.form, form, &part, runs_here) {
+        for text in missing_inputs::warnings(&self.form, form, part) {
             warnings.input(&text).map_err(|error| FormError::new("", error))?;
         }
-        Ok(part)
+        Ok(())
+    }
+
+    /// Returns whether a batch or step takes its items from standard input or from a named pipe.
+    fn reads_pipe(&self, form: &BatchForm) -> bool {
+        if let Origin::Flags(words, options) = &self.origin {
+            return options.reads_pipe(words.iter().any(|word| word == LIST));
+        }
+        let options = SourceOptions::of(form, &self.directory);
+        options.is_given() && options.reads_pipe(false)
     }
 
     /// Returns the position of the first `:::` of a command line, or else its length.
@@ -317,6 +404,17 @@ impl Definition {
             }
         }
 
+        Ok(())
+    }
+
+    /// Reports that a table's first row is taken as its header, unless the command shows that by naming a column.
+    fn check_header(
+        &self,
+        form: &BatchForm,
+        words: &[&[u8]],
+        command: &Command,
+        source: &Source,
+    ) -> Result<(), String> {
         let settings = form.env.values().chain(&form.stdout).chain(&form.out_name).map(String::as_bytes);
         let mut names = command
             .environment
@@ -325,10 +423,20 @@ impl Definition {
             .chain(&form.local.file_columns);
         let uses_header = names_column(words.iter().copied().chain(settings), &source.columns)
             || names.any(|name| source.columns.contains(name) && name.parse::<usize>().is_err());
-        if !form.columns.is_empty() || !uses_header {
-            source.check_header(&warnings).map_err(|error| FormError::new("csv", error))?;
+        if (form.columns.is_empty() && uses_header) || source.columns.is_empty() {
+            return Ok(());
         }
-        Ok(())
+
+        let warnings = self.warnings.strict(form.strict);
+        let text = "the table's first row is not run, because it is taken as the header: add --no-header, or confirm \
+                    it with --header";
+        if form.has_edition() {
+            return warnings.input(text);
+        }
+        if !source.is_header_doubtful {
+            warnings.note(text);
+        }
+        source.check_header(&warnings)
     }
 
     /// Opens the source of a batch or step, and names its values with `columns`.

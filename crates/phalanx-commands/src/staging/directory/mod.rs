@@ -1,5 +1,8 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
+mod earlier_files;
+mod manifest;
+
 use std::cell::{Cell, OnceCell, RefCell};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -9,18 +12,21 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use phalanx_base::Entropy;
-use phalanx_base::sorted::{Entry, SortedMap};
+use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
 use phalanx_batch::BatchError;
 use phalanx_batch::internal::ItemResult;
 use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile, file_name_key};
 use phalanx_transport::SystemEntropy;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
+use self::manifest::Manifest;
 use super::content::{Discard, store_file};
+use super::uploads::as_path;
 use crate::error::{invalid, storage_error};
 
 /// The subdirectory that keeps the files that results have replaced.
@@ -32,9 +38,11 @@ pub const STEPS: &str = ".steps";
 /// The empty directory in [`STEPS`] that distinguishes it from a user's own directory of that name.
 pub const STEPS_MARKER: &str = ".phalanx";
 
-/// Returns whether a directory holds files that a run has kept beside its results. Inputs and uploads skip those.
-pub(super) fn is_kept_aside(directory: &Path) -> bool {
-    directory.ends_with(REPLACED) || directory.ends_with(STEPS) && directory.join(STEPS_MARKER).is_dir()
+/// Returns whether a file or directory is one that a run has kept beside its results. Inputs and uploads skip those.
+pub(super) fn is_kept_aside(path: &Path) -> bool {
+    path.ends_with(REPLACED)
+        || path.ends_with(manifest::NAME)
+        || path.ends_with(STEPS) && path.join(STEPS_MARKER).is_dir()
 }
 
 /// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
@@ -87,8 +95,38 @@ pub fn is_name_taken(error: &io::Error) -> bool {
     matches!(error.kind(), AlreadyExists | IsADirectory | NotADirectory)
 }
 
-/// An item's index, and one of its files with the modification time to set.
-pub type Listed = (u64, Result<(NamedFile, Option<SystemTime>), ContentError>);
+/// Returns whether [`Directory::save`] has failed only because of the file's name.
+pub(crate) fn has_unusable_name(error: &io::Error) -> bool {
+    is_name_taken(error) || error.kind() == io::ErrorKind::InvalidFilename
+}
+
+/// An item's index, and one of its outputs.
+pub type Listed = (u64, Result<Output, ContentError>);
+
+/// A path that an item has left below its `{outdir}`.
+pub enum Output {
+    File(NamedFile, FileAttributes),
+    EmptyDirectory(Bytes),
+}
+
+/// The metadata that a saved file gets.
+#[derive(Clone, Copy, Default)]
+pub struct FileAttributes {
+    modified: Option<SystemTime>,
+    /// Whether only the owner may access the file.
+    is_private: bool,
+}
+
+/// The effect of writing a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Written {
+    Unchanged,
+    Created,
+    /// The earlier file, which may be an unchanged result of an earlier run, is now below [`REPLACED`].
+    Replaced {
+        was_result: bool,
+    },
+}
 
 /// The outputs of a local run, which are already files on this machine.
 pub trait LocalOutputs {
@@ -119,6 +157,10 @@ pub struct Directory {
     owners: RefCell<SortedMap<[u8; 16], Owner>>,
     /// A directory on each device that has received files since the last sync. A subdirectory may be a mount point.
     unsynced: RefCell<SortedMap<u64, File>>,
+    /// The keys of the batch's own input files and directories.
+    inputs: SortedSet<[u8; 16]>,
+    /// The record of the saved results, if the batch keeps one.
+    manifest: Option<RefCell<Manifest>>,
     pub totals: Cell<Totals>,
 }
 
@@ -131,8 +173,8 @@ struct FileSystem {
 
 impl FileSystem {
     fn probe(directory: &OwnedFd) -> io::Result<Self> {
-        let plain = Temporary::create(directory, false)?;
-        let executable = Temporary::create(directory, true)?;
+        let plain = Temporary::create(directory, 0o666)?;
+        let executable = Temporary::create(directory, 0o777)?;
 
         Ok(Self {
             ignores_case: file_type(directory, plain.name.to_uppercase().as_bytes())?.is_some(),
@@ -159,6 +201,10 @@ pub struct Totals {
     pub unchanged: u64,
     /// The different files that were moved to [`REPLACED`].
     pub replaced: u64,
+    /// The replaced files that were unchanged results of earlier runs.
+    pub superseded: u64,
+    /// The results of earlier runs that this one does not have, and that were moved to [`REPLACED`] too.
+    pub obsolete: u64,
 }
 
 impl Directory {
@@ -181,6 +227,8 @@ impl Directory {
             local_files: None,
             owners: RefCell::default(),
             unsynced: RefCell::default(),
+            inputs: SortedSet::new(),
+            manifest: None,
             totals: Cell::default(),
         })
     }
@@ -207,11 +255,7 @@ impl Directory {
 
     /// Reserves a path for the item at `index`. Fails if the path is invalid or belongs to another item.
     fn claim(&self, index: u64, path: &[u8]) -> io::Result<()> {
-        if path.contains(&0)
-            || path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b".."))
-        {
-            return Err(io::Error::other("the name is not a path below the output directory"));
-        }
+        check_path(path)?;
 
         let spelling = short_hash(path);
         let owner = *self.owners.borrow_mut().entry(self.path_key(path)).or_insert(Owner { index, spelling });
@@ -236,7 +280,7 @@ impl Directory {
 
     /// Returns the current time of the directory's file system.
     fn now(&self) -> io::Result<SystemTime> {
-        Temporary::create(&self.root, false)?.file.metadata()?.modified()
+        Temporary::create(&self.root, 0o666)?.file.metadata()?.modified()
     }
 
     /// Lists the files of some results. Several files of one item keep the order of their modification times.
@@ -250,8 +294,32 @@ impl Directory {
             let is_timed = end.files.len() > 1 || end.tree().is_some();
             let now = is_timed.then(|| *now.get_or_init(|| self.now().ok())).flatten();
             let time = move |age: u32| now?.checked_sub(Duration::from_millis(age.into()));
-            end.read_files(store).map(move |file| (*index, file.map(|(file, age)| (file, time(age)))))
+
+            let outputs = end.read_attributes(store).map(move |attributes| {
+                // If the attributes are lost, that is reported, and the files are still saved. Any of them may be private.
+                let (private_files, rest) = match attributes {
+                    Ok(it) => (
+                        Some(it.private_files),
+                        it.empty_directories.into_iter().map(Output::EmptyDirectory).map(Ok).collect(),
+                    ),
+                    Err(error) => (None, vec![Err(error)]),
+                };
+                let files = end.read_files(store).map_ok(move |(file, age)| {
+                    let is_private = private_files.as_ref().is_none_or(|paths| paths.contains(&file.path));
+                    Output::File(file, FileAttributes { modified: time(age), is_private })
+                });
+                files.chain(stream::iter(rest))
+            });
+            outputs.flatten_stream().map(|output| (*index, output)).boxed_local()
         })
+    }
+
+    /// Creates an empty directory of a result. Several items may have the same one.
+    pub fn save_directory(&self, path: &[u8]) -> io::Result<()> {
+        check_path(path)?;
+        self.clear_way(path, FileType::Directory)?;
+        self.note_device(self.descend(path, enter)?.into())?;
+        self.record(path, false)
     }
 
     /// Saves a file, and returns whether it was already there. The file appears only once it is complete and verified.
@@ -259,49 +327,101 @@ impl Directory {
         &self,
         index: u64,
         file: &NamedFile,
-        modified: Option<SystemTime>,
+        attributes: FileAttributes,
         store: &dyn ChunkStore,
     ) -> io::Result<bool> {
         self.claim(index, &file.path)?;
-        let mut names = file.path.split(|byte| *byte == b'/');
-        let name = names.next_back().unwrap_or_default();
-        let parent = || names.clone().try_fold(self.root.try_clone()?, |parent, name| enter(&parent, name));
+        self.clear_way(&file.path, FileType::RegularFile)?;
+        let written = self.write(file, attributes, store).await?;
+        self.record(&file.path, written == Written::Unchanged)?;
+
+        let mut totals = self.totals.get();
+        totals.files += 1;
+        totals.bytes += file.content.size();
+        totals.unchanged += u64::from(written == Written::Unchanged);
+        if let Written::Replaced { was_result } = written {
+            totals.replaced += 1;
+            totals.superseded += u64::from(was_result);
+        }
+        self.totals.set(totals);
+        Ok(written == Written::Unchanged)
+    }
+
+    /// Saves a file whose name is taken below [`REPLACED`] instead, and returns its path.
+    pub async fn save_aside(
+        &self,
+        index: u64,
+        file: &NamedFile,
+        attributes: FileAttributes,
+        store: &dyn ChunkStore,
+    ) -> io::Result<PathBuf> {
+        check_path(&file.path)?;
+        let path = [format!("{REPLACED}/item-{}/", index + 1).as_bytes(), &file.path].concat();
+        let file = NamedFile { path: path.into(), ..file.clone() };
+        self.write(&file, attributes, store).await?;
+        Ok(self.path.join(as_path(&file.path)))
+    }
+
+    async fn write(
+        &self,
+        file: &NamedFile,
+        attributes: FileAttributes,
+        store: &dyn ChunkStore,
+    ) -> io::Result<Written> {
+        let (directory, name) = split_path(&file.path);
+        let parent = || self.descend(directory, enter);
+
         // A file that is already there needs the sync too, because a killed run may have written it.
         self.note_device(parent()?.into())?;
-
         let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
-        let is_unchanged = is_present(self.file_system, &parent()?, name, file, local.as_deref(), modified)
+        if is_present(self.file_system, &parent()?, name, file, local.as_deref(), attributes)
             .await
-            .unwrap_or(false);
-        if !is_unchanged {
-            let streamed = if local.is_some() { &Content::default() } else { &file.content };
-            let (mut chunks, mut missing) = (streamed.stream(store).peekable(), streamed.size());
-            // Thousands of small files wait here, so nothing is open yet.
-            std::pin::Pin::new(&mut chunks).peek().await;
-            let parent = parent()?;
-            let mut temporary = Temporary::create(&parent, file.is_executable)?;
-            if let Some(local) = local {
-                local.move_to(&mut temporary.file, &parent, &temporary.name).await?;
-            }
-            let wrong_size = || io::Error::other("the stored content does not have its recorded size");
-            while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
-                missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
-                temporary.file.write_all(&chunk)?;
-            }
-            if missing > 0 {
-                return Err(wrong_size());
-            }
-            set_time(&temporary.file, modified);
-            self.set_aside(&parent, names, name)?;
-            renameat(&parent, &temporary.name, &parent, name)?;
+            .unwrap_or(false)
+        {
+            return Ok(Written::Unchanged);
         }
-        self.totals.update(|Totals { files, bytes, unchanged, replaced }| Totals {
-            replaced,
-            files: files + 1,
-            bytes: bytes + file.content.size(),
-            unchanged: unchanged + u64::from(is_unchanged),
-        });
-        Ok(is_unchanged)
+        if self.is_input(&file.path) && file_type(&parent()?, name)?.is_some() {
+            let message = "it would replace an input of the batch; use another output directory";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, message));
+        }
+
+        // Thousands of small files wait for their first chunk, so nothing is open yet.
+        let streamed = if local.is_some() { &Content::default() } else { &file.content };
+        let mut chunks = streamed.stream(store).peekable();
+        std::pin::Pin::new(&mut chunks).peek().await;
+
+        let parent = parent()?;
+        let mode = if file.is_executable { 0o777 } else { 0o666 };
+        let mut temporary =
+            Temporary::create(&parent, if attributes.is_private { mode & 0o700 } else { mode })?;
+        if let Some(local) = local {
+            local.move_to(&mut temporary.file, &parent, &temporary.name).await?;
+        }
+
+        let wrong_size = || io::Error::other("the stored content does not have its recorded size");
+        let mut missing = streamed.size();
+        while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
+            missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
+            temporary.file.write_all(&chunk)?;
+        }
+        if missing > 0 {
+            return Err(wrong_size());
+        }
+
+        set_time(&temporary.file, attributes.modified);
+        let mut written = Written::Created;
+        if file_type(&parent, name)?.is_some_and(|kind| kind != FileType::Directory) {
+            written = Written::Replaced { was_result: self.is_unchanged_result(&file.path) };
+            self.set_aside(&file.path)?;
+        }
+        renameat(&parent, &temporary.name, &parent, name)?;
+        Ok(written)
+    }
+
+    /// Opens a subdirectory by applying `open` to each component of its path, which may be empty.
+    fn descend(&self, path: &[u8], open: fn(&OwnedFd, &[u8]) -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
+        let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
+        names.try_fold(self.root.try_clone()?, |parent, name| open(&parent, name))
     }
 
     /// Must precede the writes, because a sync reports only the errors that follow the opening of its descriptor.
@@ -314,6 +434,7 @@ impl Directory {
 
     /// Makes the saved files and their names survive a power cut, with one sync for each file system.
     pub async fn sync(&self) -> Result<(), BatchError> {
+        self.save_manifest()?;
         let directories = self.unsynced.take();
         let syncing =
             tokio::task::spawn_blocking(move || directories.values().try_for_each(sync_file_system));
@@ -325,29 +446,26 @@ impl Directory {
             ))
         })
     }
+}
 
-    /// Moves the file `name`, if it exists, to the same `directories` below [`REPLACED`]. Earlier files there stay.
-    fn set_aside<'a>(
-        &self,
-        parent: &OwnedFd,
-        mut directories: impl Iterator<Item = &'a [u8]>,
-        name: &[u8],
-    ) -> io::Result<()> {
-        if file_type(parent, name)?.is_none_or(|kind| kind == FileType::Directory) {
-            return Ok(());
-        }
-        let top = enter(&self.root, REPLACED.as_bytes())?;
-        let target = directories.try_fold(top, |parent, name| enter(&parent, name))?;
-        let (mut free, mut version) = (name.to_vec(), 1);
-        while file_type(&target, &free)?.is_some() {
-            version += 1;
-            // A name has at most 255 bytes.
-            free = [&name[..name.len().min(240)], format!(".~{version}~").as_bytes()].concat();
-        }
-        renameat(parent, name, &target, free)?;
-        self.totals.update(|totals| Totals { replaced: totals.replaced + 1, ..totals });
-        Ok(())
+fn check_path(path: &[u8]) -> io::Result<()> {
+    if path.contains(&0) || path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b"..")) {
+        return Err(io::Error::other("the name is not a path below the output directory"));
     }
+    if path == manifest::NAME.as_bytes() {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidFilename,
+            "the name is reserved for the record of the results",
+        ));
+    }
+    Ok(())
+}
+
+/// Splits a relative path into its directory, which may be empty, and its last component.
+fn split_path(path: &[u8]) -> (&[u8], &[u8]) {
+    path.iter()
+        .rposition(|byte| *byte == b'/')
+        .map_or((b"", path), |slash| (&path[..slash], &path[slash + 1..]))
 }
 
 #[cfg(target_os = "linux")]
@@ -380,6 +498,11 @@ fn enter(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error.into()),
     }
+    open_directory(parent, name)
+}
+
+/// Opens a subdirectory, which must not be a link.
+fn open_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat(parent, name, flags, Mode::empty()).map_err(|error| match error {
         Errno::NOTDIR | Errno::LOOP => io::Error::new(
@@ -395,14 +518,14 @@ fn set_time(file: &File, modified: Option<SystemTime>) {
     drop(modified.map(|time| file.set_modified(time)));
 }
 
-/// Returns whether a file has the expected content, and if so, sets its time. Never waits for a small file.
+/// Returns whether a file has the expected content, and if so, sets its attributes. Never waits for a small file.
 async fn is_present(
     file_system: FileSystem,
     parent: &OwnedFd,
     name: &[u8],
     expected: &NamedFile,
     local: Option<&dyn LocalOutput>,
-    modified: Option<SystemTime>,
+    attributes: FileAttributes,
 ) -> io::Result<bool> {
     // Without NONBLOCK, opening a FIFO would wait for a writer.
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
@@ -425,7 +548,13 @@ async fn is_present(
         let content = store_file(&Discard, file.try_clone()?, metadata.len()).await?;
         content.spill(&Discard).await.is_ok_and(|content| content == expected.content)
     };
-    set_time(&file, modified.filter(|_| is_equal));
+
+    if is_equal {
+        set_time(&file, attributes.modified);
+        if attributes.is_private && file_system.stores_executable_bit {
+            file.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o700))?;
+        }
+    }
     Ok(is_equal)
 }
 
@@ -437,11 +566,10 @@ struct Temporary<'a> {
 }
 
 impl<'a> Temporary<'a> {
-    fn create(parent: &'a OwnedFd, is_executable: bool) -> io::Result<Self> {
+    fn create(parent: &'a OwnedFd, mode: RawMode) -> io::Result<Self> {
         let name = format!(".phalanx-{:016x}.part", SystemEntropy::new().bits64());
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file =
-            openat(parent, &name, flags, Mode::from_raw_mode(if is_executable { 0o777 } else { 0o666 }))?;
+        let file = openat(parent, &name, flags, Mode::from_raw_mode(mode))?;
         Ok(Self { parent, name, file: file.into() })
     }
 }
@@ -481,7 +609,11 @@ mod tests {
 
     async fn save(directory: &Directory, index: u64, path: &str, text: &'static str) -> Result<(), String> {
         let file = named(path, Content::Inline(text.into()));
-        directory.save(index, &file, None, &Discard).await.map(drop).map_err(|error| error.to_string())
+        directory
+            .save(index, &file, FileAttributes::default(), &Discard)
+            .await
+            .map(drop)
+            .map_err(|error| error.to_string())
     }
 
     #[tokio::test]
@@ -535,13 +667,18 @@ mod tests {
         let directory = Directory::open(root.path()).unwrap();
         let stored = |len| named("a", Content::Stored { len, hash: *blake3::hash(BYTES).as_bytes() });
         for (len, chunk) in [(2_000, &[8; 2_000][..]), (1_999, BYTES), (2_001, BYTES)] {
-            assert!(directory.save(0, &stored(len), None, &OneChunk(chunk)).await.is_err());
+            assert!(
+                directory.save(0, &stored(len), FileAttributes::default(), &OneChunk(chunk)).await.is_err()
+            );
             assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
         }
         fs::write(root.path().join("a"), [9; 2_000]).unwrap();
-        directory.save(0, &stored(2_000), None, &OneChunk(BYTES)).await.unwrap();
-        directory.save(0, &stored(2_000), None, &Discard).await.unwrap();
+        directory.save(0, &stored(2_000), FileAttributes::default(), &OneChunk(BYTES)).await.unwrap();
+        directory.save(0, &stored(2_000), FileAttributes::default(), &Discard).await.unwrap();
         assert_eq!(fs::read(root.path().join("a")).unwrap(), BYTES);
-        assert_eq!(directory.totals.get(), Totals { files: 2, bytes: 4_000, unchanged: 1, replaced: 1 });
+        assert_eq!(
+            directory.totals.get(),
+            Totals { files: 2, bytes: 4_000, unchanged: 1, replaced: 1, ..Totals::default() }
+        );
     }
 }

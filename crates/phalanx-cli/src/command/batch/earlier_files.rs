@@ -1,0 +1,51 @@
+//! Reports what has happened to the files that an output directory already had.
+
+use std::path::Path;
+
+use phalanx_commands::staging::directory::{Directory, REPLACED, Totals};
+
+use super::views::quote;
+use crate::output::plural;
+
+/// The properties of a run or download that decide whether earlier files deserve a warning.
+#[derive(Clone, Copy)]
+pub(super) struct Saving {
+    /// Whether all results of a finished batch were read.
+    pub(super) is_finished: bool,
+    /// Whether the run is cached, and so is meant to be repeated.
+    pub(super) is_cached: bool,
+    pub(super) is_strict: bool,
+}
+
+/// Prints the notes about the earlier files in the `directory` at `path`, and returns the warnings.
+pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<String> {
+    let Totals { replaced, superseded, obsolete, .. } = directory.totals.get();
+    let kept = quote(path.join(REPLACED).as_os_str().as_encoded_bytes());
+    let mut warnings = Vec::new();
+
+    if superseded + obsolete > 0 {
+        errln!("moved {} to {kept}", plural(superseded + obsolete, "earlier result"));
+    }
+    if let count @ 1.. = replaced - superseded {
+        let text = format!("results replaced {}, now in {kept}", plural(count, "different file"));
+        if directory.is_tracked() {
+            warnings.push(format!("{text}: check for changes of your own there"));
+        } else if saving.is_cached {
+            errln!("{text}");
+        } else {
+            warnings.push(format!("{text}: use a new directory for each run, or name results after their items, as in {{outdir}}/{{}}"));
+        }
+    }
+
+    if saving.is_finished
+        && let Some(text) = directory.describe_other_files()
+    {
+        if saving.is_strict && directory.is_tracked() && !phalanx_base::planted!("strict-accepts-other-files")
+        {
+            warnings.push(format!("{text}: remove them, or use another directory"));
+        } else {
+            errln!("{text}");
+        }
+    }
+    warnings
+}

@@ -1,0 +1,223 @@
+//! The files that an output directory had before a run: the batch's inputs, its earlier results, and all others.
+
+use std::cell::RefCell;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use phalanx_base::planted;
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::{Spec, Status, TrackedOutput};
+use rustix::fs::{AtFlags, FileType, renameat, statat, unlinkat};
+
+use super::manifest::{Manifest, Version};
+use super::{Directory, REPLACED, Totals, enter, file_type, open_directory, split_path};
+use crate::error::storage_error;
+use crate::staging::pattern::Patterns;
+use crate::staging::uploads::as_path;
+use crate::staging::walk::{Selection, Walk};
+use crate::staging::warnings::WarningSink;
+use crate::text::escape;
+
+/// The number of other files at which counting stops, because the directory may be huge.
+const COUNTED_MAX: usize = 10_000;
+
+/// Returns a relative path and its parents, from the longest.
+fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
+    std::iter::successors(Some(path), |path| Some(split_path(path).0)).take_while(|path| !path.is_empty())
+}
+
+impl Directory {
+    /// Keeps a manifest of the results, if the spec of the batch or of any of its steps asks for one.
+    pub fn tracking(self, spec: &Spec) -> Self {
+        self.with_manifest(spec.fields.get().ok().flatten())
+    }
+
+    /// Like [`tracking`](Self::tracking), for a download. A single step is not the whole result, and supersedes nothing.
+    pub fn tracking_download(self, status: &Status) -> Self {
+        if status.spec.step.is_some() && status.spec.has::<TrackedOutput>() {
+            return self.with_manifest(Some(TrackedOutput { identity: None }));
+        }
+        self.tracking(&status.parts()[0].spec)
+    }
+
+    fn with_manifest(self, output: Option<TrackedOutput>) -> Self {
+        Self {
+            manifest: output.map(|output| RefCell::new(Manifest::open(&self.root, output.identity))),
+            ..self
+        }
+    }
+
+    pub fn is_tracked(&self) -> bool {
+        self.manifest.is_some()
+    }
+
+    /// Refuses to replace the files at or below those `inputs` that are inside the directory.
+    pub fn protecting<'a>(mut self, inputs: impl IntoIterator<Item = &'a PathBuf>) -> Self {
+        let Ok(root) = self.path.canonicalize() else { return self };
+        // Both a link and its target must stay.
+        let unfollowed =
+            |path: &Path| Some(path.with_file_name(".").canonicalize().ok()?.join(path.file_name()?));
+
+        for real in inputs.into_iter().flat_map(|path| [path.canonicalize().ok(), unfollowed(path)]).flatten()
+        {
+            if let Ok(relative) = real.strip_prefix(&root)
+                && !planted!("results-replace-inputs")
+            {
+                self.inputs.insert(self.path_key(relative.as_os_str().as_encoded_bytes()));
+            }
+        }
+        self
+    }
+
+    pub(super) fn is_input(&self, path: &[u8]) -> bool {
+        !self.inputs.is_empty() && ancestors(path).any(|path| self.inputs.contains(&self.path_key(path)))
+    }
+
+    fn version(&self, path: &[u8]) -> io::Result<Option<Version>> {
+        let (directory, name) = split_path(path);
+        Ok(Version::of(&statat(self.descend(directory, open_directory)?, name, AtFlags::SYMLINK_NOFOLLOW)?))
+    }
+
+    /// Notes in the manifest that a path has been saved. A file of the user's that already `was_present` stays theirs.
+    pub(super) fn record(&self, path: &[u8], was_present: bool) -> io::Result<()> {
+        let Some(mut manifest) = self.manifest.as_ref().map(RefCell::borrow_mut) else { return Ok(()) };
+        if was_present && manifest.earlier_version(path).is_none() {
+            return Ok(());
+        }
+
+        // Another user's manifest may be read-only. The end of the run replaces it, and reports any error.
+        if let Some(version) = self.version(path)? {
+            let _ = manifest.insert(&self.root, path, version);
+        }
+        Ok(())
+    }
+
+    pub(super) fn save_manifest(&self) -> Result<(), BatchError> {
+        let Some(manifest) = &self.manifest else { return Ok(()) };
+        let saved = manifest.borrow().save(&self.root);
+        saved.map_err(|error| {
+            storage_error(format!("cannot record the results in {}: {error}", self.path.display()))
+        })
+    }
+
+    /// Returns whether a path is as an earlier run has saved it.
+    pub(super) fn is_unchanged_result(&self, path: &[u8]) -> bool {
+        let recorded = self.manifest.as_ref().and_then(|manifest| manifest.borrow().earlier_version(path));
+        recorded.is_some() && self.version(path).is_ok_and(|version| version == recorded)
+    }
+
+    /// Moves a file to the same path below [`REPLACED`]. Earlier files there stay.
+    pub(super) fn set_aside(&self, path: &[u8]) -> io::Result<()> {
+        let (directory, name) = split_path(path);
+        let target = self.create_aside(directory)?;
+        Ok(renameat(
+            self.descend(directory, open_directory)?,
+            name,
+            &target,
+            free_name(&target, name, None)?,
+        )?)
+    }
+
+    /// Creates and opens a directory below [`REPLACED`].
+    fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
+        let mut target = enter(&self.root, REPLACED.as_bytes())?;
+        for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
+            target = enter(&target, &free_name(&target, part, Some(FileType::Directory))?)?;
+        }
+        Ok(target)
+    }
+
+    /// Retires the earlier results that are in the way of a new one, because a file has become a directory or the
+    /// reverse.
+    pub(super) fn clear_way(&self, path: &[u8], kind: FileType) -> io::Result<()> {
+        let Some(manifest) = &self.manifest else { return Ok(()) };
+        let is_file = kind != FileType::Directory;
+
+        let known = manifest.borrow();
+        let mut obstacles = if is_file { known.leftovers(&[path, b"/"].concat()) } else { Vec::new() };
+        for earlier in ancestors(path).filter(|earlier| known.is_left_over(earlier)) {
+            let was_file = known.earlier_version(earlier) != Some(Version::Directory);
+            if was_file != (is_file && earlier == path) {
+                obstacles.push(earlier.to_vec());
+            }
+        }
+        drop(known);
+
+        obstacles.iter().try_for_each(|path| self.retire(manifest, path))
+    }
+
+    /// Moves the batch's earlier results that this run does not have to [`REPLACED`]. Call this only after all results of a
+    /// successful batch have been saved.
+    pub fn retire_obsolete(&self) -> Result<(), BatchError> {
+        let Some(manifest) = &self.manifest else { return Ok(()) };
+        let leftovers = manifest.borrow().own_leftovers();
+
+        // If the file system ignores case, a new result may have taken over the file under another spelling.
+        for path in leftovers
+            .iter()
+            .filter(|path| !self.is_result(as_path(path)) && !planted!("obsolete-results-stay"))
+        {
+            self.retire(manifest, path).map_err(|error| {
+                storage_error(format!(
+                    "cannot move the earlier result {} to {REPLACED}: {error}",
+                    escape::bytes(path)
+                ))
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Forgets an earlier result. Unless the user has changed it, also moves it aside, and removes its empty directories.
+    fn retire(&self, manifest: &RefCell<Manifest>, path: &[u8]) -> io::Result<()> {
+        if self.is_unchanged_result(path) && !self.is_input(path) {
+            self.note_device(self.root.try_clone()?.into())?;
+            if self.version(path)? == Some(Version::Directory) {
+                self.create_aside(path)?;
+            } else {
+                self.set_aside(path)?;
+                self.totals.update(|totals| Totals { obsolete: totals.obsolete + 1, ..totals });
+            }
+
+            for emptied in ancestors(path).filter(|path| !manifest.borrow().is_current(path)) {
+                let (directory, name) = split_path(emptied);
+                // This fails unless the path is an empty directory.
+                let _ = unlinkat(self.descend(directory, open_directory)?, name, AtFlags::REMOVEDIR);
+            }
+        }
+        manifest.borrow_mut().remove(path);
+        Ok(())
+    }
+
+    /// Counts the files that are neither hidden nor results of this run, and returns a sentence about them if there are any.
+    /// The current directory is expected to hold other files.
+    pub fn describe_other_files(&self) -> Option<String> {
+        let selection = Selection {
+            include: Patterns::default(),
+            exclude: Patterns::new(&[".*".to_owned()]).unwrap_or_default(),
+            follows_links: false,
+            output: std::env::current_dir().ok(),
+        };
+        let walk = Walk::new(self.path.clone(), selection, WarningSink::new(|_| ())).ok()?;
+        let mut others = walk.flatten().filter(|file| !self.is_result(file)).take(COUNTED_MAX);
+
+        let example = escape::bytes(self.path.join(others.next()?).as_os_str().as_encoded_bytes());
+        let count = others.count() + 1;
+        let bound = if count == COUNTED_MAX { "at least " } else { "" };
+        Some(format!(
+            "the output directory keeps other files that are not results of this run ({bound}{count}), such as {example}"
+        ))
+    }
+}
+
+/// Returns `name`, or else `name` with the first version number, that is free in `parent` or has the `accepted` type.
+fn free_name(parent: &OwnedFd, name: &[u8], accepted: Option<FileType>) -> io::Result<Vec<u8>> {
+    let mut free = name.to_vec();
+    let mut version = 1;
+    while file_type(parent, &free)?.is_some_and(|kind| Some(kind) != accepted) {
+        version += 1;
+        // A name has at most 255 bytes.
+        free = [&name[..name.len().min(240)], format!(".~{version}~").as_bytes()].concat();
+    }
+    Ok(free)
+}

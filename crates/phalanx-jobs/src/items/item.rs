@@ -1,0 +1,125 @@
+//! The input of one item.
+
+use std::time::{Duration, SystemTime};
+
+use bytes::Bytes;
+use phalanx_base::extensions::Extension;
+use phalanx_base::fields::{Extensible, Fields};
+use phalanx_base::sorted::SortedMap;
+use serde::{Deserialize, Serialize};
+
+use super::Content;
+
+/// The input of one item.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Item {
+    /// The item's fields. An item of a job class has one, the encoded task. An item with a file has one, the file's
+    /// relative path.
+    pub values: Vec<Bytes>,
+    /// The item's input file, or a [`FileList`](super::FileList) if the batch's [`ItemLayout`](super::ItemLayout) says so.
+    pub file: Option<Content>,
+    /// The fields that were added after 0.1.14. Together they are far below the size limit, so setting one cannot fail.
+    pub fields: Fields<Self>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Repetition(u64);
+
+#[derive(Serialize, Deserialize)]
+struct Rank(Vec<u64>);
+
+/// The time since the Unix epoch.
+#[derive(Serialize, Deserialize)]
+struct Modified(Duration);
+
+impl Extension for Repetition {
+    const TAG: u16 = 1;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extension for Rank {
+    const TAG: u16 = 2;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extension for Modified {
+    const TAG: u16 = 3;
+    const IS_CRITICAL: bool = false;
+}
+
+impl Extensible for Item {
+    const KIND: u8 = 16;
+    const TAGS: &'static [u16] = &[Repetition::TAG, Rank::TAG, Modified::TAG];
+}
+
+impl Item {
+    /// Creates an item without added fields.
+    #[must_use]
+    pub fn new(values: Vec<Bytes>, file: Option<Content>) -> Self {
+        Self { values, file, fields: Fields::default() }
+    }
+
+    /// Returns the number of equal items before this one, if [`Repetitions::mark`] has counted them.
+    #[must_use]
+    pub fn repetition(&self) -> u64 {
+        self.fields.get().ok().flatten().map_or(0, |Repetition(count)| count)
+    }
+
+    /// Returns a key that sorts the items of a step in the order of the pipeline's source. `index` is the item's position.
+    #[must_use]
+    pub fn rank(&self, index: u64) -> Vec<u64> {
+        self.fields.get().ok().flatten().map_or_else(|| vec![index], |Rank(rank)| rank)
+    }
+
+    /// Sets the [rank](Self::rank) of an item whose position depends on when an earlier step's item has ended.
+    pub fn set_rank(&mut self, rank: Vec<u64>) {
+        let _ = self.fields.set(&Rank(rank));
+    }
+
+    /// Returns the modification time that the input file keeps, if it keeps one.
+    #[must_use]
+    pub fn modified(&self) -> Option<SystemTime> {
+        let Modified(since_epoch) = self.fields.get().ok()??;
+        SystemTime::UNIX_EPOCH.checked_add(since_epoch)
+    }
+
+    /// Makes the input file keep a modification time.
+    pub fn set_modified(&mut self, time: SystemTime) {
+        let _ = self.fields.set(&Modified(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()));
+    }
+
+    /// Returns the item with the same values and repetition, and another input.
+    #[must_use]
+    pub fn with_file(mut self, file: Option<Content>) -> Self {
+        self.fields.remove::<Modified>();
+        Self { file, ..self }
+    }
+}
+
+/// Counts how often each item has occurred. A distinct item takes about 40 bytes.
+#[derive(Debug, Default)]
+pub struct Repetitions(SortedMap<[u8; 16], u64>);
+
+impl Repetitions {
+    /// Counts an item, and returns the number of earlier ones with the same values and input.
+    pub fn count(&mut self, item: &Item) -> u64 {
+        let hash = blake3::hash(&postcard::to_allocvec(&(&item.values, &item.file)).unwrap_or_default());
+        let count = self.0.entry(std::array::from_fn(|at| hash.as_bytes()[at])).or_default();
+        *count += 1;
+        *count - 1
+    }
+
+    /// Counts an item, and stores its [repetition](Item::repetition) in it.
+    pub fn mark(&mut self, item: &mut Item) {
+        let earlier = self.count(item);
+        if earlier > 0 && !phalanx_base::planted!("repeats-share-a-name") {
+            let _ = item.fields.set(&Repetition(earlier));
+        }
+    }
+
+    /// Returns the number of distinct items.
+    #[must_use]
+    pub fn distinct(&self) -> usize {
+        self.0.len()
+    }
+}

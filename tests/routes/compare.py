@@ -1,0 +1,140 @@
+"""Checks that a batch gives the same answer by every route.
+
+Usage: compare.py PROGRAM SEED ROUTE...
+
+A route is the flags that say where a batch runs, such as `--local` or `--ssh h1,h2`. Its workers must allow bash, and
+see the current directory.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+from pipelines import DECLARED, Project, write
+
+PROGRAM, SEED, *ROUTES = sys.argv[1:]
+
+
+@dataclass
+class Route:
+    flags: str
+    directory: Path
+
+    def batch(self, line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
+        verb, *words = shlex.split(line)
+        command = [PROGRAM, "batch", verb, *shlex.split(self.flags), *words]
+        run = subprocess.run(
+            command, cwd=self.directory, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        )
+        assert run.returncode == code, f"{shlex.join(command)} exits with {run.returncode}: {run.stderr}"
+        return run
+
+    def tree(self, name: str) -> dict[str, tuple[str, bool] | None]:
+        """Returns the text of each file below a directory and whether it is private, or None for a directory."""
+        root = self.directory / name
+        entries = {}
+        for path in root.rglob("*"):
+            relative = path.relative_to(root)
+            if relative.parts[0] not in (".replaced", ".phalanx-results"):
+                entries[str(relative)] = (
+                    (path.read_text(), not path.stat().st_mode & 0o077) if path.is_file() else None
+                )
+        return entries
+
+
+def pipeline_equals_the_loop(route: Route) -> None:
+    project = Project(route.directory, int(SEED))
+    for version in ("first", "edited"):
+        if version == "edited":
+            project.edit()
+        project.save()
+        project.loop(route.directory / version)
+        expected = route.tree(version)
+
+        for out, cache in [("plain", "false"), ("cached", route.directory.name)]:
+            (route.directory / "database/month").unlink()
+            run = route.batch(f"run -f pipeline.toml --strict --cache={cache} --out {out}")
+            saved = route.tree(out)
+            assert saved == expected, (
+                f"{version}, {out}: {sorted(saved.items() ^ expected.items(), key=str)[:6]}"
+            )
+            assert "warning" not in run.stderr, run.stderr
+
+    forecast = route.batch(f"run -f pipeline.toml --cache={route.directory.name} --dry-run").stdout
+    assert forecast.count(": 0 items would run") == len(project.steps), forecast
+
+
+def replicates_keep_their_results_until_a_refresh(route: Route) -> None:
+    def draw(flags: str) -> list[str]:
+        return route.batch(
+            f"run -k --cache {flags} --script 'od -An -N8 -tx8 /dev/urandom' ::: a a a"
+        ).stdout.split()
+
+    first = draw("")
+    refreshed = draw("--refresh")
+    assert len({*first, *refreshed}) == 6
+    assert draw("") == refreshed
+
+
+def nothing_is_destroyed(route: Route) -> None:
+    write(route.directory / "data/sample", "mine\n")
+    script = """'echo "$PHALANX_INDEX" > "$outdir/sample"'"""
+    route.batch(f"run --file-columns 1 --out data --script {script} ::: data/sample data/sample", code=1)
+
+    assert (route.directory / "data/sample").read_text() == "mine\n"
+    assert [path.read_text() for path in sorted(route.directory.glob("data/.replaced/*/sample"))] == [
+        "1\n",
+        "2\n",
+    ]
+
+
+def strict_runs_refuse_doubtful_results(route: Route) -> None:
+    write(route.directory / "out/notes", "mine\n")
+    route.batch("""run --edition 2027 --strict --out out --script 'echo > "$out"' ::: a""", code=1)
+    assert set(route.tree("out")) == {"a", "notes"}
+    route.batch(
+        f"run --edition 2027 --strict --cache=v1 --script 'dd if={route.directory}/out/notes' ::: a", code=2
+    )
+
+    if "--socket" in route.flags:
+        name = route.directory.name
+        route.batch(
+            f"""run --name {name} --out part --script 'echo > "$out"; $item' ::: true false""", code=1
+        )
+        route.batch(f"get {name} part")
+        route.batch(f"get {name} part --strict", code=1)
+
+
+def items_get_the_search_paths_and_no_trace_of_the_launcher(route: Route) -> None:
+    if route.flags in ("--local", "--slurm"):
+        assert route.batch("run --cache -- printenv ::: PERL5LIB").stdout == "/modules\n"
+    if route.flags != "--local":
+        assert route.batch("run --script 'echo ${SSH_CLIENT-}${SLURM_STEP_ID-}' ::: 1").stdout == "\n"
+
+
+def main() -> None:
+    os.environ.update(
+        DECLARED, STRAY="undeclared", PERL5LIB="/modules", SSH_CLIENT="192.0.2.1 1 22", SHLVL="2"
+    )
+    os.umask(0o002)
+    checks = [
+        nothing_is_destroyed,
+        strict_runs_refuse_doubtful_results,
+        replicates_keep_their_results_until_a_refresh,
+        items_get_the_search_paths_and_no_trace_of_the_launcher,
+        pipeline_equals_the_loop,
+    ]
+    for check in checks:
+        for flags in ROUTES:
+            print(f"seed {SEED}, {flags}: {check.__name__}", flush=True)
+            check(Route(flags, Path(tempfile.mkdtemp(dir=".")).resolve()))
+
+
+if __name__ == "__main__":
+    main()
