@@ -99,7 +99,8 @@ impl Download {
 /// Writes a replica that is about to be discarded to a snapshot file. Returns the file's location, which is empty if
 /// the node has no disk. Blocks.
 pub(crate) fn save_replica(storage: &Storage, cluster: &str, unix_ms: u64) -> storage::Result<String> {
-    let (disk, entries) = (storage.disk()?, storage.read(|reader| Entries::open(reader).map(Some))?);
+    let (disk, entries) =
+        (storage.disk()?, storage.read(|reader| Entries::open_unverified(reader).map(Some))?);
     let Some(revision) = entries.as_ref().map(|entries| entries.revision).filter(|_| disk.is_durable())
     else {
         return Ok(String::new());

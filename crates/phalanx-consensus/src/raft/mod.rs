@@ -30,6 +30,7 @@ use crate::network::Client;
 use crate::rules::group::{GroupId, Position, RaftId};
 use crate::rules::history::{Admission, Outline};
 use crate::rules::tally::Tallies;
+use crate::storage::map::Digest;
 use crate::storage::{Storage, StorageError};
 use log_store::LogStore;
 use runtime::Scope;
@@ -62,8 +63,7 @@ pub(crate) struct Member {
     tallies: std::sync::Mutex<Tallies>,
     /// The bytes that this member has appended to its log.
     appended: Arc<AtomicU64>,
-    /// The ID of the snapshot that is being received, and the number of its next chunk.
-    incoming: Mutex<(u64, u64)>,
+    incoming: Mutex<Incoming>,
 }
 
 /// A member's Raft state at one moment.
@@ -86,6 +86,14 @@ pub(crate) struct Progress {
 pub(crate) enum NotCommitted {
     NotAppended,
     Unknown,
+}
+
+/// The snapshot that a member is receiving.
+#[derive(Default)]
+struct Incoming {
+    /// The ID of the transfer, and the number of its next chunk.
+    next: (u64, u64),
+    digest: Digest,
 }
 
 impl Member {
@@ -313,14 +321,26 @@ impl Member {
         rows: Vec<(Bytes, Bytes)>,
         vote: Option<Ballot>,
     ) -> Option<Response> {
-        let (mut incoming, is_first) = (self.incoming.lock().await, chunk.1 == 0);
-        if !is_first && *incoming != chunk {
+        let mut incoming = self.incoming.lock().await;
+        let is_first = chunk.1 == 0;
+        if is_first {
+            incoming.digest = Digest::default();
+        } else if incoming.next != chunk {
             return Some(Response::Refused);
         }
-        *incoming = (chunk.0, chunk.1 + 1);
+        incoming.next = (chunk.0, chunk.1 + 1);
+
+        for (key, row) in &rows {
+            incoming.digest.add(key, row);
+        }
         let receive = move |storage: &Storage| storage.write(|writer| writer.receive(is_first, &rows));
         let header = self.storage.run_write(receive).await.ok()?;
         let Some(vote) = vote else { return Some(Response::Done) };
+
+        if let Err(error) = incoming.digest.verify(&header) {
+            tracing::error!(%error, "refusing the leader's copy of the cluster state");
+            return Some(Response::Refused);
+        }
         let snapshot = openraft::Snapshot { meta: types::meta(&header), snapshot: SnapshotData::Received };
         let installed = self.raft.install_full_snapshot(types::vote(vote), snapshot).await.ok()?;
         Some(Response::Ballot(types::ballot(installed.vote)))

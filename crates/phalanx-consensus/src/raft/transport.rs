@@ -176,7 +176,10 @@ impl Channel {
     ) -> Result<Ballot, Unreachable<Types>> {
         let transfer = self.transport.entropy.bits64();
         for chunk in 0.. {
-            let read = self.transport.storage.run(move |_| Ok((snapshot.next_chunk()?, snapshot)));
+            // After an error, this node stops leading, so that a node with an intact replica can send it.
+            let read = self.transport.storage.run(move |storage| {
+                Ok((snapshot.next_chunk().inspect_err(|error| storage.fail(error))?, snapshot))
+            });
             let ((rows, is_last), rest) = read.await.map_err(|error| Unreachable::new(&error))?;
             snapshot = rest;
             let rpc = Rpc::Snapshot { transfer, chunk, rows, vote: is_last.then_some(vote) };

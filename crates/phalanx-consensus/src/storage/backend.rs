@@ -5,8 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use redb::{Database, ReadableDatabase, StorageBackend};
+use tokio::sync::watch;
 
 use super::checkpoint::Backlog;
+use super::page_checksums::VerifiedFile;
 use super::{LOCAL, LOG, Result, STATE, StorageError};
 
 /// The versions of the tables and their records. A file keeps the first, which 0.1.13 reads, until it has an epoch.
@@ -58,18 +60,37 @@ pub trait Disk: Send + Sync + 'static {
 pub(super) struct OpenDatabase {
     pub(super) database: Database,
     pub(super) backlog: Mutex<Backlog>,
-    is_connected: Arc<AtomicBool>,
+    connection: Arc<Connection>,
+}
+
+/// The link between an open database and its files.
+#[derive(Debug)]
+struct Connection {
+    is_open: AtomicBool,
+    failure: watch::Sender<Option<StorageError>>,
+}
+
+impl Connection {
+    /// Reports a failed read. redb refuses all further work, so the database must be reopened, whichever task has read.
+    fn report(&self, error: &io::Error) {
+        if self.is_open.load(Ordering::SeqCst) && self.failure.borrow().is_none() {
+            self.failure.send_replace(Some(io::Error::new(error.kind(), error.to_string()).into()));
+        }
+    }
 }
 
 impl OpenDatabase {
-    pub(super) fn new(disk: &dyn Disk) -> Result<Self> {
-        let is_connected = Arc::new(AtomicBool::new(true));
-        let file = File { backend: disk.open()?, is_connected: is_connected.clone() };
+    /// Opens the database. The first read that fails is reported to `failure`.
+    pub(super) fn new(disk: &dyn Disk, failure: watch::Sender<Option<StorageError>>) -> Result<Self> {
+        let connection = Arc::new(Connection { is_open: AtomicBool::new(true), failure });
+        let file =
+            File { backend: Box::new(VerifiedFile::new(disk.open()?)), connection: connection.clone() };
+
         let mut builder = Database::builder();
         // Without the check, redb trusts a cleanly closed file and may panic if it is damaged.
         builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(true);
         let open =
-            Self { database: builder.create_with_backend(file)?, backlog: Mutex::default(), is_connected };
+            Self { database: builder.create_with_backend(file)?, backlog: Mutex::default(), connection };
         match open.format()? {
             Some(FORMAT | EPOCHS_FORMAT) => open.replay(disk)?,
             Some(format) => {
@@ -83,7 +104,7 @@ impl OpenDatabase {
     }
 
     pub(super) fn open_wal(&self, disk: &dyn Disk) -> Result<Box<dyn StorageBackend>> {
-        Ok(Box::new(File { backend: disk.open_wal()?, is_connected: self.is_connected.clone() }))
+        Ok(Box::new(File { backend: disk.open_wal()?, connection: self.connection.clone() }))
     }
 
     fn format(&self) -> Result<Option<u8>> {
@@ -104,7 +125,7 @@ impl OpenDatabase {
 
     /// Makes all further I/O fail, including that of transactions that are still open.
     pub(super) fn disconnect(&self) {
-        self.is_connected.store(false, Ordering::SeqCst);
+        self.connection.is_open.store(false, Ordering::SeqCst);
     }
 }
 
@@ -117,12 +138,12 @@ impl Drop for OpenDatabase {
 #[derive(Debug)]
 struct File {
     backend: Box<dyn StorageBackend>,
-    is_connected: Arc<AtomicBool>,
+    connection: Arc<Connection>,
 }
 
 impl File {
     fn connected(&self) -> io::Result<&dyn StorageBackend> {
-        match self.is_connected.load(Ordering::SeqCst) {
+        match self.connection.is_open.load(Ordering::SeqCst) {
             true => Ok(self.backend.as_ref()),
             false => Err(io::Error::other("the database is closed")),
         }
@@ -135,7 +156,7 @@ impl StorageBackend for File {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.connected()?.read(offset, out)
+        self.connected()?.read(offset, out).inspect_err(|error| self.connection.report(error))
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {

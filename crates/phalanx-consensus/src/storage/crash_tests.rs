@@ -6,10 +6,12 @@ use phalanx_base::NodeId;
 
 use super::identity::Founding;
 use super::log::{self, LogState, LogWrite};
+use super::restore::Entries;
+use super::snapshot::Snapshot;
 use super::wal::{SECTOR_BYTES, Wal};
 use super::{Disk, LOCAL, Result, Storage, StorageError, Writer, checkpoint, map};
 use crate::Transaction;
-use crate::command::{Ballot, Command, LogEntry, Payload, Proposal, Stamp, encode};
+use crate::command::{Ballot, Command, LogEntry, Payload, Proposal, Restore, Stamp, Version, encode};
 use crate::rules::group::Position;
 use crate::tests::world::{File, Process, TestDisk};
 
@@ -136,7 +138,7 @@ fn damage_is_classified_by_its_place_in_the_wal() {
         let mut file = intact.clone();
         file.wal.bytes[sector * SECTOR_BYTES + offset] ^= 2;
         match sector {
-            0 => assert!(matches!(recovered(file), Err(StorageError::Damaged(_)))),
+            0 => assert_eq!(recovered(file), Ok((2, true))),
             1..=3 => assert_eq!(recovered(file), Ok((3, true))),
             // With a damaged generation, the first free sector could have been a record.
             _ => assert_eq!(recovered(file), Ok((4, (sector, offset) == (4, 8)))),
@@ -162,6 +164,33 @@ fn damaged_last_checkpoint_is_not_rolled_back() {
     let at = file.state.bytes.windows(5).position(|bytes| bytes == b"key-1").unwrap();
     file.state.bytes[at] ^= 1;
     assert!(matches!(recovered(file), Err(StorageError::Damaged(_))));
+}
+
+#[test]
+fn wal_keeps_the_records_before_a_damaged_one() {
+    let mut file = files_after(6);
+    file.wal.bytes[2 * SECTOR_BYTES] ^= 1;
+    assert_eq!(recovered(file), Ok((3, true)));
+}
+
+#[test]
+fn wrong_value_in_a_valid_page_is_in_no_snapshot() {
+    let (storage, _) = open(files_after(4)).unwrap();
+    let copies = || {
+        let for_node = storage.read(|reader| Snapshot::take(reader)?.next_chunk());
+        let for_file = storage.read(|reader| Entries::open(reader)?.visit(|_, _| true));
+        [for_node.is_ok(), for_file.is_ok()]
+    };
+    assert_eq!(copies(), [true; 2]);
+
+    let row = encode(&(Version::default(), &b"wrong"[..]));
+    let damage = |map: &mut map::Map<'_>| Ok(map.rows.insert(&b"kkey-3"[..], &row[..]).map(drop)?);
+    storage.write(|writer| writer.edit(damage)).unwrap();
+    assert_eq!(copies(), [false; 2]);
+
+    let restore = Restore { id: 1, number: 0, entries: Vec::new(), finish: Some(Default::default()) };
+    commit(&storage, entry(5, Command::Restore(restore))).unwrap();
+    assert_eq!(copies(), [true; 2]);
 }
 
 #[test]

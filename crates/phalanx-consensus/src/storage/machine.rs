@@ -73,10 +73,7 @@ impl Map<'_> {
         if had_epochs || !self.header.history.has_epochs() {
             return Ok(());
         }
-        map::scan(&self.rows, &[KEY], |key, row| {
-            self.header.toggle(&key[1..], row);
-            Ok(())
-        })
+        self.rehash()
     }
 
     /// Applies a proposal unless it has been applied before. Returns no outcomes if the client has abandoned it.

@@ -145,11 +145,38 @@ pub(crate) fn header(rows: &impl Rows) -> Result<Header> {
 
 impl Header {
     /// Adds a key's row to the hash of the map, or removes it.
-    pub(super) fn toggle(&mut self, key: &[u8], row: &[u8]) {
+    fn toggle(&mut self, key: &[u8], row: &[u8]) {
         if self.history.has_epochs() {
-            let hash = blake3::Hasher::new().update(key).update(row).finalize();
-            self.digest ^= u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]));
+            self.digest ^= row_hash(key, row);
         }
+    }
+}
+
+fn row_hash(key: &[u8], row: &[u8]) -> u64 {
+    let hash = blake3::Hasher::new().update(key).update(row).finalize();
+    u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+}
+
+/// The hash of the rows that a copy of the map has passed so far.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Digest(u64);
+
+impl Digest {
+    /// Adds a row of the table. Only the rows of keys count.
+    pub(crate) fn add(&mut self, row_key: &[u8], row: &[u8]) {
+        if let [KEY, key @ ..] = row_key {
+            self.0 ^= row_hash(key, row);
+        }
+    }
+
+    /// Checks a complete copy against its header. This finds the damage that version 0.1.14 has copied into valid pages.
+    pub(crate) fn verify(self, header: &Header) -> Result<()> {
+        if !header.history.has_epochs() || self.0 == header.digest {
+            return Ok(());
+        }
+        let reason =
+            "its values do not match their hash; replace the node that has it, or restore a snapshot";
+        Err(StorageError::Damaged(reason.to_owned()))
     }
 }
 
@@ -309,6 +336,15 @@ impl Map<'_> {
 
     pub(super) fn keys(&self, prefix: &str) -> Result<Vec<(String, u64)>> {
         keys(&self.rows, prefix)
+    }
+
+    /// Computes the hash of the map from all of its rows.
+    pub(super) fn rehash(&mut self) -> Result<()> {
+        self.header.digest = 0;
+        scan(&self.rows, &[KEY], |key, row| {
+            self.header.toggle(&key[1..], row);
+            Ok(())
+        })
     }
 
     /// Deletes all claims and locks.

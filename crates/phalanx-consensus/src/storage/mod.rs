@@ -13,6 +13,7 @@ pub(crate) mod machine;
 pub(crate) mod map;
 pub(crate) mod merge;
 pub(crate) mod mirror;
+mod page_checksums;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 #[cfg(test)]
@@ -338,7 +339,7 @@ impl Storage {
     }
 
     fn open(&self, disk: &dyn Disk) -> Result<Arc<OpenDatabase>> {
-        let open = Arc::new(OpenDatabase::new(disk)?);
+        let open = Arc::new(OpenDatabase::new(disk, self.shared.failure.clone())?);
         self.set_database(Some(open.clone()))?;
         Ok(open)
     }

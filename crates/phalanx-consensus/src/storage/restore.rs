@@ -8,7 +8,7 @@ use std::ops::Bound;
 use redb::{ReadOnlyTable, ReadTransaction, ReadableTable};
 use serde::{Deserialize, Serialize};
 
-use super::map::{self, CLAIMS, KEY, Map, RESTORED, root_of, row_key, text};
+use super::map::{self, CLAIMS, Digest, Header, KEY, Map, RESTORED, root_of, row_key, text};
 use super::{Result, STATE, decode};
 use crate::command::{Outcome, Restore, RestoreRules, Stamp, Version};
 use crate::transaction::weight;
@@ -32,24 +32,44 @@ pub(crate) struct Entries {
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
     /// The least row key that has not been visited.
     start: Vec<u8>,
+    /// The header against which the entries are verified after the last one.
+    expected: Option<Header>,
+    digest: Digest,
 }
 
 impl Entries {
     pub(crate) fn open(reader: &ReadTransaction) -> Result<Self> {
         let rows = reader.open_table(STATE)?;
-        Ok(Self { revision: map::header(&rows)?.revision, rows, start: vec![KEY] })
+        let header = map::header(&rows)?;
+        Ok(Self {
+            revision: header.revision,
+            rows,
+            start: vec![KEY],
+            expected: Some(header),
+            digest: Digest::default(),
+        })
+    }
+
+    /// Like [`open`](Self::open), for the last copy of a replica, which is worth keeping even if it is damaged.
+    pub(crate) fn open_unverified(reader: &ReadTransaction) -> Result<Self> {
+        Ok(Self { expected: None, ..Self::open(reader)? })
     }
 
     /// Passes the next entries to `visit` until it returns false. Returns whether it has. Blocks.
     pub(crate) fn visit(&mut self, mut visit: impl FnMut(&str, &[u8]) -> bool) -> Result<bool> {
         let mut next = None;
         map::scan_from(&self.rows, &[KEY], Bound::Included(&self.start), |row_key, row| {
+            self.digest.add(row_key, row);
             let (key, (_, value)) = (text(&row_key[1..])?, decode::<(Version, &[u8])>(row)?);
             if !key.starts_with(CLAIMS) && !key.starts_with(map::MQTT) && !visit(key, value) {
                 next = Some([row_key, &[0]].concat());
             }
             Ok(next.is_none())
         })?;
+
+        if let (None, Some(header)) = (&next, &self.expected) {
+            self.digest.verify(header)?;
+        }
         Ok(next.map(|next| self.start = next).is_some())
     }
 }
@@ -141,7 +161,10 @@ impl Map<'_> {
         self.each_row(KEY, |map, key, _| {
             if rules.spares(key) || map.has_row(RESTORED, key)? { Ok(()) } else { map.delete(key, unix_ms) }
         })?;
-        self.each_row(RESTORED, |map, key, value| map.put(key, map.next_version(key, unix_ms)?, value))
+        self.each_row(RESTORED, |map, key, value| map.put(key, map.next_version(key, unix_ms)?, value))?;
+
+        // Damaged values leave a wrong hash behind, even after they are replaced.
+        self.rehash()
     }
 
     fn has_row(&self, kind: u8, key: &str) -> Result<bool> {

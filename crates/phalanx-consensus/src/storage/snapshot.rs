@@ -5,7 +5,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use redb::{ReadOnlyTable, ReadTransaction};
 
-use super::map::{self, Changes, Header};
+use super::map::{self, Changes, Digest, Header};
 use super::{INCOMING, Result, STATE, Writer};
 use crate::network::CHUNK_BYTES;
 
@@ -15,18 +15,20 @@ pub(crate) struct Snapshot {
     rows: ReadOnlyTable<&'static [u8], &'static [u8]>,
     /// The key of the last row that was returned.
     cursor: Bytes,
+    digest: Digest,
 }
 
 impl Snapshot {
     pub(crate) fn take(reader: &ReadTransaction) -> Result<Self> {
         let rows = reader.open_table(STATE)?;
-        Ok(Self { header: map::header(&rows)?, rows, cursor: Bytes::new() })
+        Ok(Self { header: map::header(&rows)?, rows, cursor: Bytes::new(), digest: Digest::default() })
     }
 
     /// Returns the next rows, and whether they are the last. Blocks.
     pub(crate) fn next_chunk(&mut self) -> Result<(Vec<(Bytes, Bytes)>, bool)> {
         let (mut rows, mut bytes) = (Vec::new(), 0);
         map::scan_from(&self.rows, &[], Bound::Excluded(&self.cursor), |key, value| {
+            self.digest.add(key, value);
             rows.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             bytes += key.len() + value.len() + 8;
             Ok(bytes < CHUNK_BYTES)
@@ -34,7 +36,12 @@ impl Snapshot {
         if let Some((key, _)) = rows.last() {
             self.cursor = key.clone();
         }
-        Ok((rows, bytes < CHUNK_BYTES))
+
+        let is_last = bytes < CHUNK_BYTES;
+        if is_last {
+            self.digest.verify(&self.header)?;
+        }
+        Ok((rows, is_last))
     }
 }
 

@@ -17,7 +17,7 @@ use std::ops::Range;
 use bytes::{Buf, BufMut};
 use redb::StorageBackend;
 
-use super::{Result, StorageError};
+use super::Result;
 
 pub(super) const SECTOR_BYTES: usize = 512;
 const PAYLOAD_BYTES: usize = SECTOR_BYTES - 20;
@@ -57,7 +57,7 @@ impl Wal {
         Ok(Self { file, generation: ERASED, next: None })
     }
 
-    /// Reads the records of `generation`. Fails if one is unreadable and a later one exists.
+    /// Reads the records of `generation`, up to the first that is torn or damaged.
     pub(super) fn recover(file: Box<dyn StorageBackend>, generation: u64) -> Result<(Self, Recovered)> {
         // A killed process may have left its last record in the page cache.
         file.sync_data()?;
@@ -65,7 +65,7 @@ impl Wal {
         let length = file.len()?.min(bytes.len() as u64) as usize;
         file.read(0, &mut bytes[..length])?;
         let sectors: Vec<_> = bytes.chunks(SECTOR_BYTES).map(Sector::decode).collect();
-        Ok((Self { file, generation, next: None }, scan(&sectors, generation)?))
+        Ok((Self { file, generation, next: None }, scan(&sectors, generation)))
     }
 
     /// Writes and syncs a record. Returns false if a checkpoint must come first.
@@ -121,7 +121,7 @@ impl<'a> Sector<'a> {
     }
 }
 
-fn scan(sectors: &[Sector<'_>], generation: u64) -> Result<Recovered> {
+fn scan(sectors: &[Sector<'_>], generation: u64) -> Recovered {
     let is_current = |sector: &Sector<'_>| sector.is_intact && sector.generation == generation;
     // Damage to a free sector is harmless. An intact sector with the same generation shows that it was free.
     let is_free = |sector: &Sector<'_>| {
@@ -134,15 +134,13 @@ fn scan(sectors: &[Sector<'_>], generation: u64) -> Result<Recovered> {
         let end = sectors[start..].iter().find(|it| belongs(it)).map_or(0, |it| it.record.end);
         let record = &sectors[start..end.clamp(start + 1, SECTORS)];
         if !record.iter().all(belongs) {
-            if sectors.iter().any(|sector| is_current(sector) && sector.record.start > start) {
-                let offset = start * SECTOR_BYTES;
-                return Err(StorageError::Damaged(format!("invalid record at byte {offset} of its WAL")));
-            }
-            found.has_loss = !record.iter().any(is_free);
+            let has_successor =
+                sectors.iter().any(|sector| is_current(sector) && sector.record.start > start);
+            found.has_loss = has_successor || !record.iter().any(is_free);
             break;
         }
         found.records.push(record.iter().map(|sector| sector.payload).collect::<Vec<_>>().concat());
         start += record.len();
     }
-    Ok(found)
+    found
 }

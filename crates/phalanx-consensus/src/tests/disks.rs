@@ -102,6 +102,32 @@ async fn damaged_file_is_replaced_only_if_another_node_has_the_state() {
     cluster.until("the damage is reported", || cluster.status('b').conflicts == 1).await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn running_node_returns_no_damaged_value_and_repairs_its_replica() {
+    for is_leader in [false, true] {
+        let cluster = Cluster::formed("abc").await;
+        let node = "abc".chars().find(|node| (*node == cluster.leader()) == is_leader).unwrap();
+        let value = format!("{:5000}", "balance=1");
+        cluster.put(node, "sum", &value).await.unwrap();
+        // Further values displace the first from the cache.
+        for number in 0..8 {
+            cluster.put(node, &format!("a{number}"), &"x".repeat(400_000)).await.unwrap();
+        }
+
+        let file = cluster.file(node);
+        for page in file.lock().unwrap().state.bytes.chunks_mut(4_096).filter(|page| page.contains(&b'=')) {
+            if let Some(at) = page.windows(9).position(|bytes| bytes == b"balance=1") {
+                page[at + 8] = b'9';
+            }
+        }
+        let read = cluster.consensus(node).local_entries(String::new()).await;
+        assert!(matches!(read, Err(StateError::Storage(_))));
+
+        cluster.until("the damage is reported", || cluster.status(node).conflicts == 1).await;
+        assert_eq!(cluster.state(node).get("sum").await.unwrap().unwrap().value, value);
+    }
+}
+
 /// Writes `last=v`, kills all nodes, and flips a bit of that write on one of them.
 async fn damage_last_write(cluster: &Cluster, node: char) {
     cluster.put(node, "last", "v").await.unwrap();

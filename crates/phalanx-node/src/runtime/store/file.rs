@@ -3,11 +3,10 @@
 //! redb rejects all further operations after an I/O error. Without reopening, a briefly full disk would break
 //! the store until the process exits.
 
-use std::fmt;
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
+use std::{fmt, fs};
 
 use redb::backends::FileBackend;
 use redb::{Database, DatabaseError, StorageBackend, StorageError};
@@ -232,8 +231,11 @@ impl FileStore {
                 Err(_) => {}
             }
         }
-        let file = HeldFile::new((self.open_file)(&self.path).map_err(|error| self.refused(error))?)
-            .with_reserve(self.state_path());
+        let file = HeldFile::new(
+            (self.open_file)(&self.path).map_err(|error| self.refused(error))?,
+            Some(self.path.clone()),
+        )
+        .with_reserve(self.state_path());
         let database = self.database(&file)?;
         (opened.database, opened.file) = (Some(database), Some(file));
         Ok(())

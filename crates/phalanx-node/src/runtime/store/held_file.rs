@@ -3,7 +3,7 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::Bound;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{BackendError, StorageBackend};
@@ -26,14 +26,16 @@ pub(super) struct HeldFile(Arc<Inner>, Option<Reserve>);
 #[derive(Debug)]
 struct Inner {
     file: Box<dyn StorageBackend>,
+    /// `None` if the file is not on a file system.
+    path: Option<PathBuf>,
     /// The byte ranges of the file that were locked when the database was first opened. They stay locked, so
     /// that no other process can take the file while the database is being reopened.
     locked: Mutex<Vec<Range>>,
 }
 
 impl HeldFile {
-    pub(super) fn new(file: Box<dyn StorageBackend>) -> Self {
-        Self(Arc::new(Inner { file, locked: Mutex::default() }), None)
+    pub(super) fn new(file: Box<dyn StorageBackend>, path: Option<PathBuf>) -> Self {
+        Self(Arc::new(Inner { file, path, locked: Mutex::default() }), None)
     }
 
     /// Lets writes use the reserve next to this [state file](super::Store::state_path).
@@ -78,6 +80,21 @@ impl HeldFile {
     }
 }
 
+/// Makes further reads of a file come from the disk. After a failed sync, Linux keeps the unwritten pages and marks them
+/// as clean, so their data would seem to be stored until the next reboot.
+#[cfg(target_os = "linux")]
+fn evict_from_page_cache(path: &Path) {
+    use rustix::fs::{Advice, fadvise};
+
+    let evicted = std::fs::File::open(path).and_then(|file| Ok(fadvise(file, 0, None, Advice::DontNeed)?));
+    if let Err(error) = evicted {
+        tracing::error!(path = %path.display(), %error, "cannot discard the data of a failed sync; reboot this machine");
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+fn evict_from_page_cache(_: &Path) {}
+
 impl Drop for Inner {
     fn drop(&mut self) {
         // The OS releases the file and its locks even if this fails.
@@ -100,7 +117,12 @@ impl StorageBackend for HeldFile {
 
     fn sync_data(&self) -> io::Result<()> {
         // A second sync could succeed although the data is lost, so the space serves the reopened database.
-        self.0.file.sync_data().inspect_err(|error| _ = self.frees_space_for(error))
+        self.0.file.sync_data().inspect_err(|error| {
+            self.frees_space_for(error);
+            if let Some(path) = &self.0.path {
+                evict_from_page_cache(path);
+            }
+        })
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {

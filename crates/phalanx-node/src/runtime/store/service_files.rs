@@ -49,15 +49,16 @@ impl ServiceFiles {
     /// # Errors
     /// Returns the disk's error.
     pub fn open(&self, number: u64) -> io::Result<impl StorageBackend + use<>> {
-        let file = HeldFile::new(match &self.directory {
-            Some(directory) => {
-                let path = directory.join(format!("{number:016x}"));
-                let file = permissions::create_durably(&path).map_err(at(&path))?;
+        let path = self.directory.as_ref().map(|directory| directory.join(format!("{number:016x}")));
+        let backend: Box<dyn StorageBackend> = match &path {
+            Some(path) => {
+                let file = permissions::create_durably(path).map_err(at(path))?;
                 Box::new(FileBackend::new(file).map_err(io::Error::other)?)
             }
             None => Box::new(self.blocks(self.take_slot(number)?)?),
-        })
-        .with_reserve(self.store.state_path());
+        };
+
+        let file = HeldFile::new(backend, path).with_reserve(self.store.state_path());
         if file.is_unused()? {
             file.clear()?;
         }

@@ -28,13 +28,13 @@ impl StateDisk {
     }
 
     fn file_at(&self, path: Option<PathBuf>, name: &str) -> io::Result<HeldFile> {
-        Ok(HeldFile::new(match path {
+        let backend: Box<dyn StorageBackend> = match &path {
             Some(path) => Box::new(
-                FileBackend::new(permissions::open(&path).map_err(at(&path))?).map_err(io::Error::other)?,
+                FileBackend::new(permissions::open(path).map_err(at(path))?).map_err(io::Error::other)?,
             ),
             None => Box::new(Blocks::open(self.0.clone(), name.to_owned())?),
-        })
-        .with_reserve(self.0.state_path()))
+        };
+        Ok(HeldFile::new(backend, path).with_reserve(self.0.state_path()))
     }
 }
 
