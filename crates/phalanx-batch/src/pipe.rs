@@ -12,11 +12,14 @@ use futures_util::stream::{self, StreamExt};
 use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::wire::{Frame, Kind};
 use phalanx_jobs::{FrameSink, FrameSource, Stream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a client waits without progress, or stays idle. A server waits twice as long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// How long a read waits for a node that makes no progress, before it also asks the next one.
+pub(crate) const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
 /// The least time between two reports of progress, and their message ID.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
@@ -45,10 +48,13 @@ pub enum PipeError {
 
 type Caller = oneshot::Sender<Result<Bytes, PipeError>>;
 
+/// A request, its caller and its part of the window.
+type Call = (Bytes, Caller, Option<OwnedSemaphorePermit>);
+
 /// A message's ID and bytes, and the permits that it holds until the transport has accepted it.
 type Outgoing = (u64, Bytes, [Option<OwnedSemaphorePermit>; 2]);
 
-#[expect(clippy::disallowed_methods, reason = "the window and the waiting callers bound these queues")]
+#[expect(clippy::disallowed_methods, reason = "the window bounds these queues")]
 fn channel<T>() -> (mpsc::UnboundedSender<T>, mpsc::UnboundedReceiver<T>) {
     mpsc::unbounded_channel()
 }
@@ -56,7 +62,9 @@ fn channel<T>() -> (mpsc::UnboundedSender<T>, mpsc::UnboundedReceiver<T>) {
 /// The client's end of a stream of requests. The stream closes when the last clone is dropped.
 #[derive(Clone)]
 pub struct Pipe {
-    requests: mpsc::UnboundedSender<(Bytes, Caller)>,
+    requests: mpsc::UnboundedSender<Call>,
+    window: Arc<Semaphore>,
+    late: Arc<Notify>,
     _open: Arc<oneshot::Sender<()>>,
 }
 
@@ -64,7 +72,12 @@ impl Pipe {
     /// Returns the pipe and its I/O loop, which the caller spawns.
     pub fn new(stream: Stream) -> (Self, impl Future<Output = ()> + Send + use<>) {
         let ((requests, queue), (open, dropped)) = (channel(), oneshot::channel());
-        (Self { requests, _open: Arc::new(open) }, drive(stream, queue, dropped))
+        let window = Arc::new(Semaphore::new(WINDOW_BYTES));
+        let late = Arc::new(Notify::new());
+        (
+            Self { requests, window, late: late.clone(), _open: Arc::new(open) },
+            drive(stream, queue, dropped, late),
+        )
     }
 
     /// Returns whether the pipe has failed, or was idle for too long.
@@ -79,8 +92,14 @@ impl Pipe {
     /// Returns an error if the pipe closes before the response arrives.
     pub async fn call(&self, request: Bytes) -> Result<Bytes, PipeError> {
         let (caller, response) = oneshot::channel();
-        drop(self.requests.send((request, caller)));
+        let permit = admit(&self.window, request.len()).await;
+        drop(self.requests.send((request, caller, permit)));
         response.await.unwrap_or(Err(PipeError::Closed))
+    }
+
+    /// Waits until the peer owes a response, and has sent nothing for [`HEDGE_DELAY`]. Runs on any executor.
+    pub(crate) async fn until_late(&self) {
+        self.late.notified().await;
     }
 
     /// Serves requests concurrently, until the client closes the stream or stalls. `respond` returns whether the
@@ -121,16 +140,16 @@ async fn admit(window: &Arc<Semaphore>, bytes: usize) -> Option<OwnedSemaphorePe
 
 async fn drive(
     stream: Stream,
-    mut queue: mpsc::UnboundedReceiver<(Bytes, Caller)>,
+    mut queue: mpsc::UnboundedReceiver<Call>,
     dropped: oneshot::Receiver<()>,
+    late: Arc<Notify>,
 ) {
     let ((outbox, outgoing), progress) = (channel(), Progress::new());
-    let (window, callers) = (Arc::new(Semaphore::new(WINDOW_BYTES)), Mutex::new(SortedMap::new()));
+    let callers = Mutex::new(SortedMap::new());
     let callers = || callers.lock().unwrap_or_else(PoisonError::into_inner);
     let send = async {
         let mut id = REPORT;
-        while let Some((request, caller)) = queue.recv().await {
-            let permit = admit(&window, request.len()).await;
+        while let Some((request, caller, permit)) = queue.recv().await {
             if callers().is_empty() {
                 progress.note();
             }
@@ -149,6 +168,16 @@ async fn drive(
             drop(caller.send(Ok(response)));
         }
     };
+    let report_delays = async {
+        loop {
+            progress.stalled(HEDGE_DELAY).await;
+            if !callers().is_empty() {
+                late.notify_waiters();
+            }
+            sleep(HEDGE_DELAY).await;
+        }
+    };
+
     let error = tokio::select! {
         biased;
         _ = dropped => PipeError::Closed,
@@ -156,6 +185,7 @@ async fn drive(
         () = write(stream.sink, outgoing) => PipeError::Closed,
         () = receive => PipeError::Closed,
         () = progress.stalled(STALL_TIMEOUT) => PipeError::Stalled,
+        never = report_delays => never,
     };
     queue.close();
     std::mem::take(&mut *callers()).into_values().for_each(|(caller, _)| drop(caller.send(Err(error))));

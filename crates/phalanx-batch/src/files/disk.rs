@@ -17,7 +17,7 @@ use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
 use redb::{Database, StorageBackend};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::holder::{Holder, Record, Usage};
@@ -27,21 +27,21 @@ use super::salvage::{PAGE_BYTES, chunks_at};
 use super::shares::{AMPLE_BYTES, Entries, Shares};
 use crate::compat::{self, DAMAGED, FULL};
 
-/// The size from which the chunks of a commit go to the pack. Rows cost more per byte, but need one sync instead of two.
-const PACKED_BYTES_MIN: usize = 64 << 10;
-
 /// The value in the node's store that is not empty while a storage worker refuses writes.
 const SEALED: &str = "chunks-sealed";
 
 /// The number of open databases, and the size of each one's cache.
-const OPEN_MAX: usize = 8;
-const CACHE_BYTES: usize = 2 << 20;
+const OPEN_MAX: usize = 32;
+const CACHE_BYTES: usize = 1 << 20;
 
 /// How long databases stay open without use. A database that was open in a crash is read in full when it reopens.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The capacity of the queue of operations, and so the most puts in one commit.
 const QUEUE_MAX: usize = 2_048;
+
+/// The size of the puts in the queue, where they stay even if their writers no longer wait for a slow disk.
+const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 /// The amount of a damaged database that is salvaged in one commit.
 const SALVAGE_BYTES: usize = 16 << 20;
@@ -206,10 +206,14 @@ impl Disk {
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         let file = if is_damaged { &self.replacements } else { &self.files }.open(batch.0)?;
         let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?;
-        let holder = Holder::new(batch, database, self.packs.clone());
+        let holder = Holder::open(batch, database, self.packs.clone())?;
         if let Some(record) = holder.record()? {
             return Ok((holder, record));
         }
+        if !is_damaged && self.packs.size(batch.0).is_some_and(|size| size > 0) {
+            return Err(redb::Error::Corrupted("the index of its pack is missing".to_owned()));
+        }
+
         // The record is written last, so an interrupted salvage starts again.
         if is_damaged {
             self.watches.remove(&batch);
@@ -378,8 +382,9 @@ impl Disk {
     pub(super) fn close(&mut self, kept: usize) {
         let closed = Vec::from_iter(self.open.iter().rev().skip(kept).map(|(id, _)| *id));
         closed.into_iter().for_each(|id| self.begin_use(id));
-        for database in self.open.drain(..self.open.len().saturating_sub(kept)) {
-            let _ = catch_unwind(AssertUnwindSafe(|| drop(database)));
+        for (_, holder) in self.open.drain(..self.open.len().saturating_sub(kept)) {
+            // After an error, the tail is indexed when the holder is opened again.
+            drop(guarded(move || holder.end_tail()));
         }
     }
 
@@ -459,11 +464,7 @@ impl Disk {
         self.check_share(batch, bytes as u64)?;
         let initial = Record { group: puts.iter().find_map(|put| put.group), ..Record::default() };
         let needs_sync = puts.iter().any(|put| put.needs_sync);
-        let add = if bytes >= PACKED_BYTES_MIN && self.may_upgrade() {
-            Holder::add_packed
-        } else {
-            Holder::add_rows
-        };
+        let add = if self.may_upgrade() { Holder::add_packed } else { Holder::add_rows };
         self.changed(batch, &hashes);
         self.with(batch, &initial, |holder| add(holder, &chunks, needs_sync))?;
         self.confirm()
@@ -608,6 +609,7 @@ struct Put {
     group: Option<u64>,
     chunk: Bytes,
     needs_sync: bool,
+    _permit: Option<OwnedSemaphorePermit>,
     done: oneshot::Sender<Result<(), String>>,
 }
 
@@ -637,13 +639,16 @@ impl Failure {
 
 /// The queue of the task that owns the [`Disk`]. The files are closed when that task ends.
 #[derive(Clone)]
-pub(super) struct DiskHandle(mpsc::Sender<Operation>);
+pub(super) struct DiskHandle {
+    queue: mpsc::Sender<Operation>,
+    queue_bytes: Arc<Semaphore>,
+}
 
 impl DiskHandle {
     pub(super) fn start(disk: Disk, spawn: &Arc<dyn Spawn>) -> Self {
         let (sender, receiver) = mpsc::channel(QUEUE_MAX);
         spawn.spawn(Box::pin(drive(disk, receiver, spawn.clone())));
-        Self(sender)
+        Self { queue: sender, queue_bytes: Arc::new(Semaphore::new(QUEUE_BYTES_MAX)) }
     }
 
     /// Stores a chunk. `group` is the sender's Raft group. Without `needs_sync`, the chunk is synced with the next one
@@ -656,7 +661,9 @@ impl DiskHandle {
         needs_sync: bool,
     ) -> Result<(), Failure> {
         let (done, result) = oneshot::channel();
-        self.submit(Operation::Put(batch, Put { group, chunk, needs_sync, done }), result).await
+        let permit = self.queue_bytes.clone().acquire_many_owned(chunk.len() as u32).await.ok();
+        self.submit(Operation::Put(batch, Put { group, chunk, needs_sync, _permit: permit, done }), result)
+            .await
     }
 
     /// Deletes one of the `doomed` holders in steps, between which other operations run.
@@ -687,7 +694,7 @@ impl DiskHandle {
         operation: Operation,
         result: oneshot::Receiver<Result<T, String>>,
     ) -> Result<T, Failure> {
-        drop(self.0.send(operation).await);
+        drop(self.queue.send(operation).await);
         result.await.map_err(|_| Failure::Unreachable("it is stopping".to_owned()))?.map_err(Failure::Disk)
     }
 }

@@ -2,8 +2,12 @@
 //!
 //! In format 1, every chunk is a row of the database. A holder changes to format 2 with its first chunk in the pack, or
 //! its first [link](super::links). The pack is synced before the commit that refers to it.
+//!
+//! A put syncs only the pack. The chunks since the database's last sync are the pack's *tail*, which is indexed again
+//! after a crash. A holder has format 3 while it has a tail, because version 0.1.14 would overlook those chunks. Closing
+//! the holder returns it to format 2.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -17,8 +21,14 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::pack::{Extent, Move, Pack};
+use super::pack::{Extent, Move, Pack, Scan};
 use super::transfer::encode;
+
+/// The format of a holder with a tail. Its row in [`RECORD`] holds the offset at which the tail begins.
+const TAIL_FORMAT: u32 = 3;
+
+/// The size of a tail at which the database is synced. It bounds the work after a crash.
+const TAIL_BYTES_MAX: u64 = if cfg!(test) { 300_000 } else { 64 << 20 };
 
 /// Holds the encoded [`Record`], under the holder's format. A database of a later format is left untouched.
 const RECORD: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("record");
@@ -79,15 +89,42 @@ pub(super) struct Holder {
     /// Declared before the database, so that it is synced first when both are closed.
     pack: OnceCell<Pack>,
     database: Database,
+    /// The offset from which the pack would be scanned after a crash.
+    tail: Cell<Option<u64>>,
 }
 
 impl Holder {
-    pub(super) fn new(id: BatchId, database: Database, packs: Arc<ServiceFiles>) -> Self {
-        Self { id, packs, pack: OnceCell::new(), database }
+    /// Opens a holder, and indexes the tail that a crash or an error has left.
+    pub(super) fn open(id: BatchId, database: Database, packs: Arc<ServiceFiles>) -> Result<Self, Error> {
+        let holder = Self { id, packs, pack: OnceCell::new(), database, tail: Cell::new(None) };
+        holder.tail.set(holder.stored_tail()?);
+
+        if let Some(start) = holder.tail.get() {
+            match holder.pack()?.scan(start)? {
+                Scan { error: Some(error), .. } => return Err(error.into()),
+                Scan { chunks, .. } => holder.index(chunks)?,
+            }
+        }
+        Ok(holder)
+    }
+
+    fn stored_tail(&self) -> Result<Option<u64>, Error> {
+        self.view(RECORD, |table| match table.last()? {
+            Some((format, _)) if format.value() > TAIL_FORMAT => Err(newer_format()),
+            Some((format, start)) if format.value() == TAIL_FORMAT => {
+                Ok(Some(postcard::from_bytes(start.value()).map_err(|_| newer_format())?))
+            }
+            _ => Ok(None),
+        })
+    }
+
+    /// Syncs the database if the pack has a tail.
+    pub(super) fn end_tail(&self) -> Result<(), Error> {
+        if self.tail.get().is_some() { self.commit(true, |_| Ok(())) } else { Ok(()) }
     }
 
     /// Opens or creates the pack.
-    pub(super) fn pack(&self) -> Result<&Pack, Error> {
+    fn pack(&self) -> Result<&Pack, Error> {
         if let Some(pack) = self.pack.get() {
             return Ok(pack);
         }
@@ -111,13 +148,18 @@ impl Holder {
         }
     }
 
+    /// Changes the database. A synced commit ends the tail, so that no scan brings back a chunk that was deleted.
     pub(super) fn commit(
         &self,
         needs_sync: bool,
         change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let mut write = self.database.begin_write()?;
+        if needs_sync && self.tail.take().is_some() {
+            write.open_table(RECORD)?.remove(TAIL_FORMAT)?;
+        }
         change(&write)?;
+
         match self.pack.get() {
             _ if !needs_sync => write.set_durability(Durability::None)?,
             Some(pack) => pack.sync()?,
@@ -129,10 +171,8 @@ impl Holder {
     /// Returns `None` if no record has been written yet.
     pub(super) fn record(&self) -> Result<Option<Record>, Error> {
         self.view(RECORD, |table| {
-            let Some((format, bytes)) = table.last()? else { return Ok(None) };
-            let record = postcard::from_bytes(bytes.value()).ok().filter(|_| format.value() <= 2);
-            let newer = || std::io::Error::other("a newer version wrote them; upgrade this node");
-            Ok(Some(record.ok_or_else(newer)?))
+            let Some(row) = table.range(..TAIL_FORMAT)?.next_back() else { return Ok(None) };
+            Ok(Some(postcard::from_bytes(row?.1.value()).map_err(|_| newer_format())?))
         })
     }
 
@@ -174,14 +214,29 @@ impl Holder {
         })
     }
 
-    /// Stores chunks as rows of the database.
+    /// Stores chunks as rows of the database, which version 0.1.13 reads.
     pub(super) fn add_rows(&self, chunks: &[(ChunkHash, &[u8])], needs_sync: bool) -> Result<(), Error> {
+        // A sync of the pack alone would not cover these rows.
+        self.end_tail()?;
         self.insert(&Vec::from_iter(chunks.iter().map(|(hash, it)| (*hash, Place::Row(it)))), needs_sync)
     }
 
     pub(super) fn add_packed(&self, chunks: &[(ChunkHash, &[u8])], needs_sync: bool) -> Result<(), Error> {
-        let places = self.pack()?.append(chunks)?.into_iter().map(Place::Packed);
-        self.insert(&Vec::from_iter(chunks.iter().map(|it| it.0).zip(places)), needs_sync)
+        let pack = self.pack()?;
+        let places = pack.append(chunks, needs_sync)?.into_iter().map(Place::Packed);
+        self.insert(&Vec::from_iter(chunks.iter().map(|it| it.0).zip(places)), false)?;
+
+        let end = pack.size()?;
+        let is_in_tail = self.tail.get().is_some_and(|start| (start..start + TAIL_BYTES_MAX).contains(&end));
+        if !needs_sync || is_in_tail {
+            return Ok(());
+        }
+
+        self.commit(true, |write| {
+            Ok(write.open_table(RECORD)?.insert(TAIL_FORMAT, &encode(&end)[..]).map(drop)?)
+        })?;
+        self.tail.set(Some(end));
+        Ok(())
     }
 
     pub(super) fn add_links(&self, links: &[Link]) -> Result<(), Error> {
@@ -235,9 +290,15 @@ impl Holder {
     pub(super) fn truncate_pack(&self) -> Result<(), Error> {
         if self.packs.list()?.contains(&self.id.0) {
             let ends = self.extents()?.into_keys().map(|(offset, len)| offset + u64::from(len));
-            self.pack()?.truncate(ends.max().unwrap_or(0))?;
+            self.truncate_pack_at(ends.max().unwrap_or(0))?;
         }
         Ok(())
+    }
+
+    pub(super) fn truncate_pack_at(&self, len: u64) -> Result<(), Error> {
+        // Otherwise the next chunks could be written before the start of the tail.
+        self.end_tail()?;
+        Ok(self.pack()?.truncate(len)?)
     }
 
     pub(super) fn extents(&self) -> Result<SortedMap<Extent, ChunkHash>, Error> {
@@ -253,10 +314,19 @@ impl Holder {
         })
     }
 
-    /// Indexes the intact chunks of the pack.
+    /// Indexes the intact chunks of the pack, as far as it is readable.
     pub(super) fn index_pack(&self) -> Result<(), Error> {
-        let found = self.pack()?.scan()?.into_iter();
-        self.insert(&Vec::from_iter(found.map(|(hash, extent)| (hash, Place::Packed(extent)))), true)
+        self.index(self.pack()?.scan(0)?.chunks)
+    }
+
+    fn index(&self, chunks: Vec<(ChunkHash, Extent)>) -> Result<(), Error> {
+        let mut places = Vec::new();
+        for (hash, extent) in chunks {
+            if self.extent(&hash)? != Some(extent) {
+                places.push((hash, Place::Packed(extent)));
+            }
+        }
+        self.insert(&places, true)
     }
 
     pub(super) fn extent(&self, hash: &ChunkHash) -> Result<Option<Extent>, Error> {
@@ -343,6 +413,10 @@ impl Holder {
             Ok(lengths.iter().sum::<u64>() * table.len()? / lengths.len().max(1) as u64)
         })
     }
+}
+
+fn newer_format() -> Error {
+    std::io::Error::other("a newer version wrote them; upgrade this node").into()
 }
 
 /// Changes the format to 2, which version 0.1.13 neither reads nor deletes.

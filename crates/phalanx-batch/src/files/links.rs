@@ -172,7 +172,7 @@ impl Disk {
             return self.delete(target).map(|()| true);
         };
         // The pack shrinks as its chunks move, so that a removal also works on a full disk.
-        self.unless_ruined(target, |it| Ok(it.pack()?.truncate(end)?))?;
+        self.unless_ruined(target, |it| it.truncate_pack_at(end))?;
         self.sizes.remove(&target);
         self.move_chunks(target, &chunks)?;
         self.links.removal = (!self.restore_links()?).then_some((target, moves));

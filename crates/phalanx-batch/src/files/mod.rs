@@ -11,6 +11,8 @@
 //! | failure | outcome |
 //! |---|---|
 //! | a replica is down, or its disk is full or failing | the next control node stores the chunk; repair restores three copies |
+//! | one replica is slow | puts return without it, and reads also ask the next one |
+//! | a sync fails | the put fails, and its chunks are removed from the pack |
 //! | too few control nodes are reachable | items wait, and clients retry |
 //! | too few disks work | a client's put fails; items wait, and fail after ten minutes |
 //! | too few disks have space within the user's share | a client's put fails; items free their resources, and wait |
@@ -57,6 +59,7 @@ mod replicas;
 mod salvage;
 mod server;
 mod shares;
+mod stragglers;
 mod sweep;
 #[cfg(test)]
 mod tests;

@@ -20,6 +20,13 @@ pub(super) type Extent = (u64, u32);
 /// A chunk, its place in the pack, and the offset of the gap to which it moves.
 pub(super) type Move = (ChunkHash, Extent, u64);
 
+#[derive(Default)]
+pub(super) struct Scan {
+    pub(super) chunks: Vec<(ChunkHash, Extent)>,
+    /// The last failed read, which may have hidden further chunks.
+    pub(super) error: Option<io::Error>,
+}
+
 pub(super) struct Pack {
     file: Box<dyn StorageBackend>,
     is_synced: Cell<bool>,
@@ -30,10 +37,17 @@ impl Pack {
         Self { file: Box::new(file), is_synced: Cell::new(true) }
     }
 
-    /// Appends chunks without syncing them. After an error, their space is free again.
-    pub(super) fn append(&self, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
+    /// Appends chunks. After an error they are cut off again, so that no scan finds them in the page cache.
+    pub(super) fn append(&self, chunks: &[(ChunkHash, &[u8])], needs_sync: bool) -> io::Result<Vec<Extent>> {
         let start = self.file.len()?;
-        self.write(start, chunks).inspect_err(|_| drop(self.file.set_len(start)))
+        let append = || {
+            let extents = self.write(start, chunks)?;
+            if needs_sync {
+                self.sync()?;
+            }
+            Ok(extents)
+        };
+        append().inspect_err(|_| drop(self.file.set_len(start)))
     }
 
     pub(super) fn write(&self, mut end: u64, chunks: &[(ChunkHash, &[u8])]) -> io::Result<Vec<Extent>> {
@@ -82,30 +96,36 @@ impl Pack {
         self.file.set_len(len.min(self.file.len()?))
     }
 
-    /// Returns the intact chunks. After a damaged part, the scan continues at the next marker.
-    pub(super) fn scan(&self) -> io::Result<Vec<(ChunkHash, Extent)>> {
-        let (mut found, mut at, end) = (Vec::new(), 0, self.file.len()?);
-        while at + HEADER_BYTES as u64 <= end {
-            if let Some((hash, (offset, len))) = self.chunk_at(at) {
-                found.push((hash, (offset, len)));
+    /// Finds the intact chunks from the offset `at` on. After a damaged part, the scan continues at the next marker.
+    pub(super) fn scan(&self, mut at: u64) -> io::Result<Scan> {
+        // A killed process may have left its last chunks in the page cache.
+        self.file.sync_data()?;
+
+        let end = self.file.len()?;
+        let mut scan = Scan::default();
+        let mut read = |extent| self.read(extent).map_err(|error| scan.error = Some(error)).ok().flatten();
+        while end.saturating_sub(at) >= HEADER_BYTES as u64 {
+            if let Some((hash, (offset, len))) = chunk_at(at, &mut read) {
+                scan.chunks.push((hash, (offset, len)));
                 at = offset + u64::from(len);
                 continue;
             }
+
             let len = (end - at - 1).min(4_096) as usize;
-            let bytes = self.read((at + 1, len as u32)).ok().flatten().unwrap_or_default();
+            let bytes = read((at + 1, len as u32)).unwrap_or_default();
             let marker = bytes.windows(MARKER.len()).position(|it| it == MARKER);
             at += 1 + marker.unwrap_or(len - MARKER.len()) as u64;
         }
-        Ok(found)
+        Ok(scan)
     }
+}
 
-    fn chunk_at(&self, at: u64) -> Option<(ChunkHash, Extent)> {
-        let header = self.read((at, HEADER_BYTES as u32)).ok()??;
-        let (len, expected) = header.strip_prefix(&MARKER)?.split_first_chunk()?;
-        let extent = (at + HEADER_BYTES as u64, u32::from_le_bytes(*len));
-        let hash = blake3::hash(&self.read(extent).ok()??);
-        (hash == *expected).then_some((hash.into(), extent))
-    }
+fn chunk_at(at: u64, mut read: impl FnMut(Extent) -> Option<Vec<u8>>) -> Option<(ChunkHash, Extent)> {
+    let header = read((at, HEADER_BYTES as u32))?;
+    let (len, expected) = header.strip_prefix(&MARKER)?.split_first_chunk()?;
+    let extent = (at + HEADER_BYTES as u64, u32::from_le_bytes(*len));
+    let hash = blake3::hash(&read(extent)?);
+    (hash == *expected).then_some((hash.into(), extent))
 }
 
 impl Drop for Pack {

@@ -10,31 +10,23 @@ use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::disk::Failure;
 use super::lane::{Lane, STALL_TIMEOUT};
 use super::placement::{REPLICAS, Stage, in_stage, rank, writable};
-use super::server::Server;
-use super::server::{Member, Network, NoReply, PAGE_HASHES, Reply, Request, send};
+use super::server::{Member, Network, NoReply, PAGE_HASHES, Reply, Request, Server, send};
+use super::stragglers::Stragglers;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::pipe::HEDGE_DELAY;
 
 /// The time limit of a query that delays a caller.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// How long a read waits for one node before it also tries the next, and how long a check waits for all.
-const HEDGE_DELAY: Duration = Duration::from_secs(1);
-
 /// How long the puts of a batch's items wait for failing disks, or on an old worker for full ones. An item's timeout
 /// does not cover transfers.
 pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(600);
-
-/// The size of the acknowledged puts that may still wait for their last replica. Repair completes any others.
-const STRAGGLER_BYTES_MAX: usize = 32 << 20;
-
-/// The memory that a waiting put takes besides its chunk.
-const PUT_OVERHEAD_BYTES: usize = 1 << 10;
 
 /// The number of chunks that repair has in flight.
 pub(super) const REPAIRS_IN_FLIGHT: usize = 64;
@@ -54,7 +46,7 @@ pub(super) struct Replicas {
     volatile: watch::Sender<BTreeSet<NodeId>>,
     /// When the disks first and last refused a put of each batch's items, since they last accepted one, and why.
     refused: watch::Sender<SortedMap<BatchId, (Instant, Instant, String)>>,
-    stragglers: Arc<Semaphore>,
+    stragglers: Stragglers,
     /// Changes when a put finds little or no space.
     pub(super) shortages: watch::Sender<()>,
     /// When each node last made a query wait until its deadline.
@@ -94,7 +86,7 @@ impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
         let (written, volatile, refused, late, siblings, seen, lanes) = Default::default();
         let shortages = local.signals.shortages.clone();
-        let stragglers = Arc::new(Semaphore::new(STRAGGLER_BYTES_MAX));
+        let stragglers = Stragglers::new();
         Self {
             me,
             local,
@@ -298,14 +290,14 @@ impl Replicas {
         if let (false, Request::Put(.., chunk) | Request::PutUnsynced(.., chunk)) =
             (calls.is_empty(), request)
         {
-            match self.stragglers.clone().try_acquire_many_owned((chunk.len() + PUT_OVERHEAD_BYTES) as u32) {
-                Ok(permit) => self.spawn.spawn(Box::pin(async move {
+            match self.stragglers.admit(chunk) {
+                Some(permit) => self.spawn.spawn(Box::pin(async move {
                     if calls.any(|(_, reply)| std::future::ready(reply.is_err())).await {
                         miss();
                     }
                     drop(permit);
                 })),
-                Err(_) => miss(),
+                None => miss(),
             }
         }
         Ok(())

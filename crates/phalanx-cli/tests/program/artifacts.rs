@@ -100,9 +100,9 @@ fn artifacts_are_shipped_updated_rolled_back_and_repaired() {
     // The kept program survives both nodes, and its artifacts are lost.
     kill(&mut cluster.worker);
     kill(&mut cluster.control);
-    let stored = fs::read_dir(env.path("control-1.data")).unwrap().map(|entry| entry.unwrap().path());
-    let chunks: Vec<_> = stored.filter(|path| path.extension().is_some_and(|it| it == "chunks")).collect();
-    fs::remove_dir_all(&chunks[0]).unwrap();
+    for kind in ["chunks", "packs"] {
+        fs::remove_dir_all(env.path(&format!("control-1.data/node.redb.{kind}"))).unwrap();
+    }
     cluster.control = env.agent("control-1", &[]);
     cluster.control.wait_until_ready();
     cluster.worker = start_worker(&env, &cluster.control.listen());

@@ -12,12 +12,13 @@ use phalanx_base::Spawn;
 use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::ChunkHash;
 use phalanx_node::internal::TicketDialler;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::frames::frames;
 use super::lock;
 use super::protocol::{Access, CONNECTION_LIFETIME, Host, RETRY_INTERVAL, Request, Target};
+use crate::files::stragglers::Stragglers;
 use crate::files::transfer::encode;
 use crate::pipe::{Pipe, PipeError};
 
@@ -30,10 +31,6 @@ pub(super) const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the outcome of a dial is remembered.
 const MEMORY: Duration = Duration::from_secs(600);
-
-/// The limit on the acknowledged chunks that still wait for their last replica, and the least that one counts for.
-pub(super) const STRAGGLER_BYTES_MAX: usize = 2 << 20;
-const STRAGGLER_BYTES_MIN: usize = 4 << 10;
 
 pub(super) type MakeDialler = Box<dyn FnOnce() -> Option<TicketDialler> + Send>;
 
@@ -52,10 +49,12 @@ type Key = (Host, Access, bool);
 pub(super) struct Connections {
     dialler: LazyLock<Option<TicketDialler>, MakeDialler>,
     spawn: Arc<dyn Spawn>,
-    pub(super) stragglers: Arc<Semaphore>,
+    pub(super) stragglers: Stragglers,
     open: Mutex<SortedMap<Key, (Instant, watch::Receiver<Status>)>>,
     /// Whether each worker was reachable, and when.
     outcomes: Mutex<SortedMap<Host, (bool, Instant)>>,
+    /// When each worker was last late with a response.
+    late: Mutex<SortedMap<Host, Instant>>,
 }
 
 impl Connections {
@@ -63,9 +62,10 @@ impl Connections {
         Arc::new(Self {
             dialler: LazyLock::new(dialler),
             spawn,
-            stragglers: Arc::new(Semaphore::new(STRAGGLER_BYTES_MAX)),
+            stragglers: Stragglers::new(),
             open: Mutex::default(),
             outcomes: Mutex::default(),
+            late: Mutex::default(),
         })
     }
 
@@ -93,10 +93,7 @@ impl Connections {
         request: Bytes,
     ) -> Option<Bytes> {
         for _ in 0..2 {
-            let mut status = self.connect(target, forwards)?;
-            let status = status.wait_for(|it| !matches!(it, Status::Dialling)).await.ok()?.clone();
-            let Status::Open(pipe) = status else { return None };
-            match pipe.call(request.clone()).await {
+            match self.pipe(target, forwards).await?.call(request.clone()).await {
                 Ok(response) => return Some(response),
                 Err(PipeError::Closed) => {}
                 Err(PipeError::Stalled) => break,
@@ -106,14 +103,32 @@ impl Connections {
         None
     }
 
-    /// Runs the transfer of a last replica until it ends, or may continue in the background.
-    pub(super) async fn finish_later(&self, bytes: usize, mut transfer: BoxFuture<'static, ()>) {
-        tokio::select! {
-            biased;
-            () = &mut transfer => {}
-            permit = self.stragglers.clone().acquire_many_owned(bytes.max(STRAGGLER_BYTES_MIN) as u32) => {
-                self.spawn.spawn_bulk(transfer.map(|()| drop(permit)).boxed());
-            }
+    /// Continues the transfer to a chunk's last replica in the background, unless too many wait already.
+    pub(super) fn finish_later(&self, chunk: &[u8], transfer: BoxFuture<'static, ()>) {
+        if let Some(permit) = self.stragglers.admit(chunk) {
+            self.spawn.spawn_bulk(transfer.map(|()| drop(permit)).boxed());
+        }
+    }
+
+    /// Waits until a worker is late with its responses to reads, or cannot be dialled.
+    pub(super) async fn until_late(self: &Arc<Self>, target: &Target) {
+        let Some(pipe) = self.pipe(target, false).await else { return };
+        pipe.until_late().await;
+
+        let mut late = lock(&self.late);
+        late.retain(|_, at| at.elapsed() < RETRY_INTERVAL);
+        late.insert(target.host, Instant::now());
+    }
+
+    pub(super) fn was_late(&self, host: Host) -> bool {
+        lock(&self.late).get(&host).is_some_and(|at| at.elapsed() < RETRY_INTERVAL)
+    }
+
+    async fn pipe(self: &Arc<Self>, target: &Target, forwards: bool) -> Option<Pipe> {
+        let mut status = self.connect(target, forwards)?;
+        match &*status.wait_for(|it| !matches!(it, Status::Dialling)).await.ok()? {
+            Status::Open(pipe) => Some(pipe.clone()),
+            Status::Dialling | Status::Overdue => None,
         }
     }
 

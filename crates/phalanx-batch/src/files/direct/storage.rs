@@ -1,12 +1,13 @@
 //! Reads from the storage workers of a route, and writes to a quorum of them.
 
+use std::future::ready;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::NodeId;
-use phalanx_base::sorted::SortedSet;
+use phalanx_base::sorted::{SharedSort, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::connections::Connections;
@@ -56,12 +57,21 @@ impl Storage {
             }
         }
         sources.retain(|target| self.connections.probe(target, false));
+        sources.shared_sort_by_cached_key(|target| self.connections.was_late(target.host));
+
+        // The read from a late worker continues, because it may have the only copy.
+        let mut reads = FuturesUnordered::new();
         for target in sources {
-            if let Some(chunk) = self.connections.get(target, hash).await {
-                return Some(chunk);
+            reads.push(self.connections.get(target, hash).boxed());
+            tokio::select! {
+                biased;
+                Some(chunk) = reads.next() => if chunk.is_some() {
+                    return chunk;
+                },
+                () = self.connections.until_late(target) => {}
             }
         }
-        None
+        reads.filter_map(ready).next().await
     }
 
     pub(super) async fn get_local(&self, holder: BatchId, hash: ChunkHash) -> Option<Bytes> {
@@ -121,7 +131,9 @@ impl Storage {
         {
             stored.extend(nodes);
         }
-        self.connections.finish_later(chunk.len(), copies.for_each(|_| async {}).boxed()).await;
+        if !copies.is_empty() {
+            self.connections.finish_later(chunk, copies.for_each(|_| async {}).boxed());
+        }
         stored
     }
 

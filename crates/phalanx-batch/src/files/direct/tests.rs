@@ -13,7 +13,7 @@ use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore};
 use phalanx_node::MemoryStore;
 use phalanx_transport::{AdmitAll, Endpoint, EndpointConfig, LocalNode, Seams, Secret, TicketDialler};
 
-use super::connections::{Connections, STRAGGLER_BYTES_MAX};
+use super::connections::Connections;
 use super::inputs::send_input;
 use super::issuer::{Chains, route};
 use super::listener::listen;
@@ -24,6 +24,7 @@ use super::storage::Storage;
 use super::worker::Peers;
 use crate::files::disk::{Disk, DiskHandle, Signals};
 use crate::files::server::Server;
+use crate::files::stragglers;
 use crate::files::transfer::{TransferStore, encode};
 
 const BATCH: BatchId = BatchId(1);
@@ -91,7 +92,7 @@ fn store(worker: &Arc<Peers>, route: Route, relayed: &Arc<AtomicUsize>, chunk: B
 
 async fn copies(workers: &[Arc<Peers>]) -> usize {
     for worker in workers {
-        drop(worker.storage.connections.stragglers.acquire_many(STRAGGLER_BYTES_MAX as u32).await);
+        worker.storage.connections.stragglers.finished().await;
     }
     join_all(workers.iter().map(|it| it.storage.get_local(BATCH, hash()))).await.into_iter().flatten().count()
 }
@@ -126,6 +127,32 @@ async fn input_reaches_only_the_attempt_that_its_ticket_names_and_only_once() {
         assert_eq!(send_input(&ticket(batch, token), &input).await.is_some(), is_accepted);
     }
     assert_eq!(received.await.collect::<Vec<_>>().await.concat(), input);
+}
+
+#[tokio::test]
+async fn hung_disk_stops_neither_puts_nor_gets() {
+    let (workers, listings) = start(4);
+    for worker in &workers {
+        worker.set_route(Purpose::Replication(BATCH), route(&listings, &ANN, &[WRITE]));
+    }
+    let (_release, released) = std::sync::mpsc::sync_channel::<()>(0);
+    let disk = &workers[1].storage.local.as_ref().unwrap().1.disk;
+    assert!(disk.run(move |_| Ok(released.recv())).now_or_never().is_none());
+
+    // No writer has memory left for a last replica.
+    let filler = vec![0; stragglers::BYTES_MAX - 1_024];
+    let _permits =
+        Vec::from_iter(workers.iter().map(|it| it.storage.connections.stragglers.admit(&filler).unwrap()));
+
+    let client = &workers[0].storage;
+    let route = route(&listings[1..], &ANN, &[READ, WRITE]);
+    for chunk in (0..20).map(|byte| Bytes::from(vec![byte])) {
+        let hash = blake3::hash(&chunk).into();
+        client.put(&route, hash, &chunk).await.unwrap();
+        assert_eq!(client.get(&route, hash).await, Some(chunk));
+    }
+    // A request that had waited for its timeout would have marked the worker as unreachable.
+    assert!(client.connections.probe(&listings[1].1.issue(&ANN, READ), false));
 }
 
 #[tokio::test]

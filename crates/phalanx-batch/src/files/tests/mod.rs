@@ -318,10 +318,12 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
     for is_header in [false, true] {
         // An idle database is closed.
         pass(60).await;
-        let mut file = std::fs::read(&path).unwrap();
+        let path =
+            if is_header { &path } else { &directory.path().join(format!("node.store.packs/{BATCH}")) };
+        let mut file = std::fs::read(path).unwrap();
         let at = if is_header { 0 } else { file.windows(32).position(|it| it == &bytes[..32]).unwrap() };
         file[at] ^= 1;
-        std::fs::write(&path, file).unwrap();
+        std::fs::write(path, file).unwrap();
         assert_eq!(holders(&nodes[..1], hash).await.len(), usize::from(is_header));
         assert_eq!(nodes[0].get(BATCH, hash).await.unwrap(), bytes);
         pass(60).await;
@@ -382,6 +384,8 @@ async fn items_wait_for_full_disks_for_a_limited_time() {
 async fn only_node_keeps_a_damaged_database_and_serves_its_intact_chunks() {
     let (world, directory) = (Arc::new(World::default()), tempfile::tempdir().unwrap());
     let store: Arc<dyn Store> = Arc::new(FileStore::open(directory.path().join("node.store")).unwrap());
+    // Only format 1 has chunks in the database.
+    world.is_old.store(true, SeqCst);
     let start = || world.start(NodeId::new("c1").unwrap(), store.clone(), true);
     let [path, replacement] =
         ["chunks", "salvaged"].map(|name| directory.path().join(format!("node.store.{name}/{BATCH}")));

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use redb::{ReadableDatabase, ReadableTable};
+
 use super::*;
 use crate::files::server::Reply;
 
@@ -42,6 +44,23 @@ impl Machine {
     async fn start(&self) -> Arc<Replicas> {
         pass(60).await;
         Arc::new(World::default()).start(NodeId::new("c1").unwrap(), self.0.clone(), true)
+    }
+
+    /// Returns a machine with the files that a crash at this moment would leave.
+    fn crashed(&self) -> Self {
+        let copy = Self::new();
+        for kind in ["chunks", "packs"] {
+            std::fs::create_dir(copy.path(kind, BATCH).parent().unwrap()).unwrap();
+            std::fs::copy(self.path(kind, BATCH), copy.path(kind, BATCH)).unwrap();
+        }
+        copy
+    }
+
+    /// Returns the format of a holder that is not open, as version 0.1.14 determines it.
+    fn format(&self) -> u32 {
+        let database = redb::Database::open(self.path("chunks", BATCH)).unwrap();
+        let record = redb::TableDefinition::<u32, &[u8]>::new("record");
+        database.begin_read().unwrap().open_table(record).unwrap().last().unwrap().unwrap().0.value()
     }
 
     fn path(&self, kind: &str, holder: BatchId) -> PathBuf {
@@ -250,4 +269,72 @@ async fn release_needs_its_watch_keeps_linked_chunks_and_shrinks_the_pack() {
     let node = machine.start().await;
     assert_readable(&node, BATCH, &chunks[7..]).await;
     assert_readable(&node, SECOND, &chunks[..3]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn tail_is_indexed_after_a_crash_except_for_a_torn_chunk() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    put_all(&node, 1, 100).await;
+    let chunks = put_all(&node, 4, 100).await;
+    let crashed = machine.crashed();
+    assert_eq!(crashed.format(), 3);
+
+    crashed.flip("packs", BATCH, crashed.packed_bytes() as usize - 1).await;
+    let restarted = crashed.start().await;
+    assert_eq!(restarted.describe(BATCH, Vec::new()).await.bytes, 300);
+    assert_readable(&restarted, BATCH, &chunks[..3]).await;
+
+    pass(60).await;
+    assert_eq!([machine.format(), crashed.format()], [2, 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_cuts_keep_acknowledged_chunks_and_bring_back_no_deleted_one() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let store = memory();
+    // This store gets writes only when they are synced. The clock stands still, so no earlier node closes its files.
+    let start = || Arc::new(World::default()).start(NodeId::new("c1").unwrap(), store.clone(), true);
+    let mut nodes = vec![start()];
+    let mut stored = Chunks::new();
+
+    for step in 0..200 {
+        let node = nodes.last().unwrap().clone();
+        let call = async |request| node.local.respond(request).await.0.unwrap();
+        match random.u8(..10) {
+            0 => {
+                let node = start();
+                assert_readable(&node, BATCH, &stored).await;
+                let usage = node.local.disk.run(|disk| disk.usage(BATCH)).await.unwrap();
+                assert_eq!(usage.chunks, stored.len() as u64, "step {step}");
+                nodes.push(node);
+            }
+            1 => {
+                let deleted = stored.extract_if(.., |_| random.bool()).map(|it| it.1).collect();
+                call(Request::Watch(BATCH, step)).await;
+                call(Request::Release(BATCH, step, deleted)).await;
+                while random.u8(..4) > 0 {
+                    call(Request::Compact(BATCH, step)).await;
+                }
+            }
+            _ => {
+                let (bytes, hash) = chunk(step, random.usize(8..100_000));
+                if random.bool() {
+                    node.put_unsynced(BATCH, bytes.clone()).await.unwrap();
+                }
+                node.put(BATCH, bytes.clone()).await.unwrap();
+                stored.push((bytes, hash));
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn index_that_vanishes_while_the_node_is_down_is_rebuilt() {
+    let machine = Machine::new();
+    let chunks = put_all(&*machine.start().await, 2, 100).await;
+    pass(60).await;
+
+    std::fs::remove_file(machine.path("chunks", BATCH)).unwrap();
+    assert_readable(&*machine.start().await, BATCH, &chunks).await;
 }
