@@ -74,7 +74,8 @@ impl Pages {
     ) -> Result<Self, BatchError> {
         let mut items = items.fuse().peekable();
         Self::spawn(std::iter::from_fn(move || {
-            let (mut page, mut bytes) = (Vec::new(), 8);
+            let mut page = Vec::new();
+            let mut bytes = 8;
             while let Some(item) = items.next_if(|item| {
                 bytes += item.iter().flatten().map(encoded_size).sum::<usize>();
                 bytes <= PAGE_BYTES_MAX

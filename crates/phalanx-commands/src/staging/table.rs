@@ -182,7 +182,9 @@ impl Table {
         if text.get(spaces) != Some(&b'"') {
             return Ok(None);
         }
-        let (mut field, mut line, mut at) = (Vec::new(), start.0, start.1 + spaces + 1);
+        let mut field = Vec::new();
+        let mut line = start.0;
+        let mut at = start.1 + spaces + 1;
         let mut bytes: usize = self.pending.range(..line).map(|line| line.text.len() + 1).sum();
         while bytes <= ITEM_BYTES_MAX {
             match self.pending[line].text[at..] {

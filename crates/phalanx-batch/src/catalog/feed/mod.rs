@@ -47,7 +47,8 @@ impl Entry {
 
     /// `upstream` returns the state of a batch, and its number of pages of results.
     fn advance(&self, upstream: &dyn Fn(BatchId) -> Option<(BatchState, u64)>) -> Option<Advance> {
-        let (step, state) = (self.header.spec.step.as_ref()?, self.state());
+        let step = self.header.spec.step.as_ref()?;
+        let state = self.state();
         if self.gate.halt.is_some() || state.is_finished() || state == BatchState::Submitting {
             return None;
         }

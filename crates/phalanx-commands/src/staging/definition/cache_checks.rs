@@ -28,7 +28,8 @@ impl Definition {
         Ok(())
     }
 
-    /// Names the untracked paths of the cached parts. Under an edition, those that the items are told to use are a warning.
+    /// Reports the paths that the cache does not track. Under an edition, a path that is passed to the items causes a
+    /// warning instead of a note.
     pub(super) async fn report_untracked(
         &self,
         steps: &[(String, BatchForm)],
