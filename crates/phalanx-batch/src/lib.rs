@@ -77,4 +77,10 @@ pub mod internal {
     pub use crate::server::{BatchService, Removals, start_on_control, start_on_worker};
     pub use crate::storage_model::*;
     pub use crate::timetable::Timetable;
+
+    /// Returns the private messages between nodes, for fuzzing.
+    #[must_use]
+    pub fn codecs() -> Vec<phalanx_base::fields::Codec> {
+        [crate::engine::CODECS, &crate::files::CODECS.concat()].concat()
+    }
 }

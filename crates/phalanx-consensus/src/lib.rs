@@ -36,12 +36,13 @@ pub mod internal {
     pub use crate::driver::{DEFAULT_QUOTA, Settings};
     pub use crate::error::{HistoryError, Obstacle, StateFault};
     pub use crate::handle::Consensus;
-    pub use crate::message::RequestError;
+    pub use crate::message::{CODECS, RequestError};
     pub use crate::network::{ControlNodes, MESSAGE_BYTES_MAX, Network};
     pub use crate::rules::anchor::{Anchor, Lineage, Verdict};
     pub use crate::storage::map::MQTT;
     pub use crate::storage::merge::{DISCARDED, FORKED};
     pub use crate::storage::mirror::{CORE, CORE_CLAIMS, Mirror};
+    pub use crate::storage::page_checksums::VerifiedFile;
     pub use crate::storage::{CONFLICTS, Disk};
     pub use crate::view::{KeyChanges, View};
 }

@@ -1,6 +1,7 @@
 //! The requests that control nodes exchange, and their responses. Released variants never change.
 
 use bytes::Bytes;
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::{Boot, NodeId};
 use serde::{Deserialize, Serialize};
 
@@ -9,6 +10,9 @@ use crate::rules::announcement::{Announcement, Extra};
 use crate::rules::group::{GroupId, Position, RaftId};
 use crate::rules::history::Outline;
 use crate::rules::tally::Tally;
+
+/// The messages between replicas, for fuzzing.
+pub const CODECS: &[Codec] = &[recode::<Request>, recode::<Response>];
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {

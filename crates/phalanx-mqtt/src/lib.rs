@@ -23,5 +23,6 @@ pub use worker_client::WorkerClient;
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::clients::migration::CODECS;
     pub use crate::clients::{StateWrite, StorageMode, StoredEntry, WriteResult};
 }

@@ -293,6 +293,15 @@ pub fn decode_unchecked<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Fi
     decode_parts(bytes).map(|(value, _)| value)
 }
 
+/// An instance of [`recode`], through which a fuzz target reaches a private type of message.
+pub type Codec = fn(&[u8]) -> Option<Vec<u8>>;
+
+/// Decodes a `T`, and returns its encoding.
+#[must_use]
+pub fn recode<T: Serialize + serde::de::DeserializeOwned>(bytes: &[u8]) -> Option<Vec<u8>> {
+    encode(&decode::<T>(bytes).ok()?).ok()
+}
+
 fn decode_parts<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, Option<ExtensionError>), FieldError> {
     let (is_critical, bytes) = bytes.strip_prefix(&CRITICAL).map_or((false, bytes), |rest| (true, rest));
     // Only decoding finds the start of the trailer, so a value that has one is decoded twice.

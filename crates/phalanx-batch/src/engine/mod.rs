@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::{NodeId, Spawn, fields};
 use phalanx_jobs::items::{BatchId, InputRequest};
 use phalanx_jobs::{CallOptions, ControlService, JobHandler, Nothing, RequestContext};
@@ -53,6 +54,16 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::files::{Files, InputRequests};
 use crate::model::{Activity, Spec, WaitReason};
 use crate::quota_monitor::QuotaMonitor;
+
+/// The messages of schedulers and runners, for fuzzing.
+pub(crate) const CODECS: &[Codec] = &[
+    recode::<Call>,
+    recode::<scheduler::Placement>,
+    recode::<protocol::Call>,
+    recode::<protocol::Reply>,
+    recode::<protocol::Stopped>,
+    recode::<meter::Reading>,
+];
 
 /// The capacity of the queue of requests to the schedulers.
 const QUERIES_MAX: usize = 64;

@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, InputRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
@@ -25,6 +26,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::transfer::{Transfer, TransferStore, encode};
 use crate::error::{BatchError, BatchErrorKind};
+
+/// The messages of couriers, for fuzzing.
+pub(super) const CODECS: &[Codec] =
+    &[recode::<Message>, recode::<Requests>, recode::<Exchange>, recode::<Exchanged>];
 
 /// The number of an old worker's requests for one batch that are served concurrently.
 pub(super) const WINDOW: usize = 16;

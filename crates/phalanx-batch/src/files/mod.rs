@@ -74,6 +74,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready, select};
 use futures_util::stream::{self, StreamExt};
+use phalanx_base::fields::Codec;
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{NodeId, RosterState, Spawn};
 use phalanx_consensus::internal::Consensus;
@@ -113,6 +114,9 @@ use crate::feature_gate::FeatureGate;
 use crate::model::WaitReason;
 use crate::reuse::ResultStore;
 use crate::storage_model::{StorageState, StoredFiles};
+
+/// The messages about files, for fuzzing.
+pub(crate) const CODECS: [&[Codec]; 3] = [courier::CODECS, direct::CODECS, server::CODECS];
 
 /// The number of chunks that a node transfers at once for workers.
 const WORKER_TRANSFERS_MAX: usize = 256;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
@@ -16,6 +17,9 @@ use super::disk::{Disk, DiskHandle, Failure, Inventory, MayUpgrade, Signals};
 use super::holder::{Record, Usage};
 use super::placement::Listed;
 use super::transfer::encode;
+
+/// The messages of chunk servers, for fuzzing.
+pub(super) const CODECS: &[Codec] = &[recode::<Request>, recode::<Response>];
 
 /// The number of hashes that repair compares at once.
 pub(super) const PAGE_HASHES: usize = 1 << 10;

@@ -14,14 +14,14 @@ pub(super) type Row = (u64, Vec<Bytes>);
 pub(super) type Rows = Box<dyn FnMut() -> Result<Option<Row>, String> + Send>;
 
 /// An open file of items.
-pub(super) struct Records {
+pub struct Records {
     /// The names of the values, if they have any.
     pub(super) columns: Vec<String>,
     /// The number of values in each row.
-    pub(super) width: usize,
+    pub width: usize,
     /// Whether the row that names the columns looks like data.
     pub(super) is_header_doubtful: bool,
-    pub(super) rows: Rows,
+    pub rows: Rows,
 }
 
 impl Records {

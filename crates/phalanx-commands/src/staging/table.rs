@@ -34,7 +34,7 @@ struct Table {
 }
 
 /// Opens a table, whose first row names the columns if it `has_header`.
-pub(super) fn open(
+pub fn open(
     mut lines: Lines,
     has_header: bool,
     delimiter: Option<Delimiter>,

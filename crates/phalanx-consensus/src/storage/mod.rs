@@ -13,7 +13,7 @@ pub(crate) mod machine;
 pub(crate) mod map;
 pub(crate) mod merge;
 pub(crate) mod mirror;
-mod page_checksums;
+pub(crate) mod page_checksums;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 #[cfg(test)]

@@ -14,14 +14,16 @@ use super::wal::PAGE_BYTES;
 
 /// A database file whose reads fail if a page is damaged.
 #[derive(Debug)]
-pub(super) struct VerifiedFile {
+pub struct VerifiedFile {
     file: Box<dyn StorageBackend>,
     /// The CRC-32 of each page that has been read or written.
     checksums: Mutex<Vec<Option<NonZeroU32>>>,
 }
 
 impl VerifiedFile {
-    pub(super) fn new(file: Box<dyn StorageBackend>) -> Self {
+    /// Wraps a file, whose database must be opened with a check of its integrity.
+    #[must_use]
+    pub fn new(file: Box<dyn StorageBackend>) -> Self {
         Self { file, checksums: Mutex::default() }
     }
 

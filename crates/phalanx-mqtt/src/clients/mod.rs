@@ -7,7 +7,7 @@ mod id_conflict;
 mod info;
 mod late_retained;
 mod mailbox;
-mod migration;
+pub(crate) mod migration;
 mod output;
 mod pause;
 mod publish;

@@ -20,10 +20,20 @@ mod worker;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use phalanx_base::fields::{Codec, recode};
+
 pub use self::client::with_direct_transfers;
 pub use self::inputs::send_input;
 pub(super) use self::issuer::Issuer;
 pub(crate) use self::worker::Peers;
+
+/// The messages of direct transfers, for fuzzing.
+pub(super) const CODECS: &[Codec] = &[
+    recode::<protocol::Call>,
+    recode::<protocol::Listing>,
+    recode::<protocol::Claims>,
+    recode::<protocol::Request>,
+];
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)

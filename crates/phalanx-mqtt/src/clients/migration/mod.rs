@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_topics::{Answer, Exchange, Now, SubscriberId};
@@ -30,6 +31,9 @@ pub(super) use inbound::{Gate, PendingConnection};
 use inbound::{InboundMigration, PendingRequest, Step};
 pub(super) use outbound::OutboundMigration;
 use wire::{MigrationId, Reply, Request};
+
+/// The messages that move sessions between nodes, for fuzzing.
+pub const CODECS: &[Codec] = &[recode::<wire::Request>, recode::<wire::Reply>];
 
 /// The maximum number of dead nodes that are remembered, because requests that name them may still arrive.
 const GONE_MAX: usize = 256;
