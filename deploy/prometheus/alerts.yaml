@@ -213,6 +213,15 @@ groups:
           summary: "Data set {{ $labels.set }}: {{ $value }} under-replicated shard(s)."
           remedy: "Run `phalanx data show {{ $labels.set }}` for details. Bring the missing workers back online, or add workers that store data."
 
+      - alert: PhalanxBatchFilesLost
+        expr: max by (job) (phalanx_batch_files_lost) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.job }}: {{ $value }} batch(es) have lost files."
+          remedy: "`phalanx doctor` names the batches. Run `phalanx batch retry NAME`, or restore a backup, and check the disks."
+
       - alert: PhalanxBatchFilesShort
         expr: sum by (job) (phalanx_batch_files_short) > 0
         for: 10m
@@ -220,7 +229,7 @@ groups:
           severity: warning
         annotations:
           summary: "Cluster {{ $labels.job }}: the files of {{ $value }} batch(es) have too few replicas."
-          remedy: "Run `phalanx doctor`. Bring the missing control nodes back online, or free space on their disks."
+          remedy: "Run `phalanx doctor`. Bring the missing control nodes and storage workers back online, or free space on their disks."
 
       - alert: PhalanxTopicMessagesLost
         expr: sum by (job, reason) (increase(phalanx_topic_messages_lost_total[10m])) > 0

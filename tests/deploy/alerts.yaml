@@ -258,6 +258,7 @@ tests:
       - { series: 'phalanx_batch_state_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
       - { series: 'phalanx_mqtt_log_bytes{job="p",instance="c1"}', values: 75x10 76x20 }
       - { series: 'phalanx_mqtt_log_capacity_bytes{job="p",instance="c1"}', values: 100x30 }
+      - { series: 'phalanx_batch_files_lost{job="p",instance="c1"}', values: 0x10 1x20 }
       - { series: 'phalanx_batch_files_short{job="p",instance="c1"}', values: 0x10 1x20 }
       - { series: 'phalanx_ready{job="p",instance="c1"}', values: 1x30 }
       - { series: 'process_open_fds{job="p",instance="c1"}', values: 90x10 91x20 }
@@ -270,6 +271,7 @@ tests:
         eval_time: 21m
         exp_samples:
           - { labels: '{alertname="PhalanxAuditLogFailing"}', value: 1 }
+          - { labels: '{alertname="PhalanxBatchFilesLost"}', value: 1 }
           - { labels: '{alertname="PhalanxBatchFilesNearlyFull"}', value: 1 }
           - { labels: '{alertname="PhalanxBatchFilesShort"}', value: 1 }
           - { labels: '{alertname="PhalanxBatchStateNearlyFull"}', value: 1 }

@@ -27,6 +27,7 @@ const CONSENSUS: &str = "--package phalanx-consensus --lib";
 const DATA: &str = "--package phalanx-data --lib";
 const METADATA: &str = "--package phalanx-metadata --test suite";
 const NODE: &str = "--package phalanx-node --lib";
+const SIMULATED_DISKS: &str = "--package phalanx-sim --lib";
 const SIMULATOR: &str = "--package phalanx-sim --test suite";
 
 /// The mutants in code that the simulated workloads do not observe, or that need an exact sequence of faults.
@@ -99,13 +100,33 @@ const IN_TESTS: &[TestedMutant] = &[
     },
     TestedMutant {
         name: "linked-chunks-deleted",
-        target: "--package phalanx-sim --lib",
+        target: SIMULATED_DISKS,
         tests: &["tests::files::collection_keeps_exactly_the_referenced_files"],
     },
     TestedMutant {
         name: "unseen-holder-kept",
-        target: "--package phalanx-sim --lib",
+        target: SIMULATED_DISKS,
         tests: &["tests::files::collection_keeps_exactly_the_referenced_files"],
+    },
+    TestedMutant {
+        name: "surplus-copies-kept",
+        target: SIMULATED_DISKS,
+        tests: &["tests::disk_faults::only_a_long_outage_adds_copies_and_they_are_deleted_afterwards"],
+    },
+    TestedMutant {
+        name: "pack-not-synced",
+        target: SIMULATED_DISKS,
+        tests: &["tests::disk_faults::control_nodes_keep_their_files_on_failing_disks"],
+    },
+    TestedMutant {
+        name: "loss-not-recorded",
+        target: SIMULATED_DISKS,
+        tests: &["tests::disk_faults::storage_workers_keep_their_files_on_failing_disks"],
+    },
+    TestedMutant {
+        name: "page-not-verified",
+        target: CONSENSUS,
+        tests: &["tests::disks::running_node_returns_no_damaged_value_and_repairs_its_replica"],
     },
     TestedMutant {
         name: "tick-without-condition",

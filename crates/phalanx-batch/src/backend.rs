@@ -184,7 +184,7 @@ pub enum Request {
     },
     /// Returns the first `Stopped` attempts among these indexes, or none if there are no more.
     Stopped(BatchId, Range<u64>),
-    /// Retries the given failed items. Returns `Done`.
+    /// Retries the given items, which have failed or lost their files. Returns `Done` or `Warnings`.
     RetryItems {
         /// The batch.
         id: BatchId,

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{BatchState, Spec, Totals};
 use crate::options::FinalCheck;
+use crate::reruns::Reruns;
 use crate::retention::Expired;
 
 /// The explanation in a batch's status, and in errors.
@@ -30,6 +31,7 @@ pub(crate) struct Header {
     /// The number of times that an operator has retried failed items. Such a retry *reopens* those items.
     pub(crate) round: u32,
     pub(crate) retried: Option<Retried>,
+    pub(crate) reruns: Reruns,
     pub(crate) expired: Expired,
 }
 
@@ -144,9 +146,14 @@ impl Entry {
         }
     }
 
+    /// Returns the number of successes that no retry has reopened.
+    pub(crate) fn succeeded(&self) -> u64 {
+        self.progress.totals.succeeded.saturating_sub(self.header.reruns.count_since(self.progress.round))
+    }
+
     /// Returns the number of items without a result.
     pub(crate) fn unfinished(&self) -> u64 {
-        self.header.items.saturating_sub(self.progress.totals.succeeded + self.failed())
+        self.header.items.saturating_sub(self.succeeded() + self.failed())
     }
 }
 
@@ -180,12 +187,16 @@ impl Retried {
 impl Header {
     /// Returns the first round whose failures of an item still count.
     pub(crate) fn first_round(&self, index: u64) -> u32 {
-        self.retried.as_ref().map_or(self.round, |it| it.items.get(&index).map_or(it.base, |item| item.0))
+        let retried = self
+            .retried
+            .as_ref()
+            .map_or(self.round, |it| it.items.get(&index).map_or(it.base, |item| item.0));
+        self.reruns.rounds_of(index).fold(retried, u32::max)
     }
 }
 
 impl Progress {
-    /// Returns the progress in the header's round, without the failures that were reopened.
+    /// Returns the progress in the header's round, without the results that were reopened.
     pub(crate) fn reopened(mut self, header: &Header) -> Self {
         let totals = &mut self.totals;
         match Retried::since(header.retried.as_ref(), self.round) {
@@ -203,6 +214,7 @@ impl Progress {
             }),
         }
         totals.failures.retain(|group| group.count > 0);
+        totals.succeeded = totals.succeeded.saturating_sub(header.reruns.count_since(self.round));
         Self { round: header.round, ..self }
     }
 }

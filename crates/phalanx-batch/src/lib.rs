@@ -21,6 +21,7 @@ mod pipeline;
 mod quota_model;
 mod quota_monitor;
 mod removal_model;
+mod reruns;
 mod retention;
 mod reuse;
 mod revision;

@@ -28,6 +28,8 @@ pub enum StorageRequest {
         /// Whether to remove the results afterwards.
         clears: bool,
     },
+    /// Returns the `Findings` of the background audit. Version 0.1.14 refuses this.
+    Findings,
 }
 
 /// A change of the list of storage workers.
@@ -56,6 +58,21 @@ pub enum StorageResponse {
     Cache(Vec<CacheUsage>),
     /// The ID of the Raft group.
     Group(Option<u64>),
+    /// The names of the batches, schedules and artifacts whose files have a problem.
+    Findings(FileFindings<String>),
+}
+
+/// The holders whose files have a problem.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileFindings<T> {
+    /// The holders with a file that no node has.
+    pub lost: Vec<T>,
+    /// The holders with a file that only unreachable nodes may have.
+    pub unavailable: Vec<T>,
+    /// The holders with a file that has too few reachable copies.
+    pub short: Vec<T>,
+    /// Whether all copies have been counted since a node last started or stopped.
+    pub is_complete: bool,
 }
 
 /// The size of one user's result cache.

@@ -110,6 +110,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
             StorageRequest::Audit(..)
             | StorageRequest::Backup(_)
             | StorageRequest::Describe(_)
+            | StorageRequest::Findings
             | StorageRequest::Workers,
         )
         | Request::PutChunk(..)

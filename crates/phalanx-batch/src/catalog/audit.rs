@@ -2,28 +2,40 @@
 
 use std::time::Duration;
 
-use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{BatchId, Content};
+use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_jobs::items::{BatchId, ChunkHash, Content};
 use tokio::time::{Instant, timeout};
 
 use super::archive::Series;
 use super::references::References;
 use super::tree_store::TreeStore;
 use super::{Catalog, Group};
-use crate::artifact_model::{self, StoredArtifact};
+use crate::artifact_model::{self, HASHES_MAX, StoredArtifact};
 use crate::backup_model::{Audit, AuditCursor};
 use crate::entry::Phase;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::removal_model::FileLosses;
+use crate::storage_model::{FileFindings, StoredFiles};
 
 /// The time and the number of chunks after which a request starts no further part.
 const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
 
+/// The same for a step of the background audit.
+const BRIEF_MAX: (Duration, usize) = (Duration::from_millis(100), HASHES_MAX);
+
+/// The time limit of the references in a description.
+const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The time limit of a request. A client gives up on a node that is silent for much longer.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
-/// How often a part is checked before its failure counts, because a batch may release files during an audit.
-const ATTEMPTS: u32 = 2;
+impl Group {
+    /// Returns whether the batch may refer to files that its client has not sent.
+    fn may_lack_files(&self) -> bool {
+        let header = &self.first().header;
+        header.phase == Phase::Submitting || self.is_abandoned() || header.spec.lease.is_some()
+    }
+}
 
 impl Catalog {
     /// Audits all batches, pipelines, templates of schedules and artifacts, except those in data sets.
@@ -31,75 +43,163 @@ impl Catalog {
         self.catch_up().await?;
         let mut losses = FileLosses::default();
 
-        for group in self.all_groups(|entry| entry.header.spec.data_set.is_none()) {
-            match self.audit_to_end(group.id).await? {
-                Audit::Complete => {}
-                Audit::Missing => losses.lost.push(group.name().to_owned()),
-                Audit::Continue(_) | Audit::Unknown => losses.unconfirmed.push(group.name().to_owned()),
-            }
-        }
+        let groups = self.all_groups(|entry| entry.header.spec.data_set.is_none());
+        let batches = groups.iter().map(|group| (group.id, group.name().to_owned()));
+        let artifacts =
+            self.artifacts().into_iter().map(|(hash, it)| (it.id, format!("artifact {hash:.12}")));
 
-        for (hash, record) in self.0.records.list(artifact_model::TABLE) {
-            let name = format!("artifact {hash:.12}");
-            match self.audit_artifact(&hash, &record.value).await {
-                Ok(()) => {}
-                Err(error) if error.kind() == BatchErrorKind::Storage => losses.lost.push(name),
-                Err(_) => losses.unconfirmed.push(name),
+        for (holder, name) in Vec::from_iter(batches.chain(artifacts)) {
+            let mut outcome = Audit::Continue(AuditCursor::default());
+            while let Audit::Continue(cursor) = outcome {
+                outcome = self.audit_briefly(holder, cursor).await?;
+            }
+            match outcome {
+                Audit::Complete => {}
+                Audit::Missing => losses.lost.push(name),
+                Audit::Continue(_) | Audit::Unknown => losses.unconfirmed.push(name),
             }
         }
         Ok(losses)
     }
 
-    async fn audit_to_end(&self, holder: BatchId) -> Result<Audit, BatchError> {
-        let mut cursor = AuditCursor::default();
-        let mut attempt = 1;
-        loop {
-            match self.audit(holder, cursor).await {
-                Ok(Audit::Continue(next)) => {
-                    cursor = next;
-                    attempt = 1;
-                }
-                Ok(Audit::Missing | Audit::Unknown) if attempt < ATTEMPTS => attempt += 1,
-                Err(error) if error.kind() == BatchErrorKind::NotFound => return Ok(Audit::Complete),
-                outcome => return outcome,
-            }
+    /// Returns the findings of the background audit, with each holder under its worst problem.
+    pub(crate) async fn file_findings(&self) -> FileFindings<String> {
+        let FileFindings { lost, unavailable, short, is_complete } = self.0.files.findings().await;
+
+        let mut names = SortedMap::new();
+        for group in self.all_groups(|_| true) {
+            let prefix = if group.first().is_template() && !group.is_abandoned() { "schedule " } else { "" };
+            names.insert(group.id, format!("{prefix}{}", group.name()));
+        }
+        names.extend(self.artifacts().into_iter().map(|(hash, it)| (it.id, format!("artifact {hash:.12}"))));
+        names.extend(
+            self.0.files.cache_owners().into_iter().map(|(id, owner)| (id, format!("the cache of {owner}"))),
+        );
+
+        // A new cluster has no state, and so no coordinator.
+        let is_complete = is_complete || (names.is_empty() && self.catch_up().await.is_ok());
+        let mut take_names = |holders: Vec<BatchId>| {
+            SortedSet::from_iter(holders.iter().filter_map(|holder| names.remove(holder)))
+                .into_iter()
+                .collect()
+        };
+        FileFindings {
+            lost: take_names(lost),
+            unavailable: take_names(unavailable),
+            short: take_names(short),
+            is_complete,
         }
     }
 
-    async fn audit_artifact(&self, hash: &str, record: &[u8]) -> Result<(), BatchError> {
-        let hash = blake3::Hash::from_hex(hash).map_err(BatchError::invalid)?.into();
-        let StoredArtifact { id, len } = StoredArtifact::decode(record)
-            .ok_or_else(|| BatchError::invalid("a newer version stored the artifact"))?;
-        // No job refers to an artifact whose upload is incomplete.
-        let Some(len) = len else { return Ok(()) };
+    /// Measures the files of a batch or pipeline, and checks the first ones. The background audit covers the others.
+    pub(crate) async fn describe_files(&self, id: BatchId) -> Result<StoredFiles, BatchError> {
+        let group = self.group(self.group(id)?.first().header.spec.group_id(id))?;
+        let files = &self.0.files;
+        let is_known_lost = files.has_losses(group.id);
+        if group.first().header.spec.data_set.is_some() {
+            return Ok(StoredFiles { is_lost: is_known_lost, ..StoredFiles::default() });
+        }
 
-        let store = TreeStore::of_artifact(&self.0.files, id);
+        let mut chunks = SortedSet::new();
+        let listing = Box::pin(self.list_part(
+            &group,
+            AuditCursor::default(),
+            (DESCRIPTION_TIMEOUT / 2, HASHES_MAX),
+            &mut chunks,
+        ));
+        let listed = outcome(timeout(DESCRIPTION_TIMEOUT, listing).await.unwrap_or(Ok(Audit::Unknown)));
+        let is_whole = listed == Audit::Complete && chunks.len() <= HASHES_MAX;
+
+        let mut stored = files.describe(group.id, chunks.into_iter().take(HASHES_MAX).collect()).await;
+        stored.is_lost |= listed == Audit::Missing || (is_known_lost && (!is_whole || stored.is_unavailable));
+        if stored.is_lost {
+            files.suspect(group.id);
+        }
+        Ok(stored)
+    }
+
+    /// Returns the artifacts that this version can read, each after its hash.
+    fn artifacts(&self) -> Vec<(String, StoredArtifact)> {
+        let records = self.0.records.list(artifact_model::TABLE).into_iter();
+        records.filter_map(|(hash, record)| Some((hash, StoredArtifact::decode(&record.value)?))).collect()
+    }
+
+    /// Checks a small part of a holder of any kind. A holder that does not exist is complete.
+    pub(super) async fn audit_briefly(
+        &self,
+        holder: BatchId,
+        cursor: AuditCursor,
+    ) -> Result<Audit, BatchError> {
+        let attempt = || async {
+            match self.audit_part(holder, cursor, BRIEF_MAX).await {
+                Err(error) if error.kind() == BatchErrorKind::NotFound => {
+                    Ok(outcome(self.audit_artifact(holder).await))
+                }
+                audit => audit,
+            }
+        };
+
+        // A batch may release files while they are checked, so only a second failure counts.
+        match attempt().await? {
+            Audit::Missing | Audit::Unknown => attempt().await,
+            audit => Ok(audit),
+        }
+    }
+
+    async fn audit_artifact(&self, holder: BatchId) -> Result<Audit, BatchError> {
+        // No job refers to an artifact whose upload is incomplete.
+        let artifact = self.artifacts().into_iter().find(|(_, artifact)| artifact.id == holder);
+        let Some((hash, StoredArtifact { len: Some(len), .. })) = artifact else {
+            return Ok(Audit::Complete);
+        };
+        let hash = blake3::Hash::from_hex(hash).map_err(BatchError::invalid)?.into();
+
+        let store = TreeStore::of_artifact(&self.0.files, holder);
         let chunks = Content::Stored { len, hash }.chunks(&store).await.map_err(|it| store.explain(it))?;
-        self.0.files.check_stored(id, None, chunks.into_iter().collect()).await
+        self.0.files.check_stored(holder, None, chunks.into_iter().collect()).await?;
+        Ok(Audit::Complete)
     }
 
     pub(crate) async fn audit(&self, holder: BatchId, cursor: AuditCursor) -> Result<Audit, BatchError> {
-        self.catch_up().await?;
-        let group = self.group(holder)?;
-        let header = &group.first().header;
-        // These batches may refer to files that their clients have not sent.
-        if header.phase == Phase::Submitting || group.is_abandoned() || header.spec.lease.is_some() {
-            return Ok(Audit::Complete);
-        }
-        match timeout(TIMEOUT, Box::pin(self.audit_parts(&group, cursor))).await {
-            Ok(Err(error)) if error.kind() == BatchErrorKind::Storage => Ok(Audit::Missing),
-            Ok(Ok(audit)) => Ok(audit),
-            Ok(Err(_)) | Err(_) => Ok(Audit::Unknown),
-        }
+        self.audit_part(holder, cursor, REQUEST_MAX).await
     }
 
-    async fn audit_parts(&self, group: &Group, mut cursor: AuditCursor) -> Result<Audit, BatchError> {
-        let (started, mut chunks) = (Instant::now(), SortedSet::new());
-        while started.elapsed() < REQUEST_MAX.0
-            && chunks.len() < REQUEST_MAX.1
+    async fn audit_part(
+        &self,
+        holder: BatchId,
+        cursor: AuditCursor,
+        limits: (Duration, usize),
+    ) -> Result<Audit, BatchError> {
+        self.catch_up().await?;
+        let group = self.group(holder)?;
+
+        let check = async {
+            let mut chunks = SortedSet::new();
+            let audit = self.list_part(&group, cursor, limits, &mut chunks).await?;
+            self.0.files.check_stored(holder, group.first().header.spec.data_set.as_deref(), chunks).await?;
+            Ok(audit)
+        };
+        Ok(timeout(TIMEOUT, Box::pin(check)).await.map_or(Audit::Unknown, outcome))
+    }
+
+    /// Adds the references from `cursor` on to `chunks`, until one of the `limits` is reached.
+    async fn list_part(
+        &self,
+        group: &Group,
+        mut cursor: AuditCursor,
+        limits: (Duration, usize),
+        chunks: &mut SortedSet<ChunkHash>,
+    ) -> Result<Audit, BatchError> {
+        if group.may_lack_files() {
+            return Ok(Audit::Complete);
+        }
+
+        let started = Instant::now();
+        while started.elapsed() < limits.0
+            && chunks.len() < limits.1
             && let Some((id, stored)) = group.members.get(cursor.member)
         {
-            let mut references = References { catalog: self, id: *id, stored, chunks: &mut chunks };
+            let mut references = References { catalog: self, id: *id, stored, chunks };
             let Some((series, live, with_files)) = references.live_pages(group).get(cursor.series).cloned()
             else {
                 references.add_unpaged().await?;
@@ -114,7 +214,15 @@ impl Catalog {
                 (cursor.series, cursor.position) = (cursor.series + 1, 0);
             }
         }
-        self.0.files.check_stored(group.id, group.first().header.spec.data_set.as_deref(), chunks).await?;
+
         Ok(if cursor.member < group.members.len() { Audit::Continue(cursor) } else { Audit::Complete })
+    }
+}
+
+fn outcome(check: Result<Audit, BatchError>) -> Audit {
+    match check {
+        Ok(audit) => audit,
+        Err(error) if error.kind() == BatchErrorKind::Storage => Audit::Missing,
+        Err(_) => Audit::Unknown,
     }
 }

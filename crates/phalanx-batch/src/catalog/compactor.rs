@@ -46,13 +46,14 @@ impl Catalog {
     pub(crate) async fn compact(self, mut owned: Owned<String>) {
         let (mut entries, mut scan_at) = (self.entries(), Some(Instant::now()));
         let (mut tasks, mut active) = (FuturesUnordered::new(), SortedSet::new());
+        let mut requests = self.0.files.sweep_requests().subscribe();
         loop {
             let has_batches = !entries.borrow().is_empty();
             tokio::select! {
                 biased;
                 () = until(scan_at) => {
                     for id in self.candidates() {
-                        if self.assigned(id, &owned).is_some() && active.insert(id) {
+                        if self.assigned(id, &owned, false).is_some() && active.insert(id) {
                             tasks.push(Box::pin(self.compact_group(id, owned.clone())));
                         }
                     }
@@ -61,6 +62,7 @@ impl Catalog {
                 }
                 Some(id) = tasks.next() => drop(active.remove(&id)),
                 Ok(()) = entries.changed(), if scan_at.is_none() => {}
+                Ok(()) = requests.changed(), if scan_at.is_none() && has_batches => {}
                 Some(_) = owned.changed(), if scan_at.is_none() && has_batches => {}
             }
             scan_at.get_or_insert_with(|| Instant::now() + INTERVAL);
@@ -77,15 +79,18 @@ impl Catalog {
     }
 
     /// Returns a batch or pipeline if this node has work to do for it.
-    fn assigned(&self, id: BatchId, owned: &Owned<String>) -> Option<Group> {
+    fn assigned(&self, id: BatchId, owned: &Owned<String>, is_sweeping: bool) -> Option<Group> {
+        let needs_sweep = is_sweeping || self.0.files.sweep_requests().borrow().contains(&id);
         self.group(id).ok().filter(|it| {
-            !it.lacks_steps() && it.needs_compactor() && owned.is_assigned(&it.name().to_owned())
+            !it.lacks_steps()
+                && (needs_sweep || it.needs_compactor())
+                && owned.is_assigned(&it.name().to_owned())
         })
     }
 
     async fn compact_group(&self, id: BatchId, owned: Owned<String>) -> BatchId {
         let (mut compactor, mut logged) = (Compactor::default(), None);
-        while let Some(group) = self.assigned(id, &owned) {
+        while let Some(group) = self.assigned(id, &owned, compactor.sweeper.has_work()) {
             match compactor.advance(self, id, Instant::now).await {
                 Err(error) if error.kind() == BatchErrorKind::Storage => {
                     if logged.replace(error.clone()).as_ref() != Some(&error) {

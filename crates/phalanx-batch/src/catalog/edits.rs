@@ -533,6 +533,7 @@ mod tests {
             items,
             round,
             retried: None,
+            reruns: Default::default(),
             expired: Default::default(),
         };
         let progress =

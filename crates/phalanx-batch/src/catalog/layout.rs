@@ -37,6 +37,7 @@ use super::overrides::{Overrides, current_spec};
 use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
+use crate::reruns::Reruns;
 use crate::retention::Expired;
 
 /// The first byte of every value and page.
@@ -154,7 +155,7 @@ impl Extension for Abandoned {
 
 impl Extensible for Settings {
     const KIND: u8 = 3;
-    const TAGS: &'static [u16] = &[Retried::TAG, Abandoned::TAG, Overrides::TAG];
+    const TAGS: &'static [u16] = &[Retried::TAG, Abandoned::TAG, Overrides::TAG, Reruns::TAG];
 }
 
 impl Settings {
@@ -327,6 +328,7 @@ impl Stored {
                 if let Some(step) = &mut spec.step {
                     step.inputs = settings.inputs.map(|(len, hash)| Content::Stored { len, hash });
                 }
+                let reruns: Reruns = settings_fields.get().map_err(|_| damaged())?.unwrap_or_default();
                 Arc::new(Header {
                     spec,
                     owner,
@@ -339,7 +341,8 @@ impl Stored {
                     retried: settings_fields
                         .get::<Retried>()
                         .map_err(|_| damaged())?
-                        .filter(|it| it.is_current(round)),
+                        .filter(|it| it.is_current(round) || reruns.has_begun(round)),
+                    reruns,
                     round,
                 })
             }

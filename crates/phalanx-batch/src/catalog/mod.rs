@@ -24,6 +24,7 @@ mod queues;
 mod quotas;
 mod references;
 mod replay;
+mod reruns;
 mod retried;
 mod stopped;
 mod sweep;
@@ -37,16 +38,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx_base::sorted::{SharedSort, SortedMap};
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
-use phalanx_jobs::items::BatchId;
+use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::WallClock;
 use phalanx_node::internal::{ControlContext, Records};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
 
+use crate::backup_model::{Audit, AuditCursor};
 use crate::entry::{Entry, Progress};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature_gate::FeatureGate;
@@ -113,6 +115,31 @@ impl BatchIndex for Catalog {
 
     fn confirm_complete(&self) -> BoxFuture<'_, bool> {
         Box::pin(async { self.catch_up().await.is_ok() && self.is_known() && !self.is_disputed() })
+    }
+
+    fn check_references(
+        &self,
+        holder: BatchId,
+        cursor: AuditCursor,
+    ) -> BoxFuture<'_, Result<Audit, BatchError>> {
+        Box::pin(self.audit_briefly(holder, cursor))
+    }
+
+    fn has_group(&self, holder: BatchId) -> bool {
+        self.group(holder).is_ok()
+    }
+
+    fn has_expired_files(&self, holder: BatchId) -> bool {
+        self.group(holder).is_ok_and(|group| group.has_sweeps() && !group.has_hidden_references())
+    }
+
+    fn unexpired_chunks(&self, holder: BatchId) -> BoxFuture<'_, Option<SortedSet<ChunkHash>>> {
+        Box::pin(async move {
+            if !self.has_expired_files(holder) || !self.confirm_complete().await {
+                return None;
+            }
+            self.live_chunks(&self.group(holder).ok().filter(|group| !group.lacks_steps())?).await.ok()
+        })
     }
 }
 

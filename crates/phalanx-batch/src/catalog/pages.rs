@@ -157,8 +157,20 @@ impl Catalog {
         &self,
         id: BatchId,
         stored: &Stored,
+        cursor: u64,
+        filter: Filter,
+    ) -> Result<(Vec<ItemResult>, u64), BatchError> {
+        self.scan_with(id, stored, cursor, filter, &|result| filter.apply(result, &stored.entry.header)).await
+    }
+
+    /// Like [`scan`](Self::scan), but `filter` only skips pages, and `select` decides on each attempt.
+    pub(super) async fn scan_with(
+        &self,
+        id: BatchId,
+        stored: &Stored,
         mut cursor: u64,
         filter: Filter,
+        select: &(dyn Fn(ItemResult) -> Option<ItemResult> + Sync),
     ) -> Result<(Vec<ItemResult>, u64), BatchError> {
         let (end, mut visited) = (stored.entry.progress.pages, 0);
         let (mut selected, mut selected_bytes, mut scanned_bytes) = (Vec::new(), 0, 0);
@@ -167,8 +179,7 @@ impl Catalog {
                 (visited, scanned_bytes) = (visited + 1, scanned_bytes + page.content.size());
                 if filter.may_match(&page) {
                     let results: Vec<ItemResult> = decode(&self.fetch(id, page.content).await?)?;
-                    let results: Vec<_> =
-                        results.into_iter().filter_map(|it| filter.apply(it, &stored.entry.header)).collect();
+                    let results: Vec<_> = results.into_iter().filter_map(select).collect();
                     selected_bytes += encoded_len(&results);
                     if selected_bytes > PAGE_BYTES_MAX && !selected.is_empty() {
                         return Ok((selected, cursor));
@@ -215,6 +226,7 @@ impl Filter {
 
     /// Returns what the filter selects of an attempt.
     fn apply(self, mut result: ItemResult, header: &Header) -> Option<ItemResult> {
+        header.reruns.revoke(&mut result);
         let has_failed = result.end.failure.is_some();
         let is_current = !has_failed || result.round >= header.first_round(result.index);
         let is_selected = match self {

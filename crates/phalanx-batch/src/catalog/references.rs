@@ -16,7 +16,7 @@ use super::tree_store::TreeStore;
 use super::{Catalog, Group, Stored};
 use crate::error::BatchError;
 use crate::flow::{SourceOrder, visit_inputs};
-use crate::model::{ItemResult, Items};
+use crate::model::{ItemResult, Items, Spec};
 
 /// Adds the chunks of one batch to a set.
 pub(super) struct References<'a> {
@@ -58,24 +58,15 @@ impl<'a> References<'a> {
             if root.template.is_some() && spec.uploads() == root.spec.uploads() {
                 continue;
             }
-            for tree in spec
-                .uploads()
-                .into_iter()
-                .flat_map(|it| it.shared.into_iter().chain([it.tree]))
-                .collect::<Vec<_>>()
-            {
-                self.add_tree(&tree).await?;
-            }
-            for file in spec.command().unwrap_or_default().uploads {
-                self.add(&file.content).await?;
-            }
+            self.add_uploads(spec).await?;
         }
         let checkpoint = catalog.value::<(Content, u64)>(child_key(id, CHECKPOINT)).await?.map(|it| it.0);
         let inputs = entry.header.spec.step.as_ref().and_then(|step| step.inputs.clone());
         if let Some(list) = &inputs
             && root.spec.has::<SourceOrder>()
         {
-            self.add_ordered_lists(list).await?;
+            // The inputs outside the steps' directories belong to no result.
+            self.add_listed(list, |file| !file.path.contains(&b'/')).await?;
         }
         for content in [checkpoint, archive.checkpoint.clone(), inputs] {
             self.add(&content.unwrap_or_default()).await?;
@@ -88,19 +79,46 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    /// Adds the inputs that are outside the steps' directories, and therefore belong to no result.
-    async fn add_ordered_lists(&mut self, inputs: &Content) -> Result<(), BatchError> {
+    pub(super) async fn add_uploads(&mut self, spec: &Spec) -> Result<(), BatchError> {
+        for tree in spec
+            .uploads()
+            .into_iter()
+            .flat_map(|it| it.shared.into_iter().chain([it.tree]))
+            .collect::<Vec<_>>()
+        {
+            self.add_tree(&tree).await?;
+        }
+        for file in spec.command().unwrap_or_default().uploads {
+            self.add(&file.content).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds all files below `{inputs}`.
+    pub(super) async fn add_step_inputs(&mut self) -> Result<(), BatchError> {
+        match self.stored.entry.header.spec.step.as_ref().and_then(|step| step.inputs.as_ref()) {
+            Some(list) => self.add_listed(list, |_| true).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Adds the selected files of the list of a step's inputs.
+    async fn add_listed(
+        &mut self,
+        inputs: &Content,
+        is_selected: fn(&NamedFile) -> bool,
+    ) -> Result<(), BatchError> {
         let store = self.store();
-        let mut lists = Vec::new();
+        let mut contents = Vec::new();
         let select = |file: NamedFile| {
-            if !file.path.contains(&b'/') {
-                lists.push(file.content);
+            if is_selected(&file) {
+                contents.push(file.content);
             }
         };
         visit_inputs(inputs, &store, select).await.map_err(|error| store.explain(error))?;
 
-        for list in &lists {
-            self.add(list).await?;
+        for content in &contents {
+            self.add(content).await?;
         }
         Ok(())
     }
@@ -122,7 +140,8 @@ impl<'a> References<'a> {
                 self.add(&page.content).await?;
                 let bytes = self.catalog.fetch(self.id, page.content).await?;
                 if series == Series::Results {
-                    for result in decode::<Vec<ItemResult>>(&bytes)? {
+                    for mut result in decode::<Vec<ItemResult>>(&bytes)? {
+                        self.stored.entry.header.reruns.revoke(&mut result);
                         self.add_attempt(result.end, with_files).await?;
                     }
                 } else if with_files {
@@ -154,7 +173,7 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    async fn add_attempt(&mut self, mut end: ItemEnd, with_files: bool) -> Result<(), BatchError> {
+    pub(super) async fn add_attempt(&mut self, mut end: ItemEnd, with_files: bool) -> Result<(), BatchError> {
         let with_files = with_files || end.failure.is_some();
         self.add(&end.log).await?;
         // Without collected files, the output is what a step passes on.

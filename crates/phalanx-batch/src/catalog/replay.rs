@@ -60,7 +60,7 @@ impl Catalog {
         mut checkpoint: Checkpoint,
         mut pages: Range<u64>,
     ) -> Result<Checkpoint, BatchError> {
-        checkpoint.tally.retried.clone_from(&entry.header.retried);
+        checkpoint.tally.follow(&entry.header);
         checkpoint.tally.expire(entry.header.expired.items);
         while !pages.is_empty() {
             for page in self.pages(id, Series::Results, pages.clone(), |_| true).await? {

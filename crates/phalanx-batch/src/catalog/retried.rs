@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use phalanx_base::fields::Fields;
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
 
@@ -15,6 +16,32 @@ use super::overrides::Amended;
 use crate::backend::Filter;
 use crate::entry::{Phase, Retried};
 use crate::error::BatchError;
+
+impl Stored {
+    /// Returns the list to which the next round adds, unless that round reopens all failures.
+    pub(super) fn retried(&self) -> Retried {
+        let header = &self.entry.header;
+        header.retried.clone().unwrap_or(Retried { base: header.round, items: BTreeMap::new() })
+    }
+
+    /// Checks that a new round would run only the items that it reopens.
+    pub(super) fn check_single_items(&self) -> Result<(), BatchError> {
+        let Self { entry, settings, .. } = self;
+        let has_other_work =
+            entry.unfinished() > 0 || (settings.is_open && settings.phase == Phase::Cancelled);
+        if entry.state().is_finished() && has_other_work {
+            return Err(self.refusal("was cancelled or aborted, so no single item can run"));
+        }
+        Ok(())
+    }
+
+    fn refusal(&self, problem: &str) -> BatchError {
+        let name = &self.root.spec.name;
+        BatchError::conflict(format!(
+            "batch {name} {problem}; retry all items with `phalanx batch retry {name}`"
+        ))
+    }
+}
 
 impl Catalog {
     /// Reopens those of `indexes` that have not been reopened since `round`.
@@ -36,33 +63,37 @@ impl Catalog {
         amended: &Amended,
     ) -> Edit<()> {
         let stored = self.get(id)?;
-        let (entry, old, name) = (&stored.entry, stored.settings, &stored.root.spec.name);
         let mut wanted: BTreeSet<u64> = indexes.iter().copied().collect();
-        wanted.retain(|index| entry.header.first_round(*index) <= round);
+        wanted.retain(|index| stored.entry.header.first_round(*index) <= round);
         if wanted.is_empty() {
             return Ok((None, ()));
         }
-        let refuse = |problem: &str| {
-            BatchError::conflict(format!(
-                "batch {name} {problem}; retry all items with `phalanx batch retry {name}`"
-            ))
-        };
-        let is_finished = entry.state().is_finished();
-        if is_finished && (entry.unfinished() > 0 || (old.is_open && old.phase == Phase::Cancelled)) {
-            return Err(refuse("was cancelled or aborted, so no single item can run"));
-        }
+        stored.check_single_items()?;
+
         let mut fields = amended.get(&id).unwrap_or(&stored.settings_fields).clone();
         let retried = self.with_failures(id, &stored, wanted).await?;
-        fields.set(&retried).map_err(|_| refuse("has had too many retries of single items"))?;
-        let phase = if is_finished { Phase::Active } else { old.phase };
+        fields.set(&retried).map_err(|_| stored.refusal("has had too many retries of single items"))?;
+        Ok((Some(self.begin_round(id, &stored, &fields)?), ()))
+    }
+
+    /// Returns the transaction that starts a round for the items which `fields` list, and resumes the later steps.
+    pub(super) fn begin_round(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        fields: &Fields<Settings>,
+    ) -> Result<Transaction, BatchError> {
+        let old = stored.settings;
+        let phase = if stored.entry.state().is_finished() { Phase::Active } else { old.phase };
         let new = Settings { phase, round: old.round.saturating_add(1), ..old };
-        let mut transaction = self.write_with_fields(Transaction::new(), id, &stored, new, &fields);
+        let mut transaction = self.write_with_fields(Transaction::new(), id, stored, new, fields);
+
         let mut group = self.group(stored.root.spec.group_id(id))?;
         group.keep_downstream(id);
         for (step, stored) in group.members.iter().filter(|(step, _)| *step != id) {
             transaction = self.write_settings(transaction, *step, stored, stored.settings.with_halt(None));
         }
-        Ok((Some(transaction), ()))
+        Ok(transaction)
     }
 
     /// Returns the batch's list with the `wanted` items in the next round. Fails unless each has a recorded failure.
@@ -73,13 +104,12 @@ impl Catalog {
         mut wanted: BTreeSet<u64>,
     ) -> Result<Retried, BatchError> {
         let (header, mut cursor) = (&stored.entry.header, stored.archive.expired.pages);
-        let mut retried =
-            header.retried.clone().unwrap_or(Retried { base: header.round, items: BTreeMap::new() });
+        let mut retried = stored.retried();
         while let Some((&first, last)) = wanted.first().zip(wanted.last()) {
             if cursor >= stored.entry.progress.pages {
                 self.first_page(id, stored, 0, Filter::Item(first)).await?;
                 return Err(BatchError::conflict(format!(
-                    "item {} of batch {} has not failed; only a failed or cancelled item can be retried",
+                    "item {} of batch {} has not failed; only an item that has failed, was cancelled or has lost its files can be retried",
                     first.saturating_add(1),
                     header.spec.name
                 )));

@@ -7,7 +7,8 @@
 //! A client may have sent its files before the watch. An addition of items therefore checks its chunks, which counts as
 //! a write. A new watch changes the revision of the queue's settings, so that an uncommitted addition checks again.
 //!
-//! Nothing is stored about a sweep. The chunks that an interrupted one leaves behind count as orphans.
+//! Nothing is stored about a sweep. The chunks that it misses, because it is interrupted or their node is down, become
+//! *orphans*. The audit requests a sweep for them whenever a node has started.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,6 +27,7 @@ use super::references::References;
 use super::{Catalog, Group, Stored};
 use crate::engine::Checkpoint;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::files::Verdict;
 use crate::model::{BatchState, Items};
 
 /// The bounds of a sweep's wait for the clients that have sent files, and have not added their items yet.
@@ -35,7 +37,20 @@ const GRACE_MAX: Duration = Duration::from_secs(6 * 3_600);
 /// How long a chunk is kept if no reference to it has been seen. It may belong to a slow upload.
 const ORPHAN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
+/// The same while no further orphan appears, which shows that nothing is being uploaded.
+const IDLE_ORPHAN_LIFETIME: Duration = Duration::from_secs(3_600);
+
 impl Group {
+    /// Returns whether files of the batch or pipeline have expired, or were released.
+    pub(super) fn has_sweeps(&self) -> bool {
+        self.members.iter().any(|(id, it)| it.archive.expired.pages > 0 || self.is_released(*id))
+    }
+
+    /// Returns whether items may refer to chunks from within their payloads, as Python calls do to shared values.
+    pub(super) fn has_hidden_references(&self) -> bool {
+        self.first().header.spec.lease.is_some()
+    }
+
     /// Returns whether a step is temporary, and all steps that read it have succeeded.
     pub(crate) fn is_released(&self, id: BatchId) -> bool {
         let members = || self.members.iter().map(|(member, it)| (*member, &it.root.spec, it.entry.state()));
@@ -81,6 +96,8 @@ pub(super) struct Sweeper {
     steps: BTreeSet<BatchId>,
     /// When each of the other unreferenced chunks was first seen.
     orphans: SortedMap<ChunkHash, Instant>,
+    /// When a sweep is due even without garbage.
+    search_at: Option<Instant>,
     watch: Option<Watch>,
 }
 
@@ -93,6 +110,10 @@ struct Watch {
 }
 
 impl Sweeper {
+    pub(super) fn has_work(&self) -> bool {
+        self.watch.is_some() || self.search_at.is_some() || !self.garbage.is_empty()
+    }
+
     /// Notes the chunks of pages that are about to lose their files.
     pub(super) async fn discard(
         &mut self,
@@ -137,6 +158,12 @@ impl Sweeper {
                 catalog.save_archive(Transaction::new(), *id, stored, &archive).await?;
             }
         }
+
+        if catalog.0.files.sweep_requests().send_if_modified(|requests| requests.remove(&group.id)) {
+            self.search_at = Some(now);
+        }
+        let is_wanted = !self.garbage.is_empty() || self.search_at.is_some_and(|at| at <= now);
+
         let grace =
             if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
         let grace = grace.min(GRACE_MAX);
@@ -145,7 +172,7 @@ impl Sweeper {
                 self.sweep(catalog, group.id, &watch, now).await?
             }
             Some(watch) => self.watch = Some(Watch { due: now + grace / 4, ..watch }),
-            None if self.watch.is_none() && !self.garbage.is_empty() => {
+            None if self.watch.is_none() && is_wanted => {
                 let (token, mut limits) = (catalog.0.entropy.bits64(), Vec::new());
                 let nodes = catalog.0.files.watch_writes(group.id, token).await;
                 for (id, _) in group.members.iter().filter(|(_, it)| it.accepts_sent_files()) {
@@ -157,6 +184,7 @@ impl Sweeper {
                     limits.extend(checkpoint.map(|it| (*id, it.limit().min(stored.entry.header.items))));
                 }
                 self.watch = Some(Watch { token, nodes, due: now + grace, limits });
+                self.search_at = None;
             }
             None => {}
         }
@@ -171,37 +199,60 @@ impl Sweeper {
         now: Instant,
     ) -> Result<(), BatchError> {
         catalog.catch_up().await?;
-        let (group, files, mut live) = (catalog.group(holder)?, &catalog.0.files, SortedSet::new());
+        let group = catalog.group(holder)?;
+        let files = &catalog.0.files;
+
         // A backup that starts after this check has no reference that `group` has dropped.
         if group.lacks_steps() || catalog.is_disputed() || files.is_held(holder).await {
             return Ok(());
         }
-        for (id, stored) in &group.members {
-            References { catalog, id: *id, stored, chunks: &mut live }.add_live(&group).await?;
-        }
+
+        let live = catalog.live_chunks(&group).await?;
         let (mut garbage, mut orphans) = (SortedSet::new(), SortedMap::new());
         for node in &watch.nodes {
-            let is_due = |hash: &ChunkHash| {
+            let judge = |hash: &ChunkHash| {
                 if live.contains(hash) {
-                    false
+                    Verdict::Keep
                 } else if self.garbage.contains(hash) {
                     garbage.insert(*hash);
-                    true
+                    Verdict::Delete
+                } else if group.has_hidden_references() {
+                    Verdict::Keep
                 } else {
                     let since = *orphans.entry(*hash).or_insert(*self.orphans.get(hash).unwrap_or(&now));
-                    now >= since + ORPHAN_LIFETIME
+                    if now >= since + ORPHAN_LIFETIME {
+                        Verdict::Delete
+                    } else {
+                        Verdict::DeleteIfBelowQuorum
+                    }
                 }
             };
-            if !files.release(node, holder, watch.token, is_due).await {
+            if !files.release(node, holder, watch.token, judge).await {
                 garbage.extend(self.garbage.difference(&live));
             }
         }
-        (self.garbage, self.orphans) = (garbage, orphans);
+
+        if orphans.values().all(|since| now >= *since + IDLE_ORPHAN_LIFETIME) {
+            garbage.extend(std::mem::take(&mut orphans).into_keys());
+        } else {
+            self.search_at.get_or_insert(now + IDLE_ORPHAN_LIFETIME);
+        }
+        self.garbage = garbage;
+        self.orphans = orphans;
         Ok(())
     }
 }
 
 impl Catalog {
+    /// Returns the chunks of a batch or pipeline that have neither expired nor been released.
+    pub(super) async fn live_chunks(&self, group: &Group) -> Result<SortedSet<ChunkHash>, BatchError> {
+        let mut chunks = SortedSet::new();
+        for (id, stored) in &group.members {
+            References { catalog: self, id: *id, stored, chunks: &mut chunks }.add_live(group).await?;
+        }
+        Ok(chunks)
+    }
+
     /// Checks that no sweep has deleted the files of new items, and exempts them from the current one.
     pub(super) async fn keep_inputs(
         &self,
@@ -210,9 +261,7 @@ impl Catalog {
         items: &Items,
     ) -> Result<(), BatchError> {
         let (group, mut chunks) = (self.group(stored.root.spec.group_id(id))?, SortedSet::new());
-        let has_sweeps =
-            group.members.iter().any(|(id, it)| it.archive.expired.pages > 0 || group.is_released(*id));
-        if !has_sweeps || !stored.accepts_sent_files() {
+        if !group.has_sweeps() || !stored.accepts_sent_files() {
             return Ok(());
         }
         let keep = async {
@@ -253,7 +302,10 @@ impl Catalog {
         } else if stored.archive.floors[0] > 0 {
             BatchError::new(error.kind(), format!("{error}; its result may have expired while it was read"))
         } else {
-            error
+            BatchError::new(
+                error.kind(),
+                format!("{error}; to make a result again, run `phalanx batch retry {}`", spec.group_name()),
+            )
         }
     }
 

@@ -139,6 +139,7 @@ impl<C> Batch<C> {
     }
 
     /// Runs the failed items again, and continues a batch that was cancelled or reached its limit on failures.
+    /// Items whose stored results are lost run again too.
     pub async fn retry(&self) -> Result<(), BatchError> {
         self.retry_with(BatchSettings::new()).await
     }

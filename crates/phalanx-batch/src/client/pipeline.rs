@@ -204,7 +204,8 @@ impl Pipeline {
         self.batches.change(self.id, Change::Cancel).await
     }
 
-    /// Runs the failed items again, and then whatever depends on them. No success runs again.
+    /// Runs the failed items again, and then whatever depends on them. A success runs again only if its stored
+    /// result is lost.
     pub async fn retry(&self) -> Result<(), BatchError> {
         self.retry_with(BatchSettings::new()).await
     }

@@ -71,17 +71,20 @@ impl Files {
             None => self.put(id, None, chunk.clone()).await,
         };
         match put {
-            Err(error) if error.kind() == BatchErrorKind::Storage && self.has_holder(id) => {
+            Err(error) if error.kind() == BatchErrorKind::Storage && self.holders().contains(&id) => {
                 self.get(id, set, blake3::hash(&chunk).into()).await.map(drop).map_err(|_| error)
             }
             put => put,
         }
     }
 
-    fn has_holder(&self, holder: BatchId) -> bool {
-        let entries = self.replicas.local.signals.entries.get();
-        entries.is_some_and(|all| all.borrow().iter().any(|(id, it)| it.header.spec.group_id(*id) == holder))
-            || storage_ids(&self.director.records).contains(&Some(holder))
+    /// Returns the holders of every kind in this node's replica.
+    pub(super) fn holders(&self) -> SortedSet<BatchId> {
+        let mut holders = SortedSet::from_iter(storage_ids(&self.director.records).into_iter().flatten());
+        if let Some(entries) = self.replicas.local.signals.entries.get() {
+            holders.extend(entries.borrow().iter().map(|(id, entry)| entry.header.spec.group_id(*id)));
+        }
+        holders
     }
 
     /// Fails like [`get`](Self::get) if one of `hashes` is not stored.
@@ -121,7 +124,7 @@ impl Files {
     /// Returns whether a chunk that cannot be read has left no trace, unlike a corrupt one.
     async fn was_deleted(&self, holder: &FileHolder, hash: ChunkHash) -> bool {
         let Some(set) = holder.data_set.clone() else {
-            let files = self.describe(holder.id, Vec::new()).await;
+            let files = self.replicas.describe(holder.id, None).await;
             return !files.is_lost && !files.is_unavailable && files.unanswered == 0;
         };
         let listed = self.list_objects(set, holder.id, blake3::Hash::from(hash).to_string(), None).await;

@@ -110,7 +110,10 @@ impl CacheHolders {
             }
             let first_kept = tokio::select! {
                 biased;
-                Ok(()) = shortages.changed() => self.list(None).last().map_or(0, |oldest| oldest.week + 1),
+                Ok(()) = shortages.changed() => {
+                    tracing::warn!("the disks for files are almost full; removing the oldest week of cached results");
+                    self.list(None).last().map_or(0, |oldest| oldest.week + 1)
+                }
                 () = sleep(EXPIRY_INTERVAL) => self.week().saturating_sub(WEEKS_KEPT),
             };
             // The next shortage or expiry repeats a removal that fails.

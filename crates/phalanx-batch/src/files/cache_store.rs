@@ -11,7 +11,7 @@ use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentEr
 
 use super::Files;
 use super::cache_table::{CacheReply, CacheRequest};
-use super::placement::REPLICAS;
+use super::policy::{QUORUM, REPLICAS};
 use super::replicas::{REQUEST_TIMEOUT, alive};
 use super::server::{PAGE_HASHES, Reply, Request};
 use super::transfer::{Transfer, TransferStore};
@@ -83,7 +83,11 @@ impl Files {
     async fn ask(&self, holder: BatchId, count: usize, request: CacheRequest) -> Vec<CacheReply> {
         let mut nodes = alive(&self.replicas.ranked(holder));
         nodes.truncate(count);
-        let replies = self.replicas.gather(&nodes, &Request::Cache(request), REQUEST_TIMEOUT).await;
+        let is_decided = |replies: &Vec<_>, pending: &SortedSet<_>| {
+            replies.len() >= QUORUM && pending.iter().all(|node| self.replicas.was_late(node))
+        };
+        let replies =
+            self.replicas.gather_until(&nodes, &Request::Cache(request), REQUEST_TIMEOUT, is_decided).await;
         replies
             .into_iter()
             .filter_map(|(_, it)| if let Reply::Cache(reply) = it { Some(reply) } else { None })

@@ -1,17 +1,18 @@
 //! The operations that ask every node about some chunks: linking them, and counting their copies.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::holder::Record;
-use super::placement::{REPLICAS, Stage, in_stage};
-use super::replicas::{REPAIRS_IN_FLIGHT, REQUEST_TIMEOUT, Replicas, alive};
+use super::placement::{Stage, in_stage};
+use super::policy::{Copies, REPLICAS};
+use super::replicas::{REQUEST_TIMEOUT, Replicas, alive};
 use super::server::{Reply, Request};
 use crate::storage_model::StoredFiles;
 
@@ -20,6 +21,9 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long a description waits for the nodes, and how long any request waits once most have replied.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a request waits for the nodes whose replies cannot change its outcome.
+const STRAGGLER_GRACE: Duration = Duration::from_millis(200);
 
 /// The number of chunks that each node reads and verifies for a description.
 const VERIFIED_MAX: usize = 8;
@@ -30,10 +34,20 @@ const MEASURED_MAX: usize = 128;
 /// The number of holders in each generation of [`Replicas::seen`].
 const SEEN_MAX: usize = 1 << 16;
 
+type Replies = Vec<(NodeId, Reply)>;
+
 /// The chunks that each responding node lacks.
 struct Lacking(SortedMap<NodeId, SortedSet<ChunkHash>>);
 
 impl Lacking {
+    fn new(replies: &Replies) -> Self {
+        let missing = |(node, reply): &(NodeId, Reply)| match reply {
+            Reply::Missing(hashes) => Some((node.clone(), hashes.iter().copied().collect())),
+            _ => None,
+        };
+        Self(replies.iter().filter_map(missing).collect())
+    }
+
     fn has(&self, node: &NodeId, hash: &ChunkHash) -> bool {
         self.0.get(node).is_some_and(|missing| !missing.contains(hash))
     }
@@ -44,66 +58,104 @@ impl Lacking {
 }
 
 impl Replicas {
-    pub(super) async fn gather(
+    /// Sends a request to `nodes`, and returns the replies that arrive within `limit`.
+    pub(super) async fn gather(&self, nodes: &[NodeId], request: &Request, limit: Duration) -> Replies {
+        self.gather_until(nodes, request, limit, |_, _| false).await
+    }
+
+    /// Like [`gather`](Self::gather). `is_decided` gets the replies and the pending nodes, and returns whether the caller
+    /// can do without those nodes. They then get only a moment more, or none if they were late recently.
+    pub(super) async fn gather_until(
         &self,
         nodes: &[NodeId],
         request: &Request,
         limit: Duration,
-    ) -> Vec<(NodeId, Reply)> {
+        is_decided: impl Fn(&Replies, &SortedSet<NodeId>) -> bool,
+    ) -> Replies {
         let mut calls: FuturesUnordered<_> = nodes.iter().map(|node| self.call(node, request)).collect();
-        let (mut replies, mut deadline) = (Vec::new(), Instant::now() + limit);
+        let mut replies = Replies::new();
         let mut pending = SortedSet::from_iter(nodes.iter().cloned());
+        let mut deadline = Instant::now() + limit;
+
         while let Ok(Some((node, reply))) = timeout_at(deadline, calls.next()).await {
             pending.remove(&node);
             replies.extend(reply.ok().map(|reply| (node, reply)));
-            let is_late = |node| self.late.borrow().get(node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT);
-            if replies.len() >= 2
-                && matches!(request, Request::Link { .. } | Request::Keep(..) | Request::Cache(_))
-                && pending.iter().all(is_late)
-            {
-                return replies;
-            }
-            if calls.len() < replies.len() {
+
+            if is_decided(&replies, &pending) {
+                if pending.iter().all(|node| self.was_late(node)) {
+                    return replies;
+                }
+                deadline = deadline.min(Instant::now() + STRAGGLER_GRACE);
+            } else if calls.len() < replies.len() {
                 deadline = deadline.min(Instant::now() + BRIEF_TIMEOUT);
             }
         }
+
         self.late.send_modify(|late| late.extend(pending.into_iter().map(|node| (node, Instant::now()))));
         replies
     }
 
-    async fn lacking(&self, nodes: &[NodeId], request: &Request, limit: Duration) -> Lacking {
-        let missing = |(node, reply)| match reply {
-            Reply::Missing(hashes) => Some((node, SortedSet::from_iter(hashes))),
-            _ => None,
-        };
-        Lacking(self.gather(nodes, request, limit).await.into_iter().filter_map(missing).collect())
+    pub(super) fn was_late(&self, node: &NodeId) -> bool {
+        self.late.borrow().get(node).is_some_and(|at| at.elapsed() < LINK_TIMEOUT)
     }
 
-    /// Returns those of `hashes` that fewer control nodes have than a put needs.
+    /// Sends a request about `hashes` to all nodes, and keeps those of them that are not as durable as after a put.
+    async fn retain_not_durable(
+        &self,
+        request: &Request,
+        hashes: &mut Vec<ChunkHash>,
+        limit: Duration,
+    ) -> Lacking {
+        let members = self.network.members();
+        let workers = in_stage(&self.network.workers(), Stage::Active);
+        let nodes = [alive(&members), workers.clone()].concat();
+        let is_durable = |has_chunk: &dyn Fn(&NodeId) -> bool| self.is_durable(&members, &workers, has_chunk);
+
+        let is_decided = |replies: &Replies, pending: &SortedSet<NodeId>| {
+            let lacking = Lacking::new(replies);
+            hashes.iter().all(|hash| {
+                is_durable(&|node| lacking.has(node, hash))
+                    || !is_durable(&|node| lacking.has(node, hash) || pending.contains(node))
+            })
+        };
+        let lacking = Lacking::new(&self.gather_until(&nodes, request, limit, is_decided).await);
+
+        hashes.retain(|hash| !is_durable(&|node| lacking.has(node, hash)));
+        lacking
+    }
+
+    /// Returns those of `hashes` that fewer responding nodes have than a put needs.
     pub(super) async fn missing(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
-        let (members, request) = (self.ranked(holder), Request::Compare(holder, hashes.clone()));
-        let lacking = self.lacking(&alive(&members), &request, REQUEST_TIMEOUT).await;
-        hashes.retain(|hash| !self.is_quorum(&members, |node| lacking.has(node, hash)));
+        self.retain_not_durable(&Request::Compare(holder, hashes.clone()), &mut hashes, REQUEST_TIMEOUT)
+            .await;
         hashes
+    }
+
+    /// Returns those of `hashes` that certainly have fewer copies than any acknowledged put leaves.
+    pub(super) async fn below_quorum(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
+        let request = Request::Compare(holder, hashes.clone());
+        let lacking = self.retain_not_durable(&request, &mut hashes, REQUEST_TIMEOUT).await;
+        if lacking.0.len() < self.sites().len() { Vec::new() } else { hashes }
     }
 
     /// Returns those of `hashes` that no responding control node or storage worker has.
     pub(super) async fn unlisted(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
         let mut nodes = alive(&self.network.members());
         nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
-        let lacking = self.lacking(&nodes, &Request::Compare(holder, hashes.clone()), REQUEST_TIMEOUT).await;
+        let request = Request::Compare(holder, hashes.clone());
+        let is_decided = |replies: &Replies, _: &_| {
+            let lacking = Lacking::new(replies);
+            hashes.iter().all(|hash| lacking.copies(&nodes, hash) > 0)
+        };
+
+        let lacking = Lacking::new(&self.gather_until(&nodes, &request, REQUEST_TIMEOUT, is_decided).await);
         hashes.retain(|hash| lacking.copies(&nodes, hash) == 0);
         hashes
     }
 
     /// Exempts chunks from the current sweep. Returns those that are not as durable as after a put.
     pub(super) async fn keep(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
-        let (members, workers) = (self.ranked(holder), in_stage(&self.network.workers(), Stage::Active));
-        let nodes = [alive(&members), workers.clone()].concat();
-        let lacking = self.lacking(&nodes, &Request::Keep(holder, hashes.clone()), REQUEST_TIMEOUT).await;
-        hashes.retain(|hash| {
-            lacking.copies(&workers, hash) < 2 && !self.is_quorum(&members, |node| lacking.has(node, hash))
-        });
+        self.retain_not_durable(&Request::Keep(holder, hashes.clone()), &mut hashes, REQUEST_TIMEOUT).await;
         hashes
     }
 
@@ -112,23 +164,21 @@ impl Replicas {
         &self,
         holder: BatchId,
         sources: Vec<BatchId>,
-        mut hashes: Vec<ChunkHash>,
+        hashes: Vec<ChunkHash>,
     ) -> Vec<ChunkHash> {
-        let (members, workers) = (self.ranked(holder), in_stage(&self.network.workers(), Stage::Active));
         let request = Request::Link { holder, group: self.network.group(), sources, hashes: hashes.clone() };
-        let controls = alive(&members);
         self.written.send_if_modified(|written| written.insert(holder));
-        let lacking = self.lacking(&[&controls[..], &workers].concat(), &request, LINK_TIMEOUT).await;
+        let mut missing = hashes.clone();
+        let lacking = self.retain_not_durable(&request, &mut missing, LINK_TIMEOUT).await;
+
+        let controls = Vec::from_iter(self.network.members().into_iter().map(|member| member.node));
         if hashes
             .iter()
-            .any(|hash| (1..REPLICAS.min(members.len())).contains(&lacking.copies(&controls, hash)))
+            .any(|hash| (1..REPLICAS.min(controls.len())).contains(&lacking.copies(&controls, hash)))
         {
             self.local.signals.miss(holder);
         }
-        hashes.retain(|hash| {
-            lacking.copies(&workers, hash) < 2 && !self.is_quorum(&members, |node| lacking.has(node, hash))
-        });
-        hashes
+        missing
     }
 
     /// Repairs chunks of a holder on one node by linking them to its owner's other holders. Returns the rest.
@@ -136,21 +186,13 @@ impl Replicas {
         &self,
         node: &NodeId,
         (holder, group): (BatchId, Option<u64>),
-        hashes: &[ChunkHash],
+        hashes: Vec<ChunkHash>,
     ) -> Vec<ChunkHash> {
-        let siblings = self.siblings.get().filter(|_| !hashes.is_empty());
-        let sources = siblings.map(|of| of(holder)).unwrap_or_default();
-        let (mut missing, mut parts) = (Vec::new(), hashes.chunks(REPAIRS_IN_FLIGHT));
-        for part in &mut parts {
-            let request = Request::Link { holder, group, sources: sources.clone(), hashes: part.to_vec() };
-            let Ok(Reply::Missing(rest)) = self.call(node, &request).await.1 else {
-                missing.extend_from_slice(part);
-                break;
-            };
-            missing.extend(rest);
+        let sources = self.siblings.get().map(|of| of(holder)).unwrap_or_default();
+        match self.call(node, &Request::Link { holder, group, sources, hashes: hashes.clone() }).await {
+            (_, Ok(Reply::Missing(missing))) => missing,
+            _ => hashes,
         }
-        missing.extend(parts.flatten());
-        missing
     }
 
     pub(super) fn note_holders<'a>(&self, holders: impl Iterator<Item = &'a BatchId>) {
@@ -165,22 +207,17 @@ impl Replicas {
     /// Returns whether the ID `holder` was used before: this node has seen it in the cluster state, or a node that
     /// responds stores chunks under it.
     pub(super) async fn was_used(&self, holder: BatchId) -> bool {
-        let mut nodes = alive(&self.network.members());
-        nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
-        let replies = self.gather(&nodes, &Request::List(holder, None), BRIEF_TIMEOUT / 2).await;
+        let members = self.network.members();
+        let workers = Vec::from_iter(self.network.workers().into_iter().map(|worker| worker.node));
+        let nodes = [alive(&members), workers.clone()].concat();
+        let is_decided = |_: &_, pending: &SortedSet<NodeId>| {
+            !self.is_durable(&members, &workers, |it| pending.contains(it))
+        };
+
+        let replies =
+            self.gather_until(&nodes, &Request::List(holder, None), BRIEF_TIMEOUT / 2, is_decided).await;
         self.seen.borrow().iter().any(|seen| seen.contains(&holder))
             || replies.iter().any(|(_, reply)| matches!(reply, Reply::Hashes(hashes) if !hashes.is_empty()))
-    }
-
-    /// Records that no node has a chunk which an item needs, so that every later description checks it.
-    pub(super) async fn note_loss(&self, holder: BatchId, hash: ChunkHash) {
-        if self.local.signals.lost.send_if_modified(|lost| lost.insert(holder)) {
-            let initial = Record { group: self.network.group(), ..Record::default() };
-            // The disk logs its own errors.
-            drop(
-                self.local.disk.run(move |disk| disk.with(holder, &initial, |it| it.mark_lost(&hash))).await,
-            );
-        }
     }
 
     pub(super) async fn sizes(&self, holders: &[BatchId]) -> (Vec<[u64; 2]>, BTreeSet<NodeId>) {
@@ -202,15 +239,15 @@ impl Replicas {
         (sizes, silent)
     }
 
-    /// Measures a holder, and counts the copies of the `sample` and of the chunks that a node has found corrupt.
-    pub(super) async fn describe(&self, holder: BatchId, mut sample: Vec<ChunkHash>) -> StoredFiles {
-        let (members, listed) = (self.network.members(), self.network.workers());
-        let (controls, active) = (alive(&members), in_stage(&listed, Stage::Active));
-        let workers = [active, in_stage(&listed, Stage::Retiring)].concat();
-        let (nodes, mut files) = ([&controls[..], &workers].concat(), StoredFiles::default());
-        let all_controls = members.len() + self.network.absent().len();
-        files.unanswered = (all_controls + workers.len()) as u32;
+    /// Measures a holder, and counts the copies of `chunks`, or else of the chunks that a node has found corrupt.
+    pub(super) async fn describe(&self, holder: BatchId, chunks: Option<Vec<ChunkHash>>) -> StoredFiles {
+        let sites = self.sites();
+        let nodes =
+            Vec::from_iter(sites.iter().filter(|site| site.is_reachable()).map(|site| site.node.clone()));
+        let mut files = StoredFiles { unanswered: sites.len() as u32, ..StoredFiles::default() };
+
         let mut holding = Vec::new();
+        let mut all_corrupt = Vec::new();
         for (node, reply) in self.gather(&nodes, &Request::Describe(holder), BRIEF_TIMEOUT).await {
             let Reply::Description { usage, corrupt, is_short } = reply else { continue };
             files.bytes = files.bytes.saturating_add(usage.bytes);
@@ -218,21 +255,47 @@ impl Replicas {
             holding.extend((usage.chunks > 0).then_some(node));
             files.unanswered -= 1;
             files.is_short |= is_short;
-            sample.extend(corrupt);
+            all_corrupt.extend(corrupt);
         }
-        if sample.is_empty() {
+        let chunks = chunks.unwrap_or(all_corrupt);
+        if chunks.is_empty() {
             return files;
         }
+
         // A node discards the chunks that fail, so the comparison reports them as missing.
-        let verify = Request::Verify(holder, sample[..sample.len().min(VERIFIED_MAX)].to_vec());
+        let verify = Request::Verify(holder, chunks[..chunks.len().min(VERIFIED_MAX)].to_vec());
         self.gather(&holding, &verify, BRIEF_TIMEOUT).await;
-        let lacking = self.lacking(&nodes, &Request::Compare(holder, sample.clone()), BRIEF_TIMEOUT).await;
-        for hash in &sample {
-            let copies = [&controls, &workers].map(|nodes| lacking.copies(nodes, hash));
-            files.is_unavailable |= copies == [0, 0] && lacking.0.len() < all_controls + workers.len();
-            files.is_lost |= copies == [0, 0] && lacking.0.len() == all_controls + workers.len();
-            files.is_short |= copies[0] < all_controls.min(REPLICAS) && copies[1] < REPLICAS;
+        let lacking = Lacking::new(
+            &self.gather(&nodes, &Request::Compare(holder, chunks.clone()), BRIEF_TIMEOUT).await,
+        );
+
+        let have_all_answered = lacking.0.len() == sites.len();
+        for hash in chunks {
+            let copies = Copies {
+                hash,
+                nodes: nodes.iter().filter(|node| lacking.has(node, &hash)).cloned().collect(),
+            };
+            files.is_unavailable |= copies.nodes.is_empty() && !have_all_answered;
+            files.is_lost |= copies.nodes.is_empty() && have_all_answered;
+            files.is_short |= copies.is_short(&sites);
         }
         files
+    }
+
+    /// Reports a shortage whenever this node's space gets scarce, unless a quorum of other nodes has plenty.
+    pub(super) async fn watch_space(self: Arc<Self>) {
+        let mut scarcity = self.local.signals.scarcity.subscribe();
+        while scarcity.changed().await.is_ok() {
+            let members = self.network.members();
+            let mut others = alive(&members);
+            others.retain(|node| *node != self.me);
+
+            let ample = self.gather(&others, &Request::ProbeAmple, REQUEST_TIMEOUT).await;
+            if self.is_quorum(&members, |node| ample.iter().any(|(other, _)| other == node)) {
+                sleep(BRIEF_TIMEOUT).await;
+            } else {
+                self.shortages.send_replace(());
+            }
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! A node's own chunks: one [`Holder`] per batch, pipeline or artifact, and the task that commits puts in groups.
 //!
 //! A damaged database stays in place until its batch is removed. Its intact chunks are copied to a *replacement* in
-//! another directory, which is used from then on.
+//! another directory, which is used from then on. A damaged replacement is rebuilt in place.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_base::Spawn;
 use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
+use phalanx_consensus::internal::VerifiedFile;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::Store;
 use phalanx_node::internal::ServiceFiles;
@@ -22,6 +23,7 @@ use tokio::time::sleep;
 
 use super::holder::{Holder, Record, Usage};
 use super::links::Links;
+use super::pack::Pack;
 use super::release::Watch;
 use super::salvage::{PAGE_BYTES, chunks_at};
 use super::shares::{AMPLE_BYTES, Entries, Shares};
@@ -34,8 +36,17 @@ const SEALED: &str = "chunks-sealed";
 const OPEN_MAX: usize = 32;
 const CACHE_BYTES: usize = 1 << 20;
 
+/// The size up to which a database is verified whenever it is opened. A larger one is verified once a read has failed.
+const VERIFIED_BYTES_MAX: u64 = 16 << 20;
+
+/// The error number of a sector that the disk cannot read or write.
+const EIO: i32 = 5;
+
 /// How long databases stay open without use. A database that was open in a crash is read in full when it reopens.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The number of packs that are synced at the same time.
+const SYNCS_MAX: usize = 16;
 
 /// The capacity of the queue of operations, and so the most puts in one commit.
 const QUEUE_MAX: usize = 2_048;
@@ -88,6 +99,8 @@ pub(super) struct Disk {
     /// The holders that were used since the last [`confirm`](Self::confirm).
     used: BTreeSet<BatchId>,
     scrubs: SortedMap<BatchId, Scrub>,
+    /// The holders that have listed a chunk which they could not return.
+    suspects: BTreeSet<BatchId>,
     /// The limit of a storage worker.
     bytes_max: Option<u64>,
     /// The size of the last commit that was refused, since space was last freed.
@@ -100,29 +113,53 @@ pub(super) struct Disk {
     last_error: String,
 }
 
+/// A reason to examine a holder before its next scrub.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Concern {
+    /// Some chunks may have too few copies.
+    Copies,
+    /// A needed chunk may be lost, or may have returned.
+    References,
+    /// A node may have kept chunks that have expired.
+    Garbage,
+}
+
+pub(super) type Concerns = BTreeSet<(BatchId, Concern)>;
+
 /// The notifications for the maintenance tasks, and the state that the metrics report.
 #[derive(Clone, Default)]
 pub(super) struct Signals {
     pub(super) entries: Entries,
-    /// Changes when a put finds little or no space.
-    pub(super) shortages: watch::Sender<()>,
-    /// The batches of which some node lacks a chunk. Every node is asked to repair them.
-    pub(super) missed: watch::Sender<BTreeSet<BatchId>>,
-    /// The batches that this node has been asked to repair.
-    pub(super) requested: watch::Sender<BTreeSet<BatchId>>,
+    /// Changes when a put finds little space on this node.
+    pub(super) scarcity: watch::Sender<()>,
+    /// The concerns that this node has yet to send to the audit.
+    pub(super) unsent: watch::Sender<Concerns>,
+    /// The concerns that this node has received.
+    pub(super) received: watch::Sender<Concerns>,
+    /// The holders that the audit wants swept.
+    pub(super) unswept: watch::Sender<BTreeSet<BatchId>>,
     /// Changes when a database is created.
     pub(super) created: watch::Sender<()>,
-    /// The batches that a put or the last repair has left with too few copies.
+    /// The holders that have too few copies, if this node coordinates the audit.
     pub(super) short: watch::Sender<BTreeSet<BatchId>>,
-    /// The batches whose items have needed a chunk that no node has.
-    pub(super) lost: watch::Sender<BTreeSet<BatchId>>,
     /// The batches whose first database is damaged.
     pub(super) damaged: watch::Sender<BTreeSet<BatchId>>,
 }
 
 impl Signals {
-    pub(super) fn miss(&self, batch: BatchId) {
-        self.missed.send_if_modified(|missed| missed.insert(batch));
+    pub(super) fn report(&self, holder: BatchId, concern: Concern) {
+        self.unsent.send_if_modified(|unsent| unsent.insert((holder, concern)));
+    }
+
+    /// Reports that a node has missed a write.
+    pub(super) fn miss(&self, holder: BatchId) {
+        self.report(holder, Concern::Copies);
+    }
+
+    /// Reports that this node has lost chunks, of which it may have had the last copies.
+    fn lose(&self, holder: BatchId) {
+        self.report(holder, Concern::Copies);
+        self.report(holder, Concern::References);
     }
 
     pub(super) fn set_short(&self, batch: BatchId, is_short: bool) {
@@ -167,6 +204,7 @@ impl Disk {
             sizes: SortedMap::new(),
             used: BTreeSet::new(),
             scrubs: SortedMap::new(),
+            suspects: BTreeSet::new(),
             bytes_max,
             refused_bytes: 0,
             may_upgrade,
@@ -205,8 +243,22 @@ impl Disk {
     fn load(&mut self, batch: BatchId, initial: &Record) -> Result<(Holder, Record), redb::Error> {
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         let file = if is_damaged { &self.replacements } else { &self.files }.open(batch.0)?;
-        let database = Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(file)?;
-        let holder = Holder::open(batch, database, self.packs.clone())?;
+        let is_verified = (1..=VERIFIED_BYTES_MAX).contains(&file.len()?) || self.suspects.contains(&batch);
+        let database = Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .set_check_integrity_on_open(is_verified)
+            .create_with_backend(VerifiedFile::new(Box::new(file)));
+
+        // A bad sector would otherwise keep the holder closed for good.
+        let holder = match database
+            .map_err(redb::Error::from)
+            .and_then(|it| Holder::open(batch, it, self.packs.clone()))
+        {
+            Err(redb::Error::Io(error)) if error.raw_os_error() == Some(EIO) => {
+                return Err(redb::Error::Corrupted(error.to_string()));
+            }
+            holder => holder?,
+        };
         if let Some(record) = holder.record()? {
             return Ok((holder, record));
         }
@@ -220,7 +272,7 @@ impl Disk {
             self.salvage(batch, &holder)?;
             self.usages.remove(&batch);
             self.signals.created.send_replace(());
-            self.signals.miss(batch);
+            self.signals.lose(batch);
         }
         let known = self.batches.as_ref().and_then(|batches| batches.get(&batch)?.as_ref());
         let record = known.unwrap_or(initial).clone();
@@ -229,17 +281,38 @@ impl Disk {
 
     /// Copies the intact chunks of a batch's damaged database to its replacement.
     fn salvage(&mut self, batch: BatchId, replacement: &Holder) -> Result<(), redb::Error> {
-        let file = self.files.open(batch.0)?;
+        self.salvage_rows(&self.files.open(batch.0)?, |chunks| replacement.add_rows(chunks, true))?;
+        if self.packs.list()?.contains(&batch.0) {
+            replacement.index_pack()?;
+        }
+        Ok(())
+    }
+
+    /// Moves the intact chunks of a damaged replacement to the pack, and empties the replacement so that it is rebuilt.
+    fn clear_replacement(&mut self, batch: BatchId) -> Result<(), redb::Error> {
+        let file = self.replacements.open(batch.0)?;
+        let pack = Pack::new(self.packs.open(batch.0)?);
+        self.salvage_rows(&file, |chunks| Ok(pack.append(chunks, true).map(drop)?))?;
+
+        self.evict(batch);
+        self.links.restored.remove(&batch);
+        file.set_len(0)?;
+        Ok(file.sync_data()?)
+    }
+
+    /// Passes the chunks that are rows of a damaged database to `store`.
+    fn salvage_rows(
+        &mut self,
+        file: &impl StorageBackend,
+        store: impl Fn(&[(ChunkHash, &[u8])]) -> Result<(), redb::Error>,
+    ) -> Result<(), redb::Error> {
         let len = file.len()?;
         for start in (0..len).step_by(SALVAGE_BYTES) {
             let pages = (start..len.min(start + SALVAGE_BYTES as u64)).step_by(PAGE_BYTES);
-            let chunks: Vec<_> = pages.flat_map(|offset| chunks_at(&file, offset, len)).collect();
+            let chunks: Vec<_> = pages.flat_map(|offset| chunks_at(file, offset, len)).collect();
             self.check_reserve(chunks.iter().map(|it| it.len() as u64).sum())
                 .map_err(std::io::Error::other)?;
-            replacement.add_rows(&Vec::from_iter(chunks.iter().map(|it| hashed(it))), true)?;
-        }
-        if self.packs.list()?.contains(&batch.0) {
-            replacement.index_pack()?;
+            store(&Vec::from_iter(chunks.iter().map(|it| hashed(it))))?;
         }
         Ok(())
     }
@@ -264,6 +337,7 @@ impl Disk {
             self.links.restored.remove(&batch);
         }
         self.scrubs.insert(batch, Scrub { after: None, has_losses: true });
+        self.signals.lose(batch);
         true
     }
 
@@ -319,6 +393,8 @@ impl Disk {
             self.signals.created.send_replace(());
         }
         self.begin_use(batch);
+
+        let mut may_rebuild = self.may_upgrade();
         loop {
             let error = match guarded(|| self.attempt(batch, initial, &work)) {
                 Ok(value) => return Ok(value),
@@ -328,7 +404,12 @@ impl Disk {
                 return Err(self.failed(format!("cannot access the chunks of the batch {batch}: {error}")));
             }
             if !self.signals.damaged.send_if_modified(|damaged| damaged.insert(batch)) {
-                return Err(self.failed(DAMAGED.to_owned()));
+                if !std::mem::take(&mut may_rebuild) {
+                    return Err(self.failed(DAMAGED.to_owned()));
+                }
+                self.clear_replacement(batch).map_err(|error| {
+                    self.failed(format!("cannot rebuild the index of the batch {batch}: {error}"))
+                })?;
             }
             tracing::error!(%batch, %error, "a batch's database is damaged; salvaging its chunks. Check this disk");
         }
@@ -413,16 +494,21 @@ impl Disk {
 
     /// Checks that `bytes` more are within the share of a holder's owner.
     fn check_share(&mut self, batch: BatchId, bytes: u64) -> Result<(), String> {
-        let free = self.check_reserve(bytes)?;
-        if bytes == 0 || free >= AMPLE_BYTES || self.store.is_scratch() {
-            return Ok(());
-        }
-        let holders = self.batches.iter().flat_map(SortedMap::keys);
-        if free >= holders.map(|id| self.shares.size(*id)).sum::<u64>() / 3 {
-            return Ok(());
-        }
-        self.signals.shortages.send_replace(());
+        let Some(free) = self.scarce_space(bytes)? else { return Ok(()) };
+        self.signals.scarcity.send_replace(());
         self.shares.check(batch, free)
+    }
+
+    /// Returns the space for files that `bytes` more would leave, if that is little.
+    pub(super) fn scarce_space(&mut self, bytes: u64) -> Result<Option<u64>, String> {
+        let free = self.check_reserve(bytes)?;
+        if free >= AMPLE_BYTES || self.store.is_scratch() {
+            return Ok(None);
+        }
+
+        let holders = self.batches.iter().flat_map(SortedMap::keys);
+        let used: u64 = holders.map(|id| self.shares.size(*id)).sum();
+        Ok((free < used / 3).then_some(free))
     }
 
     /// Checks that `bytes` more leave the reserve free. Returns the space that remains for files.
@@ -454,20 +540,81 @@ impl Disk {
         self.refused_bytes = 0;
     }
 
-    fn put(&mut self, batch: BatchId, puts: &[Put]) -> Result<(), String> {
-        let mut chunks: Vec<_> = puts.iter().map(|put| hashed(&put.chunk)).collect();
-        let hashes: Vec<_> = chunks.iter().map(|it| it.0).collect();
-        let mut known = self.intact(batch, &hashes)?;
-        chunks.retain(|(hash, _)| known.insert(*hash));
-        let bytes: usize = chunks.iter().map(|it| it.1.len()).sum();
-        self.check_space(bytes as u64).inspect_err(|_| self.refused_bytes = bytes as u64)?;
-        self.check_share(batch, bytes as u64)?;
-        let initial = Record { group: puts.iter().find_map(|put| put.group), ..Record::default() };
-        let needs_sync = puts.iter().any(|put| put.needs_sync);
+    /// Stores the chunks of several holders, and returns the outcome for each holder.
+    fn put_all(&mut self, puts: &[(BatchId, Vec<Put>)]) -> Vec<Result<(), String>> {
+        let mut admitted_bytes = 0;
+        let appends =
+            Vec::from_iter(puts.iter().map(|(holder, puts)| self.admit(*holder, puts, &mut admitted_bytes)));
+        let synced = self.append_concurrently(&Vec::from_iter(appends.iter().flatten()));
+
         let add = if self.may_upgrade() { Holder::add_packed } else { Holder::add_rows };
-        self.changed(batch, &hashes);
-        self.with(batch, &initial, |holder| add(holder, &chunks, needs_sync))?;
-        self.confirm()
+        let finish = |append: Result<Append<'_>, String>| {
+            let Append { holder, group, chunks, needs_sync } = append?;
+            self.changed(holder, chunks.iter().map(|(hash, _)| hash));
+            if synced.contains(&holder) {
+                return Ok(());
+            }
+            self.with(holder, &Record { group, ..Record::default() }, |it| add(it, &chunks, needs_sync))
+        };
+        let results = Vec::from_iter(appends.into_iter().map(finish));
+
+        let confirmed = self.confirm();
+        results.into_iter().map(|result| result.and(confirmed.clone())).collect()
+    }
+
+    /// Checks that the new chunks among `puts` fit beside the `admitted_bytes`, and adds their size to those.
+    fn admit<'a>(
+        &mut self,
+        holder: BatchId,
+        puts: &'a [Put],
+        admitted_bytes: &mut u64,
+    ) -> Result<Append<'a>, String> {
+        let mut chunks: Vec<_> = puts.iter().map(|put| hashed(&put.chunk)).collect();
+        let mut known = self.intact(holder, &Vec::from_iter(chunks.iter().map(|(hash, _)| *hash)))?;
+        chunks.retain(|(hash, _)| known.insert(*hash));
+
+        let bytes: u64 = chunks.iter().map(|(_, chunk)| chunk.len() as u64).sum();
+        self.check_space(*admitted_bytes + bytes).inspect_err(|_| self.refused_bytes = bytes)?;
+        if bytes > 0 {
+            self.check_share(holder, *admitted_bytes + bytes)?;
+        }
+        *admitted_bytes += bytes;
+
+        let group = puts.iter().find_map(|put| put.group);
+        Ok(Append { holder, group, chunks, needs_sync: puts.iter().any(|put| put.needs_sync) })
+    }
+
+    /// Writes and syncs the packs of open holders at the same time, so that they share the file system's journal commit
+    /// and the disk's flush. Returns the holders for which that has succeeded.
+    fn append_concurrently(&mut self, appends: &[&Append<'_>]) -> BTreeSet<BatchId> {
+        // A store without a path may be simulated, and then allows no threads.
+        if appends.len() < 2 || self.store.state_path().is_none() || !self.may_upgrade() {
+            return BTreeSet::new();
+        }
+
+        let outcomes: Vec<_> = std::thread::scope(|scope| {
+            let mut threads = Vec::new();
+            for (id, holder) in &mut self.open {
+                let Some(append) = appends.iter().find(|it| it.holder == *id && it.needs_sync) else {
+                    continue;
+                };
+                let write = move || holder.add_packed(&append.chunks, true).is_ok();
+                threads.extend(
+                    std::thread::Builder::new().spawn_scoped(scope, write).map(|thread| (*id, thread)),
+                );
+            }
+            threads.into_iter().map(|(id, thread)| (id, thread.join().unwrap_or(false))).collect()
+        });
+
+        let mut synced = BTreeSet::new();
+        for (holder, is_synced) in outcomes {
+            if is_synced {
+                synced.insert(holder);
+            } else {
+                self.evict(holder);
+            }
+        }
+        synced
     }
 
     /// Returns those of `hashes` that the holder has, after verifying them. Every put and link starts here.
@@ -498,18 +645,33 @@ impl Disk {
     ) -> Result<Option<(BatchId, Bytes)>, String> {
         let target = self.unless_ruined(batch, |it| it.target(&hash))?.unwrap_or(batch);
         if let Some(chunk) = self.unless_ruined(target, |it| it.read(&hash))? {
+            // A read may have failed only for a while.
+            if self.unless_ruined(batch, |it| it.reinstate(&hash)) == Ok(true) {
+                self.changed(batch, [&hash]);
+                self.signals.miss(batch);
+            }
             return Ok(Some((target, chunk)));
         }
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         if is_damaged && self.restore_links()? {
             return self.locate(batch, hash);
         }
-        for batch in SortedSet::from([batch, target]) {
+
+        // The chunk itself may be intact, and only its entry in an index damaged.
+        let holders = SortedSet::from([batch, target]);
+        let is_listed = self.unless_ruined(batch, |it| Ok(it.missing(&[hash])?.is_empty()))?;
+        if is_listed && let Some(&holder) = holders.iter().find(|holder| !self.suspects.contains(holder)) {
+            self.suspects.insert(holder);
+            self.evict(holder);
+            return self.locate(batch, hash);
+        }
+
+        for batch in holders {
             if self.unless_ruined(batch, |it| it.discard(&hash))? {
                 tracing::error!(%batch, "a chunk is corrupt; repair needs another node's copy. Check this disk");
                 self.usages.remove(&batch);
                 self.scrubs.entry(batch).or_default().has_losses = true;
-                self.signals.miss(batch);
+                self.signals.lose(batch);
             }
         }
         Ok(None)
@@ -523,9 +685,17 @@ impl Disk {
         Ok(self.usages.get(&batch).copied().unwrap_or_default())
     }
 
+    /// Looks for files that another program has deleted or truncated, without opening any.
+    pub(super) fn detect_losses(&mut self) -> Result<(), String> {
+        for holder in Vec::from_iter(self.batches()?.keys().copied()) {
+            self.begin_use(holder);
+        }
+        Ok(())
+    }
+
     pub(super) fn inventory(&mut self) -> Result<Inventory, String> {
+        self.detect_losses()?;
         let ids = Vec::from_iter(self.batches()?.keys().copied()).into_iter();
-        ids.clone().for_each(|id| self.begin_use(id));
         let holders: BTreeMap<_, _> =
             ids.map(|id| (id, self.record(id).ok().flatten().zip(self.usage(id).ok()))).collect();
         let is_damaged = !self.signals.damaged.borrow().is_empty() || holders.values().any(Option::is_none);
@@ -577,6 +747,7 @@ impl Disk {
     pub(super) fn delete(&mut self, batch: BatchId) -> Result<(), String> {
         self.evict(batch);
         self.used.remove(&batch);
+        self.suspects.remove(&batch);
         self.refused_bytes = 0;
         self.shares.sizes.clear();
         let removed =
@@ -596,13 +767,27 @@ impl Disk {
                 Operation::Other(work) => work(self),
             }
         }
-        for (batch, puts) in puts {
-            let result = self.put(batch, &puts);
-            puts.into_iter().for_each(|put| drop(put.done.send(result.clone())));
+
+        let mut puts = Vec::from_iter(puts);
+        while !puts.is_empty() {
+            let group = puts.split_off(puts.len().saturating_sub(SYNCS_MAX));
+            let results = self.put_all(&group);
+            for ((_, puts), result) in group.into_iter().zip(results) {
+                puts.into_iter().for_each(|put| drop(put.done.send(result.clone())));
+            }
         }
+
         self.scrub();
         drop(self.confirm());
     }
+}
+
+/// The new chunks of one holder, for which the node has space.
+struct Append<'a> {
+    holder: BatchId,
+    group: Option<u64>,
+    chunks: Vec<(ChunkHash, &'a [u8])>,
+    needs_sync: bool,
 }
 
 struct Put {

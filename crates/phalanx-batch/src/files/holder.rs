@@ -40,7 +40,7 @@ const PACKED: TableDefinition<'_, &ChunkHash, Extent> = TableDefinition::new("pa
 const LINKS: TableDefinition<'_, &ChunkHash, (u64, u32)> = TableDefinition::new("links");
 /// The holders that may link to each chunk of this one, and the chunk's length.
 const BACKLINKS: TableDefinition<'_, (&ChunkHash, u64), u32> = TableDefinition::new("backlinks");
-/// The chunks that have failed verification or were found lost, and have not been replaced.
+/// The chunks that have failed verification, and have not been replaced.
 const CORRUPT: TableDefinition<'_, &ChunkHash, ()> = TableDefinition::new("corrupt");
 /// The two sizes of the [`Usage`]. Version 0.1.13 does not write them.
 const SIZE: TableDefinition<'_, (), (u64, u64)> = TableDefinition::new("size");
@@ -189,7 +189,7 @@ impl Holder {
     }
 
     fn insert(&self, places: &[(ChunkHash, Place<'_>)], needs_sync: bool) -> Result<(), Error> {
-        let Usage { mut bytes, mut own_bytes, .. } = self.usage()?;
+        let Usage { mut bytes, mut own_bytes, .. } = self.recorded_usage()?;
         self.commit(needs_sync, |write| {
             let (mut hashes, mut corrupt) = (write.open_table(HASHES)?, write.open_table(CORRUPT)?);
             let (mut rows, mut packed) = (write.open_table(CHUNKS)?, write.open_table(PACKED)?);
@@ -255,7 +255,7 @@ impl Holder {
 
     /// Deletes chunks and their backlinks, which leaves gaps in the pack.
     pub(super) fn remove(&self, deleted: &[ChunkHash]) -> Result<(), Error> {
-        let Usage { mut bytes, mut own_bytes, .. } = self.usage()?;
+        let Usage { mut bytes, mut own_bytes, .. } = self.recorded_usage()?;
         self.commit(true, |write| {
             let (mut hashes, mut backlinks) = (write.open_table(HASHES)?, write.open_table(BACKLINKS)?);
             let (mut rows, mut packed) = (write.open_table(CHUNKS)?, write.open_table(PACKED)?);
@@ -291,6 +291,8 @@ impl Holder {
         if self.packs.list()?.contains(&self.id.0) {
             let ends = self.extents()?.into_keys().map(|(offset, len)| offset + u64::from(len));
             self.truncate_pack_at(ends.max().unwrap_or(0))?;
+            // Otherwise a power cut would take the freed space back.
+            self.pack()?.sync()?;
         }
         Ok(())
     }
@@ -336,7 +338,11 @@ impl Holder {
     /// Returns a verified chunk, without following a link.
     pub(super) fn read(&self, hash: &ChunkHash) -> Result<Option<Bytes>, Error> {
         let chunk = match self.extent(hash)? {
-            Some(extent) => self.pack()?.read(extent)?,
+            Some(extent) => match self.pack()?.read(extent) {
+                Ok(chunk) => chunk,
+                // If the disk still completes a sync, only this chunk's sector is bad.
+                Err(_) => self.commit(true, |_| Ok(())).map(|()| None)?,
+            },
             None => self.view(CHUNKS, |table| Ok(table.get(hash)?.map(|it| it.value().to_vec())))?,
         };
         Ok(chunk.filter(|chunk| blake3::hash(chunk) == *hash).map(Bytes::from))
@@ -374,8 +380,17 @@ impl Holder {
         Ok(true)
     }
 
-    pub(super) fn mark_lost(&self, hash: &ChunkHash) -> Result<(), Error> {
-        self.commit(true, |write| Ok(write.open_table(CORRUPT)?.insert(hash, ()).map(drop)?))
+    /// Lists a discarded chunk again, after it has turned out to be readable. Returns whether it was discarded.
+    pub(super) fn reinstate(&self, hash: &ChunkHash) -> Result<bool, Error> {
+        if self.missing(&[*hash])?.is_empty() {
+            return Ok(false);
+        }
+        self.commit(true, |write| {
+            write.open_table(CORRUPT)?.remove(hash)?;
+            write.open_table(HASHES)?.insert(hash, ())?;
+            Ok(())
+        })?;
+        Ok(true)
     }
 
     pub(super) fn corrupt(&self, count: usize) -> Result<Vec<ChunkHash>, Error> {
@@ -398,6 +413,15 @@ impl Holder {
     }
 
     pub(super) fn usage(&self) -> Result<Usage, Error> {
+        let mut usage = self.recorded_usage()?;
+        for hash in self.corrupt(usize::MAX)? {
+            usage.bytes = usage.bytes.saturating_sub(self.extent(&hash)?.map_or(0, |(_, len)| len.into()));
+        }
+        Ok(usage)
+    }
+
+    /// Returns the usage with the sizes of the discarded chunks.
+    fn recorded_usage(&self) -> Result<Usage, Error> {
         let (bytes, own_bytes) = match self.view(SIZE, |table| Ok(table.get(())?.map(|it| it.value())))? {
             Some(size) => size,
             None => [self.estimate_size()?; 2].into(),

@@ -1,24 +1,18 @@
-//! The background tasks that repair replicas, and delete the chunks of removed batches. They have no timer while
-//! they have no work.
+//! The background task that deletes the chunks of removed batches. It has no timer while it has no work.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{Stream, StreamExt};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::disk::Failure;
 use super::holder::Record;
-use super::placement::REPLICAS;
-use super::replicas::{Replicas, alive};
-use super::server::Request;
-
-/// How long repair gathers changes before it acts.
-const DELAY: Duration = Duration::from_secs(2);
+use super::replicas::Replicas;
 
 /// The minimum interval between searches for removed batches.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,89 +44,6 @@ pub(super) async fn local_batches(replicas: &Replicas) -> Result<Vec<BatchId>, F
     replicas.local.disk.run(|disk| Ok(disk.batches()?.keys().copied().collect())).await
 }
 
-/// Keeps this node's chunks on their replicas. `changes` yields when a control node starts, stops or dies.
-pub(super) async fn repair(
-    replicas: Arc<Replicas>,
-    cx: Arc<dyn Context>,
-    mut changes: impl Stream<Item = ()> + Unpin,
-) {
-    let signals = &replicas.local.signals;
-    let (mut missed, mut requested) = (signals.missed.subscribe(), signals.requested.subscribe());
-    let (mut failed, mut retry_at, mut delay) = (BTreeSet::new(), Instant::now(), DELAY);
-    loop {
-        let mut batches = BTreeSet::new();
-        tokio::select! {
-            biased;
-            change = changes.next() => {
-                let Some(()) = change else { return };
-                batches.extend(local_batches(&replicas).await.unwrap_or_default());
-                replicas.written.borrow().iter().for_each(|batch| signals.miss(*batch));
-            }
-            () = sleep_until(retry_at), if !failed.is_empty() => {
-                std::mem::take(&mut failed).into_iter().for_each(|batch| signals.miss(batch));
-            }
-            () = async { drop(missed.wait_for(|it| !it.is_empty()).await) } => {}
-            () = async { drop(requested.wait_for(|it| !it.is_empty()).await) } => {}
-        }
-        if batches.is_empty() && missed.borrow().is_empty() && requested.borrow().is_empty() {
-            continue;
-        }
-        sleep(delay).await;
-        let started = Instant::now();
-        if failed.is_empty() {
-            retry_at = started + RETRY_INTERVAL;
-        }
-        repair_once(&replicas, cx.as_ref(), batches, &mut failed).await;
-        // A replica that misses every put must not keep the disks busy with comparisons.
-        delay = (4 * started.elapsed()).clamp(DELAY, RETRY_INTERVAL);
-    }
-}
-
-/// Asks all nodes to repair the missed batches, and repairs `batches` and the requested ones.
-async fn repair_once(
-    replicas: &Replicas,
-    cx: &dyn Context,
-    mut batches: BTreeSet<BatchId>,
-    failed: &mut BTreeSet<BatchId>,
-) {
-    let (signals, mut unreachable) = (&replicas.local.signals, BTreeSet::new());
-    for batch in signals.missed.send_replace(BTreeSet::new()) {
-        let nodes = alive(&replicas.network.members()).into_iter().filter(|node| !unreachable.contains(node));
-        let calls: Vec<_> = nodes.map(|node| replicas.call(&node, &Request::Repair(batch))).collect();
-        unreachable
-            .extend(join_all(calls).await.into_iter().filter_map(|(node, it)| it.is_err().then_some(node)));
-        failed.extend((!unreachable.is_empty()).then_some(batch));
-    }
-    batches.extend(signals.requested.send_replace(BTreeSet::new()));
-    let (existing, local) = (cx.batches(), local_batches(replicas).await.unwrap_or_default());
-    for batch in batches {
-        if !local.contains(&batch) {
-            signals.set_short(batch, false);
-            continue;
-        }
-        let (members, exists) = (replicas.ranked(batch), existing.contains_key(&batch));
-        // A node that was down must not spread the chunks of removed batches.
-        let is_repaired = exists && replicas.repair(batch, alive(&members), REPLICAS, &mut unreachable).await;
-        signals.set_short(batch, exists && (!is_repaired || replicas.lacks_nodes(&members)));
-        if !is_repaired {
-            failed.insert(batch);
-        }
-    }
-    failed.retain(|batch| existing.contains_key(batch) || local.contains(batch));
-}
-
-/// Copies the chunks of a stopping node, so that two other nodes have each one.
-pub(super) async fn hand_over(replicas: &Replicas) -> bool {
-    let Ok(batches) = local_batches(replicas).await else { return false };
-    let (mut is_complete, mut unreachable) = (true, BTreeSet::new());
-    for batch in batches {
-        let mut others = alive(&replicas.ranked(batch));
-        others.retain(|node| *node != replicas.me);
-        is_complete &= replicas.repair(batch, others, 2, &mut unreachable).await;
-    }
-    is_complete
-}
-
 /// Deletes the chunks of removed batches. `changes` yields when the batches may have changed.
 pub(super) async fn collect(
     replicas: Arc<Replicas>,
@@ -143,7 +54,7 @@ pub(super) async fn collect(
     loop {
         let existing = cx.batches();
         replicas.note_holders(existing.keys());
-        for batches in [&replicas.written, &replicas.local.signals.short, &replicas.local.signals.lost] {
+        for batches in [&replicas.written, &replicas.local.signals.short, &replicas.local.signals.unswept] {
             batches.send_modify(|batches| batches.retain(|batch| existing.contains_key(batch)));
         }
         let is_settled = collect_once(&replicas, cx.as_ref()).await;

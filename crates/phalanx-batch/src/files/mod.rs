@@ -17,13 +17,13 @@
 //! | too few disks work | a client's put fails; items wait, and fail after ten minutes |
 //! | too few disks have space within the user's share | a client's put fails; items free their resources, and wait |
 //! | all replicas crash before they have synced the input of an item under a lease | the chunk is lost, and the item fails |
-//! | a chunk is corrupt | the read uses another replica, the node verifies the whole holder, and repair replaces the copies |
+//! | a chunk is corrupt, or its sector unreadable | the read uses another replica, the node verifies the whole holder, and repair replaces the copies |
 //! | a database is damaged or deleted | it is kept until the batch is removed; its intact chunks move to a new one, which repair completes |
-//! | that new database is damaged too | it is kept as well, and the node refuses what it cannot read or write |
+//! | that new database is damaged too | it is rebuilt from the pack |
 //! | a chunk may be on a node that is down, has left or cannot read its disk | items wait, until the node answers or is removed |
 //! | fewer than two storage workers accept a chunk | the control nodes store it |
 //! | every node answers that it lacks a chunk | the get fails as lost, and so does its item |
-//! | chunks have too few copies, or a database is damaged | a metric and `phalanx doctor` report it |
+//! | chunks are lost or have too few copies | the [`audit`] reports that to the metrics and to `phalanx doctor` |
 //! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
 //! | a running control node is removed | the removal waits until the remaining nodes have its chunks |
 //! | the scheduler dies | the worker hands its unanswered requests to the next one |
@@ -33,11 +33,13 @@
 //! | a batch is missing after a change of the Raft group | its chunks are kept for seven days |
 
 mod artifacts;
+mod audit;
 mod backup;
 mod cache_holders;
 mod cache_store;
 mod cache_table;
 mod census;
+mod coordination;
 mod courier;
 mod direct;
 mod director;
@@ -54,7 +56,9 @@ mod objects;
 mod pacer;
 mod pack;
 mod placement;
+mod policy;
 mod release;
+mod repair;
 mod replicas;
 mod salvage;
 mod server;
@@ -74,12 +78,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready, select};
 use futures_util::stream::{self, StreamExt};
-use phalanx_base::fields::Codec;
+use phalanx_base::fields::{Codec, recode};
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{NodeId, RosterState, Spawn};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
-use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing, Reason};
+use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
     ControlContext, Definition, Families, Records, Service, StopPhase, metric_definitions,
@@ -88,6 +92,7 @@ use phalanx_node::{Store, WallClock};
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
+use self::audit::Auditor;
 use self::cache_holders::{CacheHolders, storage_ids};
 pub(crate) use self::courier::Courier;
 use self::courier::{CourierClass, Relay};
@@ -95,16 +100,18 @@ use self::direct::Issuer;
 pub(crate) use self::direct::Peers;
 pub use self::direct::{send_input, with_direct_transfers};
 use self::director::Director;
-use self::disk::Disk;
+use self::disk::{Concern, Disk};
 use self::holder::Record;
 pub(crate) use self::input_requests::InputRequests;
 use self::input_requests::not_an_item;
 use self::replicas::Replicas;
 use self::server::{ChunksClass, Member, Network, NoReply, Server};
 use self::shares::{Shares, Summary};
+pub(crate) use self::sweep::Verdict;
 use self::transfer::{Transfer, TransferStore, check_size};
 pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
+use crate::backup_model::{Audit, AuditCursor};
 use crate::compat;
 use crate::compat::committed_release;
 use crate::entry::Entry;
@@ -113,10 +120,15 @@ use crate::feature::Feature;
 use crate::feature_gate::FeatureGate;
 use crate::model::WaitReason;
 use crate::reuse::ResultStore;
-use crate::storage_model::{StorageState, StoredFiles};
+use crate::storage_model::{FileFindings, StorageState, StoredFiles};
 
 /// The messages about files, for fuzzing.
-pub(crate) const CODECS: [&[Codec]; 3] = [courier::CODECS, direct::CODECS, server::CODECS];
+pub(crate) const CODECS: [&[Codec]; 4] = [
+    &[recode::<coordination::Call>, recode::<coordination::Findings>],
+    courier::CODECS,
+    direct::CODECS,
+    server::CODECS,
+];
 
 /// The number of chunks that a node transfers at once for workers.
 const WORKER_TRANSFERS_MAX: usize = 256;
@@ -152,11 +164,13 @@ metric_definitions! {
     CAPACITY "phalanx_batch_files_capacity_bytes" Gauge Control []
         "The disk space that the files of batches take or may still take on this control node."
     SHORT "phalanx_batch_files_short" Gauge Control []
-        "Batches whose files had too few copies when this control node last wrote or repaired them."
+        "Batches whose files have too few copies. Only the control node that coordinates the audit counts them."
     DAMAGED "phalanx_batch_files_damaged" Gauge Control []
         "Batches whose database of files was found damaged on this control node."
     LOST "phalanx_batch_files_lost" Gauge Control []
-        "Batches whose items have needed a lost file since this control node started."
+        "Batches that refer to a file of which no node has an intact copy."
+    SCRUBBED "phalanx_batch_files_scrub_timestamp_seconds" Gauge Control []
+        "The Unix time at which the audit last finished reading all files, or 0."
     WORKERS "phalanx_batch_storage_workers" Gauge Control ["state"]
         "Storage workers in each state. Only the control node that directs them counts them."
 }
@@ -168,6 +182,20 @@ pub(crate) trait BatchIndex: Send + Sync {
 
     /// Catches up with the cluster. Returns whether a batch that has no entry afterwards is certainly removed.
     fn confirm_complete(&self) -> BoxFuture<'_, bool>;
+
+    /// Checks that the next few chunks to which a holder refers exist.
+    fn check_references(
+        &self,
+        holder: BatchId,
+        cursor: AuditCursor,
+    ) -> BoxFuture<'_, Result<Audit, BatchError>>;
+
+    fn has_group(&self, holder: BatchId) -> bool;
+
+    fn has_expired_files(&self, holder: BatchId) -> bool;
+
+    /// Returns the chunks to which a holder with expired files still refers. Returns `None` if any chunk may be needed.
+    fn unexpired_chunks(&self, holder: BatchId) -> BoxFuture<'_, Option<SortedSet<ChunkHash>>>;
 }
 
 /// A control node's handle to the chunks of all batches. Cheap to clone.
@@ -184,6 +212,7 @@ pub(crate) struct Files {
     /// The store that replaces the cluster's own result cache.
     result_store: Arc<std::sync::OnceLock<Arc<dyn ResultStore>>>,
     director: Director,
+    auditor: Arc<Auditor>,
     issuer: Arc<Issuer>,
     state: Consensus,
     /// The reference is weak, so that the handle of a batch does not keep a stopped node's store locked.
@@ -209,13 +238,16 @@ impl Files {
             Arc::new(ControlNodes { view, state, records: records.clone(), service: service.clone() });
         let replicas =
             Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, cx.node.spawn.clone()));
-        let (survey, short) = Default::default();
+        let peers = coordination::Peers { replicas: replicas.clone(), service: service.clone() };
+        let director =
+            Director { replicas: replicas.clone(), records, survey: watch::Sender::default(), peers };
         let files = Self {
             cache_holders: CacheHolders::start(cx, replicas.shortages.subscribe()),
             result_store: Arc::default(),
             features: FeatureGate::new(cx),
             input_requests: InputRequests::default(),
-            director: Director { replicas: replicas.clone(), records, survey, short },
+            auditor: Auditor::new(cx, director.clone()),
+            director,
             state: cx.control.state.clone(),
             replicas,
             service,
@@ -233,24 +265,12 @@ impl Files {
         files
     }
 
-    /// Starts the repair of replicas, and the deletion of the chunks of batches that no longer exist.
+    /// Starts the audit, and the deletion of the chunks of batches that no longer exist.
     pub(crate) fn maintain(&self, cx: &ControlContext, catalog: Box<dyn BatchIndex>) {
-        let (mut view, entries) = (cx.control.membership.view(), catalog.entries());
-        view.mark_changed();
+        let entries = catalog.entries();
         let all = entries.clone();
         self.replicas.local.signals.entries.get_or_init(|| entries.clone());
         self.replicas.siblings.get_or_init(|| Box::new(move |holder| siblings(&all.borrow(), holder)));
-        let views = stream::unfold((view, None), |(mut view, last)| async move {
-            loop {
-                view.changed().await.ok()?;
-                let now = view.borrow_and_update().clone();
-                let boots: Vec<_> = now.members.iter().map(|member| member.boot.clone()).collect();
-                let current = Some((members(&now), absent(&now), boots));
-                if current != last {
-                    return Some(((), (view, current)));
-                }
-            }
-        });
         let changes =
             stream::unfold(entries, |mut it| async move { it.changed().await.ok().map(|()| ((), it)) });
         let records = cx.control.records.clone();
@@ -258,12 +278,14 @@ impl Files {
         let (data, clock) = (self.data.clone(), cx.node.environment.wall_clock.clone());
         let context = Arc::new(NodeState { catalog, records, data, clock });
         cx.spawn(holds::expire(cx.control.records.clone(), self.replicas.local.signals.entries.clone()));
-        cx.spawn(maintenance::repair(self.replicas.clone(), context.clone(), views.boxed()));
+        cx.spawn(self.auditor.clone().run(context.clone()));
+        cx.spawn(self.director.peers.clone().forward_concerns());
+        cx.spawn(self.replicas.clone().watch_space());
         cx.spawn(self.director.clone().run(context.clone()));
         cx.spawn(maintenance::collect(self.replicas.clone(), context, changes.boxed()));
     }
 
-    /// Returns a watch that changes when a put finds little or no space.
+    /// Returns a watch that changes when too few nodes have space for a put, or soon will.
     pub(crate) fn shortages(&self) -> watch::Receiver<()> {
         self.replicas.shortages.subscribe()
     }
@@ -295,7 +317,28 @@ impl Files {
 
     /// Measures a holder, and checks the replicas of a `sample` of its chunks.
     pub(crate) async fn describe(&self, holder: BatchId, sample: Vec<ChunkHash>) -> StoredFiles {
-        self.replicas.describe(holder, sample).await
+        self.replicas.describe(holder, Some(sample)).await
+    }
+
+    /// Returns whether the audit has found that files of a holder are lost.
+    pub(crate) fn has_losses(&self, holder: BatchId) -> bool {
+        self.auditor.ledger.is_lost(holder)
+    }
+
+    /// Asks the audit to check a holder's references soon.
+    pub(crate) fn suspect(&self, holder: BatchId) {
+        self.replicas.local.signals.report(holder, Concern::References);
+    }
+
+    /// Returns the findings of the audit. Without a coordinator, only the recorded losses are known.
+    pub(crate) async fn findings(&self) -> FileFindings<BatchId> {
+        let recorded = || FileFindings {
+            lost: self.auditor.ledger.lost(),
+            unavailable: Vec::new(),
+            short: Vec::new(),
+            is_complete: false,
+        };
+        self.director.peers.findings().await.unwrap_or_else(recorded)
     }
 
     /// Like [`put`](Self::put), but prefers the storage workers, and needs the node's executor.
@@ -426,7 +469,14 @@ impl Files {
         transfer: Transfer,
     ) -> BoxFuture<'static, Result<Bytes, BatchError>> {
         let files = self.clone();
-        let work = async move { files.transfer(batch, set, transfer).await };
+        let work = async move {
+            let is_get = matches!(transfer, Transfer::Get(_));
+            let result = files.transfer(batch, set, transfer).await;
+            if is_get && is_loss(&result) {
+                files.suspect(batch);
+            }
+            result
+        };
         self.detach(|spawn, task| spawn.spawn(task), TRANSFER_TIMEOUT, work.boxed())
     }
 
@@ -450,18 +500,17 @@ impl Files {
                     }),
                 }
             }
-            (Transfer::Get(hash), None) if set.is_none() => {
-                let result = self.replicas.get(batch, hash).await;
-                if result.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Storage) {
-                    self.replicas.note_loss(batch, hash).await;
-                }
-                result
-            }
             (Transfer::Put(chunk), _) if set.is_none() && check_size(chunk.len() as u64).is_ok() => {
                 self.replicas.put_for_item(batch, chunk).await.map(|()| Bytes::new())
             }
             (transfer, _) => self.transfer(batch, set, transfer).await,
         };
+        if wanted.is_some() && is_loss(&result) {
+            for holder in template.into_iter().chain([batch]) {
+                self.suspect(holder);
+            }
+        }
+
         let is_unavailable = result.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Unavailable);
         self.awaited.send_modify(|awaited| {
             awaited.retain(|id, (hash, at)| {
@@ -546,18 +595,21 @@ impl Service for Files {
 
     fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
         let signals = &self.replicas.local.signals;
-        families.count(
-            SHORT,
-            &[],
-            signals.short.borrow().union(&self.director.short.borrow()).count() as u64,
-        );
+        families.count(SHORT, &[], signals.short.borrow().len() as u64);
         let survey = self.director.survey.borrow().clone();
         for state in StorageState::ALL {
             let count =
                 survey.iter().filter(|(worker, it)| workers::state(worker, it.as_ref()) == state).count();
             families.count(WORKERS, &[state.name()], count as u64);
         }
-        families.count(LOST, &[], signals.lost.borrow().len() as u64);
+        let ledger = &self.auditor.ledger;
+        let holders = self.holders();
+        families.count(
+            LOST,
+            &[],
+            ledger.lost().iter().filter(|holder| holders.contains(holder)).count() as u64,
+        );
+        families.count(SCRUBBED, &[], ledger.scrub_progress().finished_ms.unwrap_or(0) / 1_000);
         families.count(DAMAGED, &[], signals.damaged.borrow().len() as u64);
         Box::pin(async {
             let Summary { users, capacity } = self.measure().await;
@@ -569,7 +621,7 @@ impl Service for Files {
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if phase == StopPhase::HandOver
-                && timeout(HAND_OVER_TIMEOUT, maintenance::hand_over(&self.replicas)).await != Ok(true)
+                && timeout(HAND_OVER_TIMEOUT, evacuation::hand_over(&self.replicas)).await != Ok(true)
             {
                 tracing::warn!(
                     "cannot copy all files of batches to other control nodes; keep this node's data"
@@ -578,6 +630,10 @@ impl Service for Files {
             self.replicas.local.stop(phase).await;
         })
     }
+}
+
+fn is_loss(get: &Result<Bytes, BatchError>) -> bool {
+    get.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Storage)
 }
 
 fn call<C: JobClass<Request = Bytes, Reply = Bytes, Error = Nothing>>(
@@ -677,12 +733,7 @@ impl Network for ControlNodes {
         let options =
             CallOptions { deadline: MESSAGE_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
         let node = self.service.worker(node.clone()).with(options);
-        Box::pin(async move {
-            node.request::<ChunksClass>(request).await.map_err(|error| match error.reason() {
-                Some(Reason::NotSupported | Reason::NoSuchClass) => NoReply::Unsupported,
-                _ => NoReply::Failed(error.to_string()),
-            })
-        })
+        Box::pin(async move { node.request::<ChunksClass>(request).await.map_err(NoReply::from) })
     }
 }
 
@@ -691,6 +742,12 @@ struct NodeState {
     records: Records,
     data: Arc<dyn phalanx_data::Cluster>,
     clock: Arc<dyn WallClock>,
+}
+
+impl NodeState {
+    fn has_holder(&self, holder: BatchId) -> bool {
+        self.catalog.has_group(holder) || storage_ids(&self.records).contains(&Some(holder))
+    }
 }
 
 impl maintenance::Context for NodeState {

@@ -42,7 +42,7 @@ impl Pack {
         let start = self.file.len()?;
         let append = || {
             let extents = self.write(start, chunks)?;
-            if needs_sync {
+            if needs_sync && !phalanx_base::planted!("pack-not-synced") {
                 self.sync()?;
             }
             Ok(extents)

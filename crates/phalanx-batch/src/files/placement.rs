@@ -5,8 +5,7 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::ChunkHash;
 use phalanx_node::internal::{RecordTable, Records};
 
-/// The number of nodes that store each chunk, and so the number of storage workers from which they are used.
-pub(super) const REPLICAS: usize = 3;
+use super::policy::{REPLICAS, worker_score};
 
 /// The [`Stage`] of each storage worker, as one byte.
 pub(super) const TABLE: RecordTable = RecordTable::new("file-stores");
@@ -53,6 +52,6 @@ pub(super) fn writable(workers: &[Listed]) -> Vec<NodeId> {
 /// Returns storage workers in the order in which they are chosen for a chunk.
 pub(super) fn rank(hash: &ChunkHash, nodes: &[NodeId]) -> Vec<NodeId> {
     let mut nodes = nodes.to_vec();
-    nodes.shared_sort_by_cached_key(|node| *blake3::keyed_hash(hash, node.as_str().as_bytes()).as_bytes());
+    nodes.shared_sort_by_cached_key(|node| worker_score(hash, node));
     nodes
 }

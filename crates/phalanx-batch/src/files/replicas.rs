@@ -1,4 +1,4 @@
-//! The replication of chunks by a control node: quorum writes, reads, and repair between control nodes.
+//! The replication of chunks by a control node: quorum writes, and reads.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
-use futures_util::stream::{self, FuturesUnordered, StreamExt, TryStreamExt};
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, ChunkHash};
@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout};
 
 use super::disk::Failure;
 use super::lane::{Lane, STALL_TIMEOUT};
-use super::placement::{REPLICAS, Stage, in_stage, rank, writable};
-use super::server::{Member, Network, NoReply, PAGE_HASHES, Reply, Request, Server, send};
+use super::placement::{Stage, in_stage, rank, writable};
+use super::policy::{QUORUM, REPLICAS, control_score, is_control_quorum};
+use super::server::{Member, Network, NoReply, Reply, Request, Server, send};
 use super::stragglers::Stragglers;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::pipe::HEDGE_DELAY;
@@ -27,9 +28,6 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long the puts of a batch's items wait for failing disks, or on an old worker for full ones. An item's timeout
 /// does not cover transfers.
 pub(super) const DISK_PATIENCE: Duration = Duration::from_secs(600);
-
-/// The number of chunks that repair has in flight.
-pub(super) const REPAIRS_IN_FLIGHT: usize = 64;
 
 /// Returns the other holders of a holder's owner, to whose chunks repair may link.
 type Siblings = Box<dyn Fn(BatchId) -> Vec<BatchId> + Send + Sync>;
@@ -47,7 +45,7 @@ pub(super) struct Replicas {
     /// When the disks first and last refused a put of each batch's items, since they last accepted one, and why.
     refused: watch::Sender<SortedMap<BatchId, (Instant, Instant, String)>>,
     stragglers: Stragglers,
-    /// Changes when a put finds little or no space.
+    /// Changes when too few nodes have space for a put, or soon will.
     pub(super) shortages: watch::Sender<()>,
     /// When each node last made a query wait until its deadline.
     pub(super) late: watch::Sender<SortedMap<NodeId, Instant>>,
@@ -85,7 +83,7 @@ type Call = BoxFuture<'static, (NodeId, Result<Reply, Failure>)>;
 impl Replicas {
     pub(super) fn new(me: NodeId, local: Server, network: Arc<dyn Network>, spawn: Arc<dyn Spawn>) -> Self {
         let (written, volatile, refused, late, siblings, seen, lanes) = Default::default();
-        let shortages = local.signals.shortages.clone();
+        let shortages = watch::Sender::default();
         let stragglers = Stragglers::new();
         Self {
             me,
@@ -115,6 +113,16 @@ impl Replicas {
     }
 
     pub(super) fn call(&self, node: &NodeId, request: &Request) -> Call {
+        let name = node.clone();
+        self.send(node, request).map(|reply| (name, reply.unwrap_or_else(|why| Err(why.into())))).boxed()
+    }
+
+    /// Like [`call`](Self::call), but keeps the reason for a missing reply.
+    pub(super) fn send(
+        &self,
+        node: &NodeId,
+        request: &Request,
+    ) -> BoxFuture<'static, Result<Result<Reply, Failure>, NoReply>> {
         let limited = |response| {
             timeout(STALL_TIMEOUT, response).map(|it| it.unwrap_or_else(|_| Err(NoReply::silent()))).boxed()
         };
@@ -131,15 +139,9 @@ impl Replicas {
         };
         let (node, volatile) = (node.clone(), self.volatile.clone());
         Box::pin(async move {
-            match response.await {
-                Ok((reply, is_durable)) => {
-                    volatile.send_if_modified(|it| {
-                        if is_durable { it.remove(&node) } else { it.insert(node.clone()) }
-                    });
-                    (node, reply)
-                }
-                Err(why) => (node, Err(Failure::Unreachable(why.to_string()))),
-            }
+            let (reply, is_durable) = response.await?;
+            volatile.send_if_modified(|it| if is_durable { it.remove(&node) } else { it.insert(node) });
+            Ok(reply)
         })
     }
 
@@ -147,21 +149,24 @@ impl Replicas {
     pub(super) fn ranked(&self, batch: BatchId) -> Vec<Member> {
         let (mut members, volatile) = (self.network.members(), self.volatile.borrow());
         members.shared_sort_by_cached_key(|Member { node, is_leaving, .. }| {
-            let score = blake3::hash(&[&batch.0.to_le_bytes(), node.as_str().as_bytes()].concat());
-            (volatile.contains(node), *is_leaving, *score.as_bytes())
+            (volatile.contains(node), *is_leaving, control_score(batch, node))
         });
         members
     }
 
     /// Returns whether enough nodes have synced a chunk to acknowledge its put. `has_chunk` selects those nodes.
     pub(super) fn is_quorum(&self, members: &[Member], has_chunk: impl Fn(&NodeId) -> bool) -> bool {
-        let volatile = self.volatile.borrow();
-        let has_durable = members.iter().any(|member| !volatile.contains(&member.node));
-        let counted = || members.iter().filter(|member| !has_durable || !volatile.contains(&member.node));
-        // Like the cluster state, a pair continues with one node.
-        let needed =
-            if counted().count() > 2 { 2 } else { counted().filter(|it| it.is_alive).count().max(1) };
-        counted().filter(|member| has_chunk(&member.node)).count() >= needed
+        is_control_quorum(members, &self.volatile.borrow(), has_chunk)
+    }
+
+    /// Like [`is_quorum`](Self::is_quorum), but a quorum of the storage `workers` suffices too.
+    pub(super) fn is_durable(
+        &self,
+        members: &[Member],
+        workers: &[NodeId],
+        has_chunk: impl Fn(&NodeId) -> bool,
+    ) -> bool {
+        workers.iter().filter(|node| has_chunk(node)).count() >= QUORUM || self.is_quorum(members, has_chunk)
     }
 
     pub(super) fn put_error(&self, members: &[Member], failures: &Failures) -> BatchError {
@@ -174,12 +179,6 @@ impl Replicas {
             false => (BatchErrorKind::Storage, "check the disks of the control nodes"),
         };
         BatchError::new(kind, format_args!("cannot store the files: {problem}{}", failures.describe()))
-    }
-
-    /// Returns whether too few control nodes are alive for each chunk to have all of its copies.
-    pub(super) fn lacks_nodes(&self, members: &[Member]) -> bool {
-        let alive = members.iter().filter(|member| member.is_alive).count();
-        alive < REPLICAS && alive < members.len() + self.network.absent().len()
     }
 
     /// Returns why the disks have just refused a put of a batch's items, which keep repeating it.
@@ -223,8 +222,8 @@ impl Replicas {
         if !workers.is_empty() {
             let nodes = rank(blake3::hash(&chunk).as_bytes(), &workers);
             let request = Request::Put(batch, self.network.group(), chunk.clone());
-            // The director finds the missed writes of workers by itself.
-            match self.write(nodes, &request, |stored| stored.len() >= 2, || ()).await {
+            // The audit finds the missed writes of workers by itself.
+            match self.write(nodes, &request, |stored| stored.len() >= QUORUM, || ()).await {
                 Ok(()) => return Ok(()),
                 Err(failures) if failures.0.iter().any(|it| it.1.is_full()) => {
                     self.shortages.send_replace(())
@@ -245,7 +244,7 @@ impl Replicas {
         self.replicate(batch, Request::PutUnsynced(batch, self.network.group(), chunk)).await
     }
 
-    pub(super) async fn replicate(&self, batch: BatchId, request: Request) -> Result<(), BatchError> {
+    async fn replicate(&self, batch: BatchId, request: Request) -> Result<(), BatchError> {
         self.written.send_if_modified(|written| written.insert(batch));
         let (members, signals) = (self.ranked(batch), self.local.signals.clone());
         let is_quorum = |stored: &[NodeId]| self.is_quorum(&members, |node| stored.contains(node));
@@ -255,8 +254,8 @@ impl Replicas {
             failures.0.splice(..0, Failures::of_dead(&members).0);
             return Err(self.put_error(&members, &failures));
         }
-        if self.lacks_nodes(&members) {
-            self.local.signals.set_short(batch, true);
+        if alive(&members).len() < REPLICAS.min(members.len() + self.network.absent().len()) {
+            self.local.signals.miss(batch);
         }
         Ok(())
     }
@@ -384,86 +383,6 @@ impl Replicas {
                 .push(format!("only {usable} of {all} control nodes can store the batch's files{details}"));
         }
         Ok(warnings)
-    }
-
-    /// Copies this node's chunks of a batch to the first `count` of `nodes` that accept them. Returns whether that
-    /// many, or else all, have them. Skips and extends `unreachable`, so that a node times out only once per pass.
-    pub(super) async fn repair(
-        &self,
-        batch: BatchId,
-        nodes: Vec<NodeId>,
-        count: usize,
-        unreachable: &mut BTreeSet<NodeId>,
-    ) -> bool {
-        let group = match self.local.disk.run(move |disk| disk.record(batch)).await {
-            Ok(Some(record)) => record.group,
-            other => return other.is_ok(),
-        };
-        let mut remaining = count.min(nodes.len());
-        for node in nodes {
-            if remaining == 0 || unreachable.contains(&node) {
-                continue;
-            }
-            match if node == self.me { Ok(()) } else { self.copy(batch, group, &node).await } {
-                Ok(()) => remaining -= 1,
-                Err(Failure::Unreachable(_)) => unreachable.extend([node]),
-                Err(Failure::Disk(_)) => {}
-            }
-        }
-        remaining == 0
-    }
-
-    async fn copy(&self, batch: BatchId, group: Option<u64>, node: &NodeId) -> Result<(), Failure> {
-        let mut after = None;
-        loop {
-            let hashes = self.local.disk.run(move |disk| disk.list(batch, after, PAGE_HASHES)).await?;
-            let Some(last) = hashes.last() else { return Ok(()) };
-            after = Some(*last);
-            let Reply::Missing(missing) = self.call(node, &Request::Compare(batch, hashes)).await.1? else {
-                return Err(Failure::invalid_reply());
-            };
-            self.copy_chunks(&self.me, node, (batch, group), &missing)
-                .await
-                .map_err(|(_, failure)| failure)?;
-        }
-    }
-
-    /// Gives `target` chunks that `source` has listed, except those that were deleted or found corrupt since. An error
-    /// names the node that has failed.
-    pub(super) async fn copy_chunks(
-        &self,
-        source: &NodeId,
-        target: &NodeId,
-        (batch, group): (BatchId, Option<u64>),
-        hashes: &[ChunkHash],
-    ) -> Result<(), (NodeId, Failure)> {
-        let missing = self.link_on(target, (batch, group), hashes).await;
-        let copy = |hash| async move {
-            let chunk = self.fetch(source, batch, hash).await.map_err(|failure| (source.clone(), failure))?;
-            let Some(chunk) = chunk else { return Ok(()) };
-            let (target, reply) = self.call(target, &Request::Put(batch, group, chunk)).await;
-            reply.map(drop).map_err(|failure| (target, failure))
-        };
-        stream::iter(missing).map(Ok).try_for_each_concurrent(REPAIRS_IN_FLIGHT, copy).await
-    }
-
-    /// Reads a chunk from this node's disk, or else from `source`.
-    async fn fetch(
-        &self,
-        source: &NodeId,
-        batch: BatchId,
-        hash: ChunkHash,
-    ) -> Result<Option<Bytes>, Failure> {
-        let request = Request::Get(batch, hash);
-        let mut reply = self.call(&self.me, &request).await.1;
-        if *source != self.me && !matches!(reply, Ok(Reply::Chunk(_))) {
-            reply = self.call(source, &request).await.1;
-        }
-        match reply? {
-            Reply::Chunk(chunk) if *source == self.me || blake3::hash(&chunk) == hash => Ok(Some(chunk)),
-            Reply::Done => Ok(None),
-            _ => Err(Failure::invalid_reply()),
-        }
     }
 }
 

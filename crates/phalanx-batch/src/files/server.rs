@@ -8,12 +8,12 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use phalanx_base::fields::{Codec, recode};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash};
-use phalanx_jobs::{JobHandler, Nothing, RequestContext};
+use phalanx_jobs::{CallError, JobHandler, Nothing, Reason, RequestContext};
 use phalanx_node::internal::{NodeContext, StopPhase, builtin_class};
 use serde::{Deserialize, Serialize};
 
 use super::cache_table::{CacheReply, CacheRequest};
-use super::disk::{Disk, DiskHandle, Failure, Inventory, MayUpgrade, Signals};
+use super::disk::{Concern, Disk, DiskHandle, Failure, Inventory, MayUpgrade, Signals};
 use super::holder::{Record, Usage};
 use super::placement::Listed;
 use super::transfer::encode;
@@ -40,7 +40,7 @@ pub(super) enum Request {
     Get(BatchId, ChunkHash),
     /// Returns the `Missing` ones of these chunks.
     Compare(BatchId, Vec<ChunkHash>),
-    /// Makes the node copy its chunks to the batch's replicas soon. Returns `Done`.
+    /// Reports that some node lacks chunks of the batch. Returns `Done`.
     Repair(BatchId),
     /// Returns `Done` if the node has space.
     Probe,
@@ -83,6 +83,8 @@ pub(super) enum Request {
     Keep(BatchId, Vec<ChunkHash>),
     /// Returns the `Sizes` of these holders. A damaged one has none.
     Measure(Vec<BatchId>),
+    /// Returns `Done` unless space is getting scarce. Version 0.1.14 refuses this.
+    ProbeAmple,
 }
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -113,6 +115,21 @@ pub(super) enum NoReply {
 impl NoReply {
     pub(super) fn silent() -> Self {
         Self::Failed("it does not respond".to_owned())
+    }
+}
+
+impl From<CallError<Nothing>> for NoReply {
+    fn from(error: CallError<Nothing>) -> Self {
+        match error.reason() {
+            Some(Reason::NotSupported | Reason::NoSuchClass) => Self::Unsupported,
+            _ => Self::Failed(error.to_string()),
+        }
+    }
+}
+
+impl From<NoReply> for Failure {
+    fn from(why: NoReply) -> Self {
+        Self::Unreachable(why.to_string())
     }
 }
 
@@ -197,10 +214,11 @@ impl Server {
                 self.disk.run(move |disk| disk.missing(batch, hashes).map(Reply::Missing)).await
             }
             Request::Repair(batch) => {
-                self.signals.requested.send_if_modified(|requested| requested.insert(batch));
+                self.signals.received.send_if_modified(|received| received.insert((batch, Concern::Copies)));
                 Ok(Reply::Done)
             }
             Request::Probe => self.disk.run(|disk| disk.check_space(0).map(|()| Reply::Done)).await,
+            Request::ProbeAmple => self.disk.run(probe_ample).await,
             Request::Puts(puts) => {
                 let put = |(batch, group, chunk, needs_sync)| self.disk.put(batch, group, chunk, needs_sync);
                 let results = join_all(puts.into_iter().map(put)).await;
@@ -273,6 +291,10 @@ fn describe(disk: &mut Disk, batch: BatchId) -> Result<Reply, String> {
 
 fn measure(disk: &mut Disk, holders: &[BatchId]) -> Reply {
     Reply::Sizes(holders.iter().map(|holder| disk.usage(*holder).unwrap_or_default()).collect())
+}
+
+fn probe_ample(disk: &mut Disk) -> Result<Reply, String> {
+    if disk.scarce_space(0)?.is_some() { Err("its space is scarce".to_owned()) } else { Ok(Reply::Done) }
 }
 
 fn clear(disk: &mut Disk) -> Result<Reply, String> {

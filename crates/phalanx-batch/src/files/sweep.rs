@@ -1,15 +1,40 @@
 //! A control node's requests that [delete single chunks](super::release) on all nodes.
 
+use std::collections::BTreeSet;
+
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, ChunkHash};
+use tokio::sync::watch;
 
 use super::Files;
-use super::replicas::alive;
+use super::replicas::{Replicas, alive};
 use super::server::{PAGE_HASHES, Reply, Request};
 use crate::error::BatchError;
 
+/// A sweep's decision about one chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Keep,
+    Delete,
+    /// The chunk may belong to an upload. If it has too few copies for that, its node has missed an earlier sweep.
+    DeleteIfBelowQuorum,
+}
+
+impl Replicas {
+    /// Shrinks a holder's pack on one node, and ends the watch.
+    pub(super) async fn compact(&self, node: &NodeId, holder: BatchId, token: u64) {
+        while let (_, Ok(Reply::Compacted(false))) = self.call(node, &Request::Compact(holder, token)).await {
+        }
+    }
+}
+
 impl Files {
+    /// Returns the holders that the audit wants swept. The node that sweeps one removes it.
+    pub(crate) fn sweep_requests(&self) -> &watch::Sender<BTreeSet<BatchId>> {
+        &self.replicas.local.signals.unswept
+    }
+
     /// Starts a watch in place of any earlier one, and returns the nodes that have confirmed it.
     pub(crate) async fn watch_writes(&self, holder: BatchId, token: u64) -> Vec<NodeId> {
         let mut nodes = alive(&self.replicas.network.members());
@@ -35,22 +60,35 @@ impl Files {
         node: &NodeId,
         holder: BatchId,
         token: u64,
-        mut is_due: impl FnMut(&ChunkHash) -> bool,
+        mut judge: impl FnMut(&ChunkHash) -> Verdict,
     ) -> bool {
         let (call, mut after) = (|request| self.replicas.call(node, &request), None);
         loop {
-            let (_, Ok(Reply::Hashes(mut hashes))) = call(Request::List(holder, after)).await else {
+            let (_, Ok(Reply::Hashes(hashes))) = call(Request::List(holder, after)).await else {
                 return false;
             };
             let Some(last) = hashes.last() else { break };
             after = Some(*last);
-            hashes.retain(&mut is_due);
-            if !hashes.is_empty() {
+
+            let mut due = Vec::new();
+            let mut doubtful = Vec::new();
+            for hash in hashes {
+                match judge(&hash) {
+                    Verdict::Keep => {}
+                    Verdict::Delete => due.push(hash),
+                    Verdict::DeleteIfBelowQuorum => doubtful.push(hash),
+                }
+            }
+            if !doubtful.is_empty() {
+                due.extend(self.replicas.below_quorum(holder, doubtful).await);
+            }
+
+            if !due.is_empty() {
                 // The next sweep finds the chunks that an error leaves.
-                drop(call(Request::Release(holder, token, hashes)).await);
+                drop(call(Request::Release(holder, token, due)).await);
             }
         }
-        while let (_, Ok(Reply::Compacted(false))) = call(Request::Compact(holder, token)).await {}
+        self.replicas.compact(node, holder, token).await;
         true
     }
 }

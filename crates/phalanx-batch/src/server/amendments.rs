@@ -48,6 +48,11 @@ impl Session {
             warnings.extend(schedulers.check(&quota.apply(spec.clone())).await.map_err(named)?);
         }
         warnings.dedup();
-        catalog.amend(id, amendment).await.map(|()| Response::Warnings(warnings))
+        catalog.amend(id, amendment).await?;
+
+        if amendment.retry.as_ref().is_some_and(|(_, indexes)| indexes.is_empty()) {
+            warnings.extend(Box::pin(self.rerun_lost(id, &[])).await?);
+        }
+        Ok(Response::Warnings(warnings))
     }
 }

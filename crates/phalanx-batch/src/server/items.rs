@@ -87,7 +87,13 @@ impl Session {
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
         self.check_retry(&whole)?;
         self.parts.features.require(Feature::ITEM_RETRIES).await?;
-        catalog.retry_items(id, round, indexes).await.map(|()| Response::Done)
+        if indexes.is_empty() {
+            return Ok(Response::Done);
+        }
+
+        let warnings = self.rerun_lost(id, indexes).await?;
+        catalog.retry_items(id, round, indexes).await?;
+        Ok(super::reruns::response(warnings))
     }
 
     pub(super) async fn running_items(

@@ -56,7 +56,7 @@ impl Service for BatchService {
         let mut items = SortedMap::<[&str; 2], u64>::new();
         for (number, entry) in entries().filter(|entry| !entry.state().is_finished()).enumerate() {
             let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };
-            *items.entry([name, "succeeded"]).or_default() += entry.progress.totals.succeeded;
+            *items.entry([name, "succeeded"]).or_default() += entry.succeeded();
             *items.entry([name, "failed"]).or_default() += entry.failed();
             *items.entry([name, "unfinished"]).or_default() += entry.unfinished();
         }

@@ -8,6 +8,7 @@ mod pipelines;
 mod queries;
 mod quotas;
 mod removal;
+mod reruns;
 mod session;
 mod storage;
 mod validation;

@@ -64,7 +64,7 @@ impl Session {
                 let (first, is_repeated) = catalog.add(id, key, &items, is_last).await?;
                 Ok(Response::Added { first, is_repeated })
             }
-            Request::Change(id, change) => self.change(id, change).await.map(|()| Response::Done),
+            Request::Change(id, change) => self.change(id, change).await,
             Request::PutChunk(id, chunk) => self.put_chunk(id, chunk).await,
             Request::Link(id, hashes) => self.link(id, &*self.writable(id).await?, hashes).await,
             Request::Route(scope) => Ok(self.route(scope).await?.map_or(Response::Done, Response::Route)),
@@ -105,12 +105,12 @@ impl Session {
         }
     }
 
-    async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {
+    async fn change(&self, id: BatchId, change: Change) -> Result<Response, BatchError> {
         let catalog = &self.parts.catalog;
         catalog.catch_up().await?;
         let group = match catalog.group(id) {
             Err(error) if change == Change::Remove && error.kind() == BatchErrorKind::NotFound => {
-                return Ok(());
+                return Ok(Response::Done);
             }
             group => group?,
         };
@@ -125,7 +125,12 @@ impl Session {
             }
             _ => {}
         }
-        catalog.change(id, change).await.map(drop)
+        catalog.change(id, change).await?;
+
+        match change {
+            Change::Retry(_) => Box::pin(self.rerun_lost(id, &[])).await.map(super::reruns::response),
+            _ => Ok(Response::Done),
+        }
     }
 
     pub(super) fn may_read_output(&self, spec: &Spec) -> Result<(), BatchError> {

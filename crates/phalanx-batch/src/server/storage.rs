@@ -1,10 +1,6 @@
 //! Serves the requests about stored files and storage workers.
 
-use std::time::Duration;
-
-use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content};
-use tokio::time::timeout;
+use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::session::{Parts, Session};
 use crate::artifact_model::HASHES_MAX;
@@ -14,14 +10,7 @@ use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature::Feature;
 use crate::files::link_sources;
-use crate::model::{BatchState, Items};
-use crate::storage_model::{StorageRequest, StorageResponse, StoredFiles};
-
-/// How long a description reads items and results.
-const SAMPLE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The number of large files of a batch whose parts a description checks.
-const ROOTS_MAX: usize = 32;
+use crate::storage_model::{StorageRequest, StorageResponse};
 
 impl Session {
     /// Gives a batch the chunks that the principal's own batches have. The caller has authorized a put.
@@ -75,7 +64,8 @@ impl Session {
     pub(super) async fn storage(&self, request: StorageRequest) -> Result<Response, BatchError> {
         let Parts { catalog, files, .. } = &self.parts;
         Ok(Response::Storage(match request {
-            StorageRequest::Describe(id) => StorageResponse::Files(self.describe_files(id).await?),
+            StorageRequest::Describe(id) => StorageResponse::Files(catalog.describe_files(id).await?),
+            StorageRequest::Findings => StorageResponse::Findings(catalog.file_findings().await),
             StorageRequest::Abandon(id) => {
                 catalog.catch_up().await?;
                 catalog.group(id)?.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
@@ -124,73 +114,5 @@ impl Session {
             self.parts.files.clear_cache(owner).await?;
         }
         Ok(StorageResponse::Cache(usage))
-    }
-
-    async fn describe_files(&self, id: BatchId) -> Result<StoredFiles, BatchError> {
-        let group = self.parts.catalog.group(id)?;
-        let spec = &group.first().header.spec;
-        if spec.data_set.is_some() {
-            return Ok(StoredFiles::default());
-        }
-        let mut sample = SortedSet::new();
-        let read = async {
-            for (id, stored) in &group.members {
-                self.sample(*id, &stored.entry, &mut sample).await?;
-            }
-            Ok::<_, BatchError>(())
-        };
-        let lacks_page = matches!(timeout(SAMPLE_TIMEOUT, read).await, Ok(Err(it)) if it.kind() == BatchErrorKind::Storage);
-        let files =
-            self.parts.files.describe(spec.group_id(id), sample.into_iter().take(HASHES_MAX).collect()).await;
-        Ok(StoredFiles { is_lost: files.is_lost || lacks_page, ..files })
-    }
-
-    /// Adds the root chunks of the uploads, and the upper chunks of the files in the first, middle and last pages of items and results.
-    async fn sample(
-        &self,
-        id: BatchId,
-        entry: &Entry,
-        sample: &mut SortedSet<ChunkHash>,
-    ) -> Result<(), BatchError> {
-        let spread = |first: u64, end: u64| {
-            SortedSet::from_iter(
-                (first < end).then(|| [first, first.midpoint(end), end - 1]).into_iter().flatten(),
-            )
-        };
-        let (catalog, expired) = (&self.parts.catalog, entry.header.expired);
-        let group = catalog.group(entry.header.spec.group_id(id))?;
-        let has_inputs = entry.template.is_none() && !group.has_released_input(&*catalog.get(id)?);
-        let (spec, mut large) = (&entry.header.spec, Vec::new());
-        let mut add = |content: &Content| {
-            if let Content::Stored { len, hash } = *content
-                && sample.insert(hash)
-                && len > CHUNK_BYTES as u64
-            {
-                large.push(hash);
-            }
-        };
-        if let Some(uploads) = spec.uploads()
-            && entry.template.is_none()
-            && entry.state() != BatchState::Submitting
-        {
-            uploads.shared.iter().chain([&uploads.tree]).for_each(&mut add);
-        }
-        // The inputs of a schedule's run belong to its template.
-        for index in spread(expired.items, if has_inputs { entry.header.items } else { 0 }) {
-            if let (_, Items::List(items)) = self.parts.catalog.items(id, index).await? {
-                items.iter().flat_map(|item| spec.layout().contents(item)).for_each(|file| add(&file));
-            }
-        }
-        for page in spread(expired.pages, if group.is_released(id) { 0 } else { entry.progress.pages }) {
-            for result in self.parts.catalog.results(id, page).await? {
-                add(&result.end.output);
-                result.end.files.iter().for_each(|file| add(&file.content));
-            }
-        }
-        for root in large.into_iter().take(ROOTS_MAX) {
-            let parts = self.parts.files.get(spec.group_id(id), None, root).await?;
-            sample.extend(parts.as_chunks::<32>().0);
-        }
-        Ok(())
     }
 }

@@ -46,8 +46,15 @@ fn backup_is_incremental_verified_restored_and_pruned() {
     assert!(env.run(&["backup", "verify", "saved"]).exits_with(1).out.contains("first, second, third"));
     cli(&new, "backup restore saved").exits_with(1);
     cli(&new, "batch describe first").exits_with(3);
-    assert_eq!(transferred(&old, "backup save saved --recheck -o json"), 100_000);
+    assert_eq!(transferred(&old, "backup save saved -o json"), 100_000);
     env.run(&["backup", "verify", "saved"]).exits_with(0);
+
+    // Bit rot changes no modification time.
+    cli(&old, "backup save rotten").exits_with(0);
+    let rotten = env.path("rotten").join(chunk.strip_prefix(env.path("saved")).unwrap());
+    fs::write(&rotten, "damaged").unwrap();
+    fs::File::open(rotten).unwrap().set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+    assert_eq!(transferred(&old, "backup save rotten --recheck -o json"), 100_000);
 
     assert_eq!(transferred(&new, "backup restore saved -o json"), 200_000);
     for name in names {

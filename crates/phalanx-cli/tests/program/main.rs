@@ -64,6 +64,8 @@ mod kv;
 #[cfg(feature = "process")]
 mod local_files;
 mod logs;
+#[cfg(feature = "process")]
+mod lost_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod manual;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

@@ -21,7 +21,7 @@ pub struct VerifiedFile {
 }
 
 impl VerifiedFile {
-    /// Wraps a file, whose database must be opened with a check of its integrity.
+    /// Wraps a file. The first read of each page is trusted, unless redb checks the database while opening it.
     #[must_use]
     pub fn new(file: Box<dyn StorageBackend>) -> Self {
         Self { file, checksums: Mutex::default() }
@@ -61,7 +61,7 @@ impl StorageBackend for VerifiedFile {
         self.each_page(offset, out, |recorded, actual| {
             is_intact &= *recorded.get_or_insert(actual) == actual
         });
-        if is_intact {
+        if is_intact || phalanx_base::planted!("page-not-verified") {
             return Ok(());
         }
         Err(io::Error::new(

@@ -37,6 +37,8 @@ pub struct Facts {
     pub(crate) lost_files: Vec<String>,
     pub(crate) unavailable_files: Vec<String>,
     pub(crate) short_files: Vec<String>,
+    /// Whether those three lists are complete, and so more recent than the metrics.
+    pub(crate) are_files_audited: bool,
     /// The size of each durable MQTT session's queue, if their log is nearly full.
     pub(crate) mqtt_queues: BTreeMap<String, u64>,
     /// The secrets in the vault that the queried node cannot decrypt.

@@ -139,14 +139,17 @@ pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
             let description = format!("Files of these batches {problem}: {}.", name_list(batches));
             return Some(Finding::new(code, batches.to_vec(), description, remedy));
         }
+        if facts.are_files_audited {
+            return None;
+        }
         let nodes = facts.nodes_where(metric?, &[], |count| count > 0.0);
         let description = format!("Files of batches {problem}, as reported by {}.", name_list(&nodes));
         (!nodes.is_empty()).then(|| Finding::new(code, nodes, description, remedy))
     };
     let lost = "If a removed control node still has its data, start it, and run `phalanx remove NODE` again. \
-         If a forgotten storage worker is back, run `phalanx node store NODE`. If a backup has the files, \
-         run `phalanx backup restore`, which also resets the state. Otherwise remove each batch \
-         for which `phalanx batch describe` shows the loss, and submit it again.";
+         If a forgotten storage worker is back, run `phalanx node store NODE`. `phalanx batch retry NAME` \
+         makes lost results again from their inputs. If a backup has the files, `phalanx backup restore` returns \
+         them, but also resets the state. Otherwise remove the batch, and submit it again.";
     let unavailable = "Start the missing control nodes and storage workers.";
     let short = "Keep the nodes running until repair has finished. Start the missing control nodes, or remove them \
          with `phalanx remove NODE`, and check their disk space. If you use storage workers, `phalanx node store` \
@@ -197,14 +200,15 @@ pub(super) fn damaged_batch_files(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("batch-files-damaged", nodes, description, remedy).past()]
 }
 
-/// Reports nodes on which handlers block all threads for application code.
+/// Reports nodes on which all threads for application code are blocked, or get no processor time.
 pub(super) fn blocking_handlers(facts: &Facts) -> Vec<Finding> {
     let blocked = facts.nodes_where("phalanx_user_threads_spare", &[], |sum| sum > 0.0);
     if blocked.is_empty() {
         return Vec::new();
     }
-    let description = format!("Handlers are blocking all application threads on {}.", name_list(&blocked));
-    let remedy = "Ask the developers of these handlers to move blocking work to a separate thread.";
+    let description = format!("All application threads have stalled on {}.", name_list(&blocked));
+    let remedy = "If the machine is overloaded, reduce its load. If the node runs your own Rust handlers, move their \
+         blocking work to a separate thread.";
     vec![Finding::new("handlers-block", blocked, description, remedy)]
 }
 

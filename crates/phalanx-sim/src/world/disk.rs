@@ -29,7 +29,23 @@ pub(crate) struct State {
     pub(crate) image: Image,
     /// Whether each process gets an empty in-memory store instead of this disk.
     pub(crate) is_unused: bool,
+    /// The number of further writes that succeed. The one after them is torn, and the disk then fails.
+    pub(crate) writes_left: Option<u32>,
     health: Health,
+}
+
+impl State {
+    /// Writes only the first half of a block of a file. The node's other values are written atomically.
+    fn tear(&mut self, name: &str, value: &[u8]) {
+        const BLOCK_BYTES: usize = 16 << 10;
+
+        if value.len() == BLOCK_BYTES {
+            let block = self.image.entry(name.to_owned()).or_default();
+            block.resize(BLOCK_BYTES, 0);
+            block[..BLOCK_BYTES / 2].copy_from_slice(&value[..BLOCK_BYTES / 2]);
+        }
+        self.health = Health::Failing;
+    }
 }
 
 impl Disk {
@@ -58,6 +74,11 @@ impl Store for Disk {
 
     fn write(&self, name: &str, value: &[u8]) -> Result<(), StoreError> {
         let mut disk = self.lock();
+        if disk.writes_left == Some(0) {
+            disk.tear(name, value);
+        }
+        disk.writes_left = disk.writes_left.and_then(|count| count.checked_sub(1));
+
         match disk.health {
             Health::Good => {
                 disk.image.insert(name.to_owned(), value.to_vec());

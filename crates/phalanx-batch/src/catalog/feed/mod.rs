@@ -24,7 +24,7 @@ use crate::backend::Filter;
 use crate::entry::{Entry, Halt};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::flow::Joined;
-use crate::model::{BatchState, Step};
+use crate::model::{BatchState, ItemResult, Step};
 
 /// The next change of a step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -150,7 +150,14 @@ impl Catalog {
         writer: &mut PageWriter<'_>,
     ) -> Result<u64, BatchError> {
         let first = writer.fed.cursor;
-        let (mut results, mut cursor) = self.scan(source, upstream, first, Filter::Final).await?;
+
+        // Only an item's first success is passed on, even if the item has run again because its files were lost.
+        let reruns = &upstream.entry.header.reruns;
+        let select = |it: ItemResult| {
+            (it.is_final && it.end.failure.is_none() && !reruns.is_repetition(&it)).then_some(it)
+        };
+        let (mut results, mut cursor) =
+            self.scan_with(source, upstream, first, Filter::Final, &select).await?;
         if results.iter().any(|result| result.end.tree().is_some()) {
             // A tree yields many items, so take as few results as possible, and keep the items out of the state.
             results = self.results(source, first).await?;
@@ -162,7 +169,7 @@ impl Catalog {
         let feed = spec.layout().feed;
         let takes_files = spec.command().is_some();
         let mut outputs = Outputs::new(self, source, upstream);
-        for result in results.into_iter().filter(|result| result.is_final && result.end.failure.is_none()) {
+        for result in results.into_iter().filter_map(select) {
             if takes_files {
                 outputs.pass_on(result, feed, writer).await?;
                 continue;

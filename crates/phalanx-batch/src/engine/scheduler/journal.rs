@@ -22,6 +22,7 @@ use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
 use crate::entry::{Header, Progress, Retried};
 use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
+use crate::reruns::Reruns;
 use crate::retention::Expired;
 
 /// The minimum interval between commits that nothing waits for.
@@ -67,9 +68,11 @@ pub(crate) struct Tally {
     pub(super) retries: BTreeMap<u64, Retry>,
     /// The index after the highest one that has a recorded attempt.
     high: u64,
-    /// The header's list, which decides what a new round reopens.
+    /// The header's lists, which decide what a new round reopens.
     #[serde(skip)]
-    pub(crate) retried: Option<Retried>,
+    retried: Option<Retried>,
+    #[serde(skip)]
+    reruns: Reruns,
 }
 
 impl Tally {
@@ -104,13 +107,20 @@ impl Tally {
                     std::mem::take(&mut self.failed.0).runs().for_each(|run| self.done.remove(run));
                 }
             }
+            self.reruns.between(self.round, round).for_each(|items| self.done.remove(items));
             self.round = round;
         }
     }
 
-    /// Returns the tally without the failures that the header has reopened.
-    pub(crate) fn in_round(mut self, header: &Header) -> Self {
+    /// Takes the lists of reopened items from the header, before results are applied.
+    pub(crate) fn follow(&mut self, header: &Header) {
         self.retried.clone_from(&header.retried);
+        self.reruns.clone_from(&header.reruns);
+    }
+
+    /// Returns the tally without the results that the header has reopened.
+    pub(crate) fn in_round(mut self, header: &Header) -> Self {
+        self.follow(header);
         self.reopen(header.round);
         self
     }

@@ -196,6 +196,7 @@ impl World {
             items,
             round: 0,
             retried: None,
+            reruns: Default::default(),
             expired: Default::default(),
         });
         let (progress, results) = Default::default();

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::frames::frames;
 use super::protocol::{Access, Claims, Peer, Purpose, Request};
 use super::worker::Peers;
-use crate::files::placement::REPLICAS;
+use crate::files::policy::REPLICAS;
 use crate::files::transfer::encode;
 use crate::pipe::Pipe;
 

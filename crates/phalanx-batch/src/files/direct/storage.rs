@@ -12,12 +12,10 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::connections::Connections;
 use super::protocol::{Access, Request, Route, Target};
-use crate::files::placement::{REPLICAS, rank};
+use crate::files::placement::rank;
+use crate::files::policy::{QUORUM, REPLICAS};
 use crate::files::server::{self, Reply, Server};
 use crate::files::transfer::encode;
-
-/// The number of synced copies that make a chunk durable.
-const QUORUM: usize = 2;
 
 /// The number of workers that are considered for one chunk.
 const CANDIDATES_MAX: usize = REPLICAS + 2;

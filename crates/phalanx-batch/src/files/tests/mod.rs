@@ -1,6 +1,7 @@
 //! Runs the chunk storage of several control nodes, and a worker's courier, in one process and in virtual time.
 
 mod evacuation;
+mod repair;
 mod store;
 mod vectors;
 
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
-use futures_util::stream::{self, StreamExt};
+use futures_util::stream::StreamExt;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn, Work};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, InputRequest};
@@ -24,10 +25,10 @@ use tokio::time::{Instant, advance, timeout};
 use super::InputRequests;
 use super::courier::{Courier, Relay, WINDOW};
 use super::disk::{Disk, DiskHandle, Signals};
-use super::maintenance::{
-    self, CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, hand_over, local_batches,
-};
+use super::evacuation::hand_over;
+use super::maintenance::{CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, local_batches};
 use super::placement::Listed;
+use super::repair::Repair;
 use super::replicas::{DISK_PATIENCE, Replicas, alive};
 use super::server::{Member, Network, NoReply, Request, Server};
 use super::transfer::{Transfer, encode};
@@ -166,16 +167,6 @@ impl World {
         store.write("chunks.0", &(120u64 << 20).to_le_bytes()).unwrap();
         self.start(node.me.clone(), store, true);
     }
-
-    /// Starts a node's repair task, as after a change of the membership.
-    fn maintain(self: &Arc<Self>, node: &Arc<Replicas>) {
-        self.replica.lock().unwrap().insert(BATCH, None);
-        tokio::spawn(maintenance::repair(
-            node.clone(),
-            self.clone(),
-            stream::iter([()]).chain(stream::pending()),
-        ));
-    }
 }
 
 fn memory() -> Arc<dyn Store> {
@@ -207,6 +198,14 @@ async fn pass(seconds: u64) {
 async fn holders(nodes: &[Arc<Replicas>], hash: ChunkHash) -> Vec<usize> {
     let reads = join_all(nodes.iter().map(|it| it.local.disk.run(move |disk| disk.get(BATCH, hash)))).await;
     (0..nodes.len()).filter(|number| matches!(reads[*number], Ok(Some(_)))).collect()
+}
+
+/// Repairs a holder with one page of chunks.
+async fn repair(node: &Replicas, holder: BatchId) {
+    let mut repair = Repair::new(node, holder, node.sites());
+    let mut chunks = repair.list(None).await.chunks;
+    repair.trim(&mut chunks, 1, ready(true)).await;
+    repair.restore(&mut chunks).await;
 }
 
 fn kind<T: std::fmt::Debug>(result: Result<T, BatchError>) -> BatchErrorKind {
@@ -274,29 +273,6 @@ async fn full_disk_is_replaced_until_too_few_are_left() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn repair_follows_a_missed_write_a_replaced_node_and_a_lost_one() {
-    let ((world, mut nodes), (bytes, hash)) = (cluster(4), chunk(1, 5_000));
-    nodes.iter().for_each(|node| world.maintain(node));
-    pass(5).await;
-    world.hung.lock().unwrap().insert(nodes[2].me.clone());
-    nodes[3].put(BATCH, bytes).await.unwrap();
-    pass(9).await;
-    world.hung.lock().unwrap().clear();
-    pass(60).await;
-    assert_eq!(holders(&nodes, hash).await, [0, 1, 2]);
-
-    nodes[0] = world.start(nodes[0].me.clone(), memory(), true);
-    world.maintain(&nodes[1]);
-    pass(5).await;
-    assert_eq!(holders(&nodes, hash).await, [0, 1, 2]);
-
-    world.kill(&nodes[1]);
-    world.maintain(&nodes[0]);
-    pass(5).await;
-    assert!(holders(&nodes, hash).await.contains(&3));
-}
-
-#[tokio::test(start_paused = true)]
 async fn stopping_node_leaves_two_copies() {
     let ((_world, nodes), (bytes, hash)) = (cluster(4), chunk(1, 10));
     nodes[1].local.disk.put(BATCH, Some(0), bytes, true).await.unwrap();
@@ -311,7 +287,7 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
     let store = Arc::new(FileStore::open(directory.path().join("node.store")).unwrap());
     let path = directory.path().join(format!("node.store.chunks/{BATCH}"));
     nodes[0] = world.start(nodes[0].me.clone(), store, true);
-    nodes.iter().for_each(|node| world.maintain(node));
+
     pass(1).await;
     assert!(!path.parent().unwrap().exists());
     nodes[0].put(BATCH, bytes.clone()).await.unwrap();
@@ -326,7 +302,7 @@ async fn corrupt_chunk_and_corrupt_database_are_replaced() {
         std::fs::write(path, file).unwrap();
         assert_eq!(holders(&nodes[..1], hash).await.len(), usize::from(is_header));
         assert_eq!(nodes[0].get(BATCH, hash).await.unwrap(), bytes);
-        pass(60).await;
+        repair(&nodes[1], BATCH).await;
         assert_eq!(holders(&nodes, hash).await, [0, 1, 2]);
     }
     #[cfg(unix)]
@@ -345,23 +321,6 @@ async fn chunk_is_not_lost_while_a_node_may_return() {
     assert!(error.kind() == BatchErrorKind::Unavailable && error.to_string().contains("away"), "{error}");
     world.absent.lock().unwrap().clear();
     assert_eq!(kind(nodes[0].get(BATCH, [0; 32]).await), BatchErrorKind::Storage);
-}
-
-#[tokio::test(start_paused = true)]
-async fn batch_is_short_of_copies_until_it_is_repaired() {
-    let (world, nodes) = cluster(3);
-    let is_short = || nodes[0].local.signals.short.borrow().contains(&BATCH);
-    world.kill(&nodes[2]);
-    nodes[0].put(BATCH, chunk(1, 10).0).await.unwrap();
-    assert!(is_short());
-    world.maintain(&nodes[0]);
-    pass(5).await;
-    assert!(is_short());
-    world.dead.lock().unwrap().clear();
-    world.maintain(&nodes[0]);
-    assert!(is_short());
-    pass(5).await;
-    assert!(!is_short());
 }
 
 #[tokio::test(start_paused = true)]

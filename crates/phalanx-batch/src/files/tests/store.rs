@@ -108,7 +108,7 @@ async fn link_needs_a_quorum_and_a_source_that_has_the_chunk() {
     assert_eq!(link(&nodes[0], SECOND, THIRD, &chunks).await, 2);
     world.kill(&nodes[2]);
     assert_eq!(link(&nodes[0], SECOND, BATCH, &chunks).await, 0);
-    let files = nodes[0].describe(SECOND, vec![chunks[0].1, [0; 32]]).await;
+    let files = nodes[0].describe(SECOND, Some(vec![chunks[0].1, [0; 32]])).await;
     assert_eq!((files.bytes, files.unanswered, files.is_short, files.is_lost), (400, 1, true, false));
     assert!(files.is_unavailable);
     assert!(nodes[1].was_used(SECOND).await && !nodes[1].was_used(THIRD).await);
@@ -161,9 +161,9 @@ async fn corrupt_chunk_is_not_linked_and_counts_as_lost_until_it_is_replaced() {
     let chunks = put_all(&node, 2, 70_000).await;
     machine.flip("packs", BATCH, 100).await;
     assert_eq!(link(&node, SECOND, BATCH, &chunks).await, 1);
-    assert!(node.describe(BATCH, Vec::new()).await.is_lost);
+    assert!(node.describe(BATCH, None).await.is_lost);
     assert_readable(&node, BATCH, &put_all(&node, 2, 70_000).await).await;
-    assert!(!node.describe(BATCH, Vec::new()).await.is_lost);
+    assert!(!node.describe(BATCH, None).await.is_lost);
 }
 
 #[tokio::test(start_paused = true)]
@@ -186,7 +186,7 @@ async fn released_database_is_read_extended_and_linked() {
     let old = [vec![b'a'; 2_000], vec![b'b'; 100_000]]
         .map(|it| (Bytes::from(it.clone()), blake3::hash(&it).into()));
     let node = machine.start().await;
-    assert_eq!(node.describe(BATCH, Vec::new()).await.bytes, 102_000);
+    assert_eq!(node.describe(BATCH, None).await.bytes, 102_000);
     let all = [&old[..], &put_all(&node, 1, 70_000).await].concat();
     assert_readable(&node, BATCH, &all).await;
     assert_eq!(link(&node, SECOND, BATCH, &all).await, 0);
@@ -232,7 +232,7 @@ async fn truncation_or_one_corrupt_sample_starts_a_scrub_that_follows_links() {
         let len = if is_truncated { 1 } else { machine.packed_bytes() as usize };
         std::fs::write(machine.path("packs", BATCH), vec![1; len]).unwrap();
         node.local.disk.run(Disk::inventory).await.unwrap();
-        assert!(is_truncated || node.describe(BATCH, vec![chunks[0].1]).await.is_lost);
+        assert!(is_truncated || node.describe(BATCH, Some(vec![chunks[0].1])).await.is_lost);
         pass(1).await;
         assert_eq!(node.local.disk.run(|disk| disk.usage(SECOND)).await.unwrap().chunks, 0);
     }
@@ -243,9 +243,10 @@ async fn repair_keeps_chunks_shared() {
     let (world, nodes) = cluster(3);
     world.kill(&nodes[2]);
     link(&nodes[0], SECOND, BATCH, &put_all(&nodes[0], 2, 100).await).await;
+    world.dead.lock().unwrap().clear();
     nodes[0].siblings.get_or_init(|| Box::new(|_| vec![BATCH, SECOND]));
     for (holder, own_bytes) in [(SECOND, 200), (BATCH, 0)] {
-        assert!(nodes[0].repair(holder, vec![nodes[2].me.clone()], 1, &mut BTreeSet::new()).await);
+        repair(&nodes[0], holder).await;
         let usage = nodes[2].local.disk.run(move |disk| disk.usage(holder)).await.unwrap();
         assert_eq!((usage.chunks, usage.own_bytes), (2, own_bytes));
     }
@@ -282,7 +283,7 @@ async fn tail_is_indexed_after_a_crash_except_for_a_torn_chunk() {
 
     crashed.flip("packs", BATCH, crashed.packed_bytes() as usize - 1).await;
     let restarted = crashed.start().await;
-    assert_eq!(restarted.describe(BATCH, Vec::new()).await.bytes, 300);
+    assert_eq!(restarted.describe(BATCH, None).await.bytes, 300);
     assert_readable(&restarted, BATCH, &chunks[..3]).await;
 
     pass(60).await;
@@ -337,4 +338,49 @@ async fn index_that_vanishes_while_the_node_is_down_is_rebuilt() {
 
     std::fs::remove_file(machine.path("chunks", BATCH)).unwrap();
     assert_readable(&*machine.start().await, BATCH, &chunks).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn flipped_key_in_an_index_loses_nothing_however_often_it_happens() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let chunks = put_all(&node, 3, 100).await;
+
+    for kind in ["chunks", "salvaged", "salvaged"] {
+        pass(60).await;
+        let index = std::fs::read(machine.path(kind, BATCH)).unwrap();
+        for (at, _) in index.windows(32).enumerate().filter(|(_, key)| *key == chunks[1].1) {
+            machine.flip(kind, BATCH, at + 31).await;
+        }
+        assert_readable(&node, BATCH, &chunks).await;
+        assert!(!node.describe(BATCH, None).await.is_lost);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn chunk_that_is_readable_again_is_listed_again() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let hash = put_all(&node, 1, 100).await[0].1;
+
+    for is_lost in [true, false] {
+        machine.flip("packs", BATCH, 50).await;
+        assert_eq!(node.get(BATCH, hash).await.is_err(), is_lost);
+        assert_eq!(node.describe(BATCH, Some(vec![hash])).await.is_lost, is_lost);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_puts_of_several_holders_survive_a_crash() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let chunks = [chunk(1, 100), chunk(2, 100)];
+    for (bytes, _) in &chunks {
+        let puts = join_all([BATCH, SECOND, THIRD].map(|holder| node.put(holder, bytes.clone()))).await;
+        assert!(puts.iter().all(Result::is_ok));
+    }
+
+    assert_eq!(machine.packed_bytes(), 6 * 140);
+    assert_readable(&node, THIRD, &chunks).await;
+    assert_readable(&*machine.crashed().start().await, BATCH, &chunks).await;
 }

@@ -15,6 +15,7 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::SystemTime;
 
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash};
@@ -170,6 +171,18 @@ impl Repository {
     /// Returns the size of a chunk, without verifying it.
     pub(super) fn size(&self, hash: ChunkHash) -> Option<u64> {
         fs::metadata(self.chunk(hash)).ok().map(|it| it.len()).filter(|len| *len > 0)
+    }
+
+    /// Returns when the newest backup was finished, by the clock of the file system.
+    pub(super) fn last_saved(&self) -> Option<SystemTime> {
+        let newest = self.numbers().ok()?.pop()?;
+        fs::metadata(self.backup(newest).join(MANIFEST)).ok()?.modified().ok()
+    }
+
+    /// Returns whether a chunk is intact. One that was last written before `trusted_until` is assumed to be.
+    pub(super) fn is_intact(&self, hash: ChunkHash, trusted_until: Option<SystemTime>) -> bool {
+        let modified = fs::metadata(self.chunk(hash)).and_then(|file| file.modified());
+        modified.is_ok_and(|time| Some(time) < trusted_until) || self.get(hash).is_ok()
     }
 
     /// Returns a verified chunk.

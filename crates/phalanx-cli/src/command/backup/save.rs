@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
+use std::time::SystemTime;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::BatchErrorKind;
@@ -40,7 +41,8 @@ enum Unsaved {
 struct Saver<'a> {
     repository: &'a Repository,
     session: &'a Session,
-    rechecks: bool,
+    /// The chunks that were written from this time on are verified. `None` stands for all.
+    trusted_until: Option<SystemTime>,
     is_forced: bool,
     permits: Semaphore,
     /// The sizes of the chunks in flight, so that holders which share one download it once.
@@ -57,7 +59,9 @@ pub(super) async fn save(
     let session = Session::begin(cx.batches(), None).await?;
     let mut interrupts = Interrupts::listen()?;
     let (permits, in_flight) = (Semaphore::new(CHUNKS_IN_FLIGHT), RefCell::default());
-    let saver = Saver { repository: &repository, session: &session, rechecks, is_forced, permits, in_flight };
+    let trusted_until = if rechecks { None } else { repository.last_saved() };
+    let saver =
+        Saver { repository: &repository, session: &session, trusted_until, is_forced, permits, in_flight };
     let manifest = tokio::select! {
         biased;
         signal = interrupts.next() => Err(Failure::new(Exit::Program(128 + signal as u8), "the save was interrupted")),
@@ -192,9 +196,11 @@ impl Saver<'_> {
     }
 
     async fn download(&self, holder: &FileHolder, hash: ChunkHash) -> Result<u64, Unsaved> {
-        let (_permit, rechecks) = (self.permits.acquire().await, self.rechecks);
-        let known =
-            self.repository.run(move |it| Ok(it.size(hash).filter(|_| !rechecks || it.get(hash).is_ok())));
+        let _permit = self.permits.acquire().await;
+        let trusted_until = self.trusted_until;
+        let known = self
+            .repository
+            .run(move |it| Ok(if it.is_intact(hash, trusted_until) { it.size(hash) } else { None }));
         if let Some(size) = known.await.map_err(Unsaved::Failed)? {
             return Ok(size);
         }

@@ -66,7 +66,7 @@ pub(crate) enum Command {
     Logs(results::Logs),
     /// Download the files that a batch's items have written
     Get(results::Get),
-    /// Run the failed items and the steps that depend on them again, or continue a cancelled batch
+    /// Run the items that have failed or lost their files again, or continue a cancelled batch
     Retry(Box<retry::Retry>),
     /// Change a batch's priority, concurrency or other settings; running items are not affected
     Set(Box<retry::Set>),

@@ -285,7 +285,7 @@ fn stored(files: &StorageView) -> String {
             .then(|| format!("{} did not answer", plural(u64::from(files.unanswered), "node"))),
     );
     if files.lost {
-        parts.push("files are lost: submit the batch again, or run `phalanx node store NODE` if a forgotten worker is back".to_owned());
+        parts.push("files are lost: `phalanx batch retry` makes results again, and `phalanx doctor` has other remedies".to_owned());
     } else if files.unavailable {
         parts.push("files are unavailable: see `phalanx doctor`".to_owned());
     } else if files.under_replicated {

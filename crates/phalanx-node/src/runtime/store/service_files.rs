@@ -59,7 +59,8 @@ impl ServiceFiles {
         };
 
         let file = HeldFile::new(backend, path).with_reserve(self.store.state_path());
-        if file.is_unused()? {
+        // A bad sector at the start must not hide the rest of the file.
+        if file.is_unused().unwrap_or(false) {
             file.clear()?;
         }
         Ok(file)

@@ -29,7 +29,6 @@ pub(super) use self::running::worker_items;
 pub use self::running::{CancelBatchItems, WorkerItemView};
 pub use self::settings::{SettingsForm, SettingsView, amend};
 pub use self::storage::StorageView;
-pub(super) use self::storage::describe as describe_files;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub use self::views::{
     AttemptView, BatchView, FailureView, FileTotals, FileView, ItemView, WarningView, state_name,

@@ -88,7 +88,7 @@ pub async fn amend(cx: &Context, batch: &Status, amendment: Amendment) -> Result
 }
 
 /// Run a batch's failed items and the steps that depend on them again, and continue it if it was cancelled
-/// or aborted. In a pipeline, new settings apply to the steps with failed items.
+/// or aborted. Items whose files are lost run again too. In a pipeline, new settings apply to the steps with failed items.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct RetryBatch {

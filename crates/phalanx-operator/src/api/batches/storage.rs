@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::Context;
 
-/// The stored files of a batch, or of all steps of a pipeline. Their replicas are checked for a sample.
+/// The stored files of a batch, or of all steps of a pipeline.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StorageView {
     /// The size of all replicas, including files that other batches share.
@@ -23,7 +23,7 @@ pub struct StorageView {
 }
 
 /// Returns `None` if the batch has no stored files, or the control node cannot say.
-pub(in crate::api) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
+pub(super) async fn describe(cx: &Context, id: BatchId) -> Option<StorageView> {
     let response = cx.batches().storage(StorageRequest::Describe(id)).await;
     let Ok(Some(StorageResponse::Files(files))) = response else { return None };
     (files.bytes > 0 || files.is_short || files.is_lost).then_some(StorageView {

@@ -6,15 +6,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use phalanx::{CallOptions, MetricFamily, NodeId, NodeMetrics};
-use phalanx_base::sorted::SharedSort;
-use phalanx_jobs::items::BatchId;
+use phalanx_batch::BatchErrorKind;
+use phalanx_batch::internal::{StorageRequest, StorageResponse};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::GetStatus;
 use super::orphans::orphaned_tasks;
-use crate::api::batches::{BatchView, ListBatches, describe_files, stalled_batches};
+use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::mqtt::ListMqttClients;
 use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
@@ -33,9 +33,8 @@ const WORKERS_MAX: usize = 256;
 /// The maximum number of nodes that are queried concurrently.
 const CONCURRENCY_MAX: usize = 16;
 
-/// The number of the newest batches whose files are checked, and the timeout for each.
-const BATCHES_MAX: usize = 32;
-const FILES_TIMEOUT: Duration = Duration::from_secs(8);
+/// The timeout for the findings about files, which wait for the audit.
+const FILES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for querying one node.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -171,7 +170,7 @@ async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static s
     let batches = query(cx, ListBatches::default()).await.ok_or("the batches and schedules")?;
     facts.users.extend(batches.iter().map(|batch| batch.owner.clone()));
     facts.stalled_batches = stalled_batches(&batches);
-    check_files(cx, batches, facts).await;
+    check_files(cx, facts).await;
     let secrets = query(cx, ListSecrets {}).await.ok_or("the vault and the schedules")?;
     facts.unreadable_secrets = secrets.into_iter().filter(|it| !it.readable).map(|it| it.name).collect();
     let schedules = query(cx, ListSchedules::default()).await.ok_or("the schedules")?;
@@ -194,24 +193,21 @@ async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static s
     Ok(())
 }
 
-/// Adds the problems that `batch describe` shows for the files of the newest batches.
-async fn check_files(cx: &Context, mut batches: Vec<BatchView>, facts: &mut Facts) {
-    batches.shared_sort_by(|a, b| b.created.cmp(&a.created));
-    let mut queries = Vec::new();
-    for BatchView { id, name, .. } in batches.into_iter().take(BATCHES_MAX) {
-        let Ok(id) = u64::from_str_radix(&id, 16).map(BatchId) else { continue };
-        queries
-            .push(async move { (name, tokio::time::timeout(FILES_TIMEOUT, describe_files(cx, id)).await) });
-    }
-    let mut responses = stream::iter(queries).buffered(CONCURRENCY_MAX);
-    while let Some((name, response)) = responses.next().await {
-        match response {
-            Ok(Some(files)) if files.lost => facts.lost_files.push(name),
-            Ok(Some(files)) if files.unavailable => facts.unavailable_files.push(name),
-            Ok(Some(files)) if files.under_replicated => facts.short_files.push(name),
-            Ok(_) => {}
-            Err(_) => facts.unchecked = Some("the files of the batches"),
+/// Adds the findings of the audit of files.
+async fn check_files(cx: &Context, facts: &mut Facts) {
+    match tokio::time::timeout(FILES_TIMEOUT, cx.batches().storage(StorageRequest::Findings)).await {
+        Ok(Ok(Some(StorageResponse::Findings(findings)))) => {
+            facts.lost_files = findings.lost;
+            facts.unavailable_files = findings.unavailable;
+            facts.short_files = findings.short;
+            facts.are_files_audited = findings.is_complete;
         }
+        // A node of version 0.1.14 has only its metrics.
+        Ok(Err(error)) if error.kind() == BatchErrorKind::Unsupported => return,
+        _ => {}
+    }
+    if !facts.are_files_audited {
+        facts.unchecked = Some("the files of the batches");
     }
 }
 
