@@ -13,6 +13,7 @@ mod compat;
 mod inspection;
 mod lookup;
 mod meter;
+mod prefetch;
 mod protocol;
 mod ranges;
 mod runner;

@@ -12,8 +12,8 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkStore, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Probe, STOP_GRACE,
-    StopSignal,
+    BatchId, Cause, ChunkStore, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, OnExit, Probe,
+    Remainder, STOP_GRACE, StopSignal,
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
@@ -22,11 +22,12 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use super::attempts::{Attempt, Attempts, COLLECTION_TIMEOUT, Salvage};
+use super::prefetch::Prefetcher;
 use super::protocol::{
     Cached, Call, EarlierWork, Report, RunnerClass, bounded, encode, fail_on_warning, failure, shortened,
     worker_fault,
 };
-use super::runner::{Action, Allocation, Mode, Runner, Start};
+use super::runner::{Action, Allocation, Fetch, Mode, Runner, Start};
 use crate::compat::FieldsRunnerClass;
 use crate::files::{Courier, Peers};
 use crate::model::Spec;
@@ -47,6 +48,9 @@ enum Input {
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd, Option<Salvage>),
     Held(BatchId, u64),
+    Exited(BatchId, u64, Remainder),
+    /// The input files of the item with this index have taken this long to arrive.
+    Fetched(BatchId, u64, Duration),
     Allocation(Allocation),
     Load(oneshot::Sender<RunnerLoad>),
     PoolChecked(BatchId, Option<ItemWarning>),
@@ -72,6 +76,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         peers,
         sender: sender.clone(),
         attempts: Attempts::new(cx.boot.generation),
+        prefetcher: Prefetcher::new(),
         stopping: Vec::new(),
         leaving: Vec::new(),
         reported: SortedMap::new(),
@@ -198,6 +203,7 @@ struct Driver {
     peers: Arc<Peers>,
     sender: mpsc::Sender<Input>,
     attempts: Attempts,
+    prefetcher: Prefetcher,
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
     /// The cached files that were last reported for each step, and the epoch of that report.
@@ -230,6 +236,7 @@ impl Driver {
             while let Some(action) = self.core.poll_action() {
                 self.perform(now, action);
             }
+            self.prefetcher.prune();
             self.stopping.retain(|_| self.core.has_running_items());
             if !self.leaving.is_empty() && self.core.is_settled() {
                 self.leaving.clear();
@@ -289,6 +296,12 @@ impl Driver {
                 self.attempts.release(now, run);
                 self.core.handle_held(batch, run);
             }
+            Input::Exited(batch, run, remainder) => {
+                if self.core.handle_exit(now, batch, run, remainder) {
+                    self.attempts.release(now, run);
+                }
+            }
+            Input::Fetched(batch, index, time) => self.core.handle_fetched(now, batch, index, time),
             Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
                 self.ended_at = Some(now);
@@ -314,6 +327,7 @@ impl Driver {
     fn perform(&mut self, now: Instant, action: Action<oneshot::Sender<Bytes>>) {
         match action {
             Action::Start(start) => self.start(now, start),
+            Action::Fetch(fetch) => self.fetch(fetch),
             Action::Kill(run) => self.attempts.running.get(&run).into_iter().for_each(|it| it.stop.request()),
             Action::Abort(run) => self.attempts.abort(run),
             Action::Reply(sender, mut reply) => {
@@ -349,10 +363,33 @@ impl Driver {
         }
     }
 
-    fn store(&self, batch: BatchId, run: u64) -> Arc<dyn ChunkStore> {
+    fn fetch(&mut self, fetch: Fetch) {
+        let Fetch { batch, index, .. } = fetch;
+        let Some(launcher) = self.launchers.get(&fetch.spec.class).filter(|it| it.fetches_inputs()) else {
+            return;
+        };
+        let store = self.peers.store(batch, self.courier.store(batch));
+        let Some(work) = self.prefetcher.begin(fetch, &*launcher, store) else { return };
+
+        let sender = self.sender.clone();
+        self.launchers.spawn.spawn_user(Box::pin(async move {
+            if let Some(time) = work.await {
+                let _ = sender.send(Input::Fetched(batch, index, time)).await;
+            }
+        }));
+    }
+
+    fn on_exit(&self, batch: BatchId, run: u64) -> OnExit {
+        let sender = self.sender.clone();
+        // If the inbox is full, the attempt keeps its resources until it ends.
+        Arc::new(move |remainder| drop(sender.try_send(Input::Exited(batch, run, remainder))))
+    }
+
+    fn store(&mut self, batch: BatchId, run: u64, index: u64) -> Arc<dyn ChunkStore> {
         let sender = self.sender.clone();
         let on_hold = move || sender.try_send(Input::Held(batch, run)).is_ok();
-        self.peers.store(batch, self.courier.item_store(batch, Arc::new(on_hold)))
+        let store = self.peers.store(batch, self.courier.item_store(batch, Arc::new(on_hold)));
+        self.prefetcher.attach(batch, index, store)
     }
 
     fn start(&mut self, started_at: Instant, start: Start) {
@@ -361,8 +398,7 @@ impl Driver {
         let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
         let (stop, probe, attempt) = (entry.stop.clone(), entry.probe.clone(), ticket.attempt);
         self.attempts.running.insert(run, entry);
-        let (launcher, store, sender) =
-            (self.launchers.get(&spec.class), self.store(batch, run), self.sender.clone());
+        let launcher = self.launchers.get(&spec.class);
         let (template, timeout) = (spec.template.clone(), spec.timeout);
         let inputs = spec.step.as_ref().and_then(|step| step.inputs.clone());
         let input = ItemRun {
@@ -377,7 +413,8 @@ impl Driver {
             needs: needs.clone(),
             devices,
             secrets,
-            store,
+            store: self.store(batch, run, index),
+            on_exit: spec.max_running.is_none().then(|| self.on_exit(batch, run)),
             uploads: spec.uploads(),
             layout: spec.layout(),
             inheritance: spec.inheritance(),
@@ -400,7 +437,7 @@ impl Driver {
             (batch, run),
             (spec, needs),
             (stop, probe),
-            sender,
+            self.sender.clone(),
         )));
     }
 }

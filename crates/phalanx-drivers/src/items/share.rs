@@ -152,6 +152,11 @@ impl Share {
         Ok(self)
     }
 
+    /// Returns the number of shared files and directories.
+    pub(crate) fn entries(&self) -> usize {
+        self.staged.len()
+    }
+
     /// Returns whether an item may start with this copy.
     pub(crate) fn is_usable(&self) -> bool {
         self.damage.get().is_none() && self.directory.is_at(&self.path)

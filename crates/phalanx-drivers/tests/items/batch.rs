@@ -119,6 +119,7 @@ impl Batch {
             inheritance: Inheritance::ALL,
             limits_threads: false,
             is_followed: false,
+            on_exit: None,
             reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
             probe: Default::default(),

@@ -3,10 +3,13 @@
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Cause, ItemRun, Pool, Uploads};
+use phalanx_jobs::items::{
+    BatchId, CHUNK_BYTES, Cause, Content, ItemRun, NamedFile, Pool, TreeEntry, Uploads, write_tree,
+};
 use tempfile::TempDir;
 
 use crate::batch::{Batch, ID, command, failure, scripts};
@@ -137,4 +140,27 @@ async fn large_output_is_cached_unless_it_has_another_name() {
     next.item.file = Some(end.files[0].content.clone());
     let end = batch.attempt(next).await;
     assert_eq!((batch.text(&end.output).await, reads(&batch)), (format!("{len}\n"), 0));
+}
+
+#[tokio::test]
+async fn short_item_that_changes_a_large_shared_tree_never_succeeds() {
+    let (batch, _directory) = start(scripts(), |policy| policy);
+    let file = |number| {
+        let path = format!("data/{number}").into();
+        TreeEntry::File(NamedFile { path, is_executable: false, content: Content::Inline("x".into()) }, 0)
+    };
+    let tree = write_tree(&[TreeEntry::Shared("data".into())], &*batch.chunks).await.unwrap();
+    let shared = write_tree(&Vec::from_iter((1_000..2_000).map(file)), &*batch.chunks).await.ok();
+    let trees = Uploads { tree, shared, ..Uploads::default() };
+    let run =
+        |script| batch.attempt(ItemRun { on_exit: Some(Arc::new(drop)), ..item(&batch, &trees, script) });
+
+    // The first change may be found by a scan that covers several items. After that, each item is checked alone.
+    for causes in [&[Cause::WorkerLost, Cause::Aborted][..], &[Cause::Aborted]] {
+        for _ in 0..3 {
+            assert_eq!(run("[ -e data/1500 ]").await.failure, None);
+        }
+        let end = run("chmod u+w data; rm -f data/1500").await;
+        assert!(causes.contains(&failure(&end).0), "{end:?}");
+    }
 }

@@ -76,6 +76,22 @@ async fn step_finds_the_files_of_earlier_steps_unless_their_paths_collide_or_esc
 }
 
 #[tokio::test]
+async fn slot_keeps_the_inputs_of_its_step_and_restores_changed_ones() {
+    let (batch, _directory) = start(command(&["sh", "-c", "{}", "{inputs}"]), |policy| policy);
+    let script = "cd $0; stat -c %z a/kept; ls a b; cat a/*; echo >> a/changed; rm a/removed; : > b/new";
+
+    let mut outputs = Vec::new();
+    for _ in 0..2 {
+        let end = batch
+            .attempt(batch.step_item(script, &["a/", "a/kept", "a/changed", "a/removed", "b/"]).await)
+            .await;
+        assert_eq!(end.failure, None);
+        outputs.push(batch.text(&end.output).await);
+    }
+    assert_eq!(outputs[0], outputs[1]);
+}
+
+#[tokio::test]
 async fn stdout_file_receives_the_output() {
     let (batch, _directory) =
         start(Command { stdout_file: Some(word("{out}")), ..scripts() }, |policy| policy);

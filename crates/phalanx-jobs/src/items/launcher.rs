@@ -31,6 +31,11 @@ pub trait Launcher: Send + Sync {
         Vec::new()
     }
 
+    /// Returns whether attempts read their input files from [`ItemRun::store`], so that the runner may fetch them early.
+    fn fetches_inputs(&self) -> bool {
+        false
+    }
+
     /// Runs one attempt. Dropping the future kills it.
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd>;
 
@@ -42,6 +47,18 @@ pub trait Launcher: Send + Sync {
     /// Frees what the launcher keeps for a batch, such as pooled processes and cached uploads. Must not block.
     fn release(&self, batch: BatchId);
 }
+
+/// The work that an attempt has left after its program has succeeded.
+#[derive(Debug, Clone, Copy)]
+pub struct Remainder {
+    /// The size of the outputs to store.
+    pub bytes: u64,
+    /// The limit on such attempts for each running program.
+    pub depth_max: usize,
+}
+
+/// Lets the runner give an attempt's resources to the next item.
+pub type OnExit = Arc<dyn Fn(Remainder) + Send + Sync>;
 
 /// One attempt of an item.
 #[derive(Clone)]
@@ -87,6 +104,8 @@ pub struct ItemRun {
     /// The request to stop the attempt, which then has no result.
     #[cfg(feature = "tokio")]
     pub stop: super::StopSignal,
+    /// `None` if no item could use this attempt's resources before the attempt has ended.
+    pub on_exit: Option<OnExit>,
     /// The place where the launcher publishes the attempt's output and usage.
     pub probe: super::Probe,
     /// The batch's secrets.

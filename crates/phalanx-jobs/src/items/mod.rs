@@ -34,7 +34,7 @@ pub use content::{
 pub use file_name::file_name_key;
 pub use inheritance::{Inheritance, VariableGroup};
 pub use item::{Item, Repetitions};
-pub use launcher::{ItemRun, Launcher};
+pub use launcher::{ItemRun, Launcher, OnExit, Remainder};
 pub use layout::{Feed, FileList, ItemLayout, ValueNames};
 pub use outputs::OutputAttributes;
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};

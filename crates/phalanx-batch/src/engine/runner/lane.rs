@@ -1,6 +1,6 @@
 //! A runner's state of one batch: its unstarted items, its running items and its unrecorded results.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::needs::{RaiseState, weight};
 use super::permit::Permit;
+use super::transfers::{Interest, Transfers};
 use crate::engine::protocol::{
     Condition, Finished, Holding, MemoryCapacity, OutdatedNeeds, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
     Report, Stopping, Ticket, optional_field, size, worker_fault,
@@ -22,7 +23,7 @@ use crate::model::{Items, Spec};
 use crate::quota_model::Amount;
 
 /// The amount of work that a runner asks for in advance.
-const PREFETCH: Duration = Duration::from_millis(100);
+pub(super) const PREFETCH: Duration = Duration::from_millis(100);
 
 /// The limit on the size of the items that a runner asks for in advance.
 const PREFETCH_BYTES: usize = 2 << 20;
@@ -43,12 +44,27 @@ pub(super) struct Queued {
     pub(super) grant: Arc<Grant>,
     pub(super) index: u64,
     pub(super) item: Item,
+    pub(super) interest: Option<Interest>,
+}
+
+/// The part of an attempt that is in progress. Only the first one needs resources.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Program,
+    /// The program has succeeded, and outputs of this size are being stored.
+    Storing(u64),
+    /// The outputs wait for space. The batch starts no item on this worker meanwhile.
+    Held,
 }
 
 pub(super) struct Running {
     pub(super) grant: Arc<Grant>,
     pub(super) index: u64,
     pub(super) started_at: Instant,
+    /// When the attempt had both resources and its input files.
+    pub(super) ready_at: Instant,
+    pub(super) exited_at: Option<Instant>,
+    pub(super) stage: Stage,
     pub(super) needs: Arc<Resources>,
     pub(super) weight: u64,
     /// Whether the attempt is being killed. Its resources stay reserved until it has ended.
@@ -128,8 +144,7 @@ pub(super) struct Lane {
     pub(super) slots: Vec<Option<Reservation>>,
     pub(super) asked_at: Instant,
     pub(super) running: SortedMap<u64, Running>,
-    /// Those of `running` whose results wait for space. They have no resources.
-    pub(super) held: BTreeSet<u64>,
+    pub(super) transfers: Transfers,
     /// The least and the greatest index of the attempts that a stop of the worker has killed.
     interrupted: Option<(u64, u64)>,
     results: VecDeque<Unrecorded>,
@@ -140,8 +155,8 @@ pub(super) struct Lane {
     grants: u64,
     item_bytes: usize,
     /// The moving average of the attempts' duration, and the number of attempts in it.
-    mean: Duration,
-    samples: usize,
+    pub(super) mean: Duration,
+    pub(super) samples: usize,
     finished_at: Instant,
 }
 
@@ -181,7 +196,7 @@ impl Lane {
             slots: Vec::new(),
             asked_at: now,
             running: SortedMap::new(),
-            held: BTreeSet::new(),
+            transfers: Transfers::default(),
             interrupted: None,
             results: VecDeque::new(),
             delayed: VecDeque::new(),
@@ -197,7 +212,12 @@ impl Lane {
 
     /// Returns the number of items for which resources are reserved.
     pub(super) fn occupied(&self) -> usize {
-        self.running.len() - self.held.len() + self.slots.len()
+        self.running.len() - self.transfers.exited() + self.slots.len()
+    }
+
+    /// Returns the attempts that have resources.
+    pub(super) fn programs(&self) -> impl Iterator<Item = &Running> + Clone {
+        self.running.values().filter(|run| run.stage == Stage::Program)
     }
 
     /// Returns the share of the worker that the batch holds, in millionths.
@@ -205,7 +225,7 @@ impl Lane {
         if self.is_uniform {
             return self.weight * self.occupied() as u64;
         }
-        self.weight * self.slots.len() as u64 + self.running.values().map(|run| run.weight).sum::<u64>()
+        self.weight * self.slots.len() as u64 + self.programs().map(|run| run.weight).sum::<u64>()
     }
 
     pub(super) fn unrecorded(&self) -> usize {
@@ -217,7 +237,12 @@ impl Lane {
         self.item_bytes = size(items) / (items.count() as usize).max(1) + 1;
         let grant = Arc::new(Grant { number: self.grants, ticket, received_at: now, memory });
         let inputs = grant.ticket.indexes.clone().zip((0..).map_while(|offset| items.get(offset)));
-        self.queue.extend(inputs.map(|(index, item)| Queued { grant: grant.clone(), index, item }));
+        self.queue.extend(inputs.map(|(index, item)| Queued {
+            grant: grant.clone(),
+            index,
+            item,
+            interest: None,
+        }));
     }
 
     /// Returns the unstarted items to the scheduler, and asks for none in advance until it has new
@@ -261,11 +286,19 @@ impl Lane {
         self.delayed.front().map(|(due, _)| *due)
     }
 
-    pub(super) fn finish(&mut self, now: Instant, serial: u64, run: Running, end: ItemEnd, delay: Duration) {
-        let duration = now - run.started_at;
-        (self.samples, self.finished_at) = (self.samples + 1, now);
+    /// Adds a program that has just ended to the average.
+    pub(super) fn measure(&mut self, now: Instant, ready_at: Instant) {
+        self.samples += 1;
+        self.finished_at = now;
         let weight = self.samples.min(16) as u32;
-        self.mean = (self.mean * (weight - 1) + duration) / weight;
+        self.mean = (self.mean * (weight - 1) + (now - ready_at)) / weight;
+    }
+
+    pub(super) fn finish(&mut self, now: Instant, serial: u64, run: Running, end: ItemEnd, delay: Duration) {
+        let duration = run.exited_at.unwrap_or(now) - run.started_at;
+        if run.exited_at.is_none() {
+            self.measure(now, run.ready_at);
+        }
         if worker_fault(&end).is_some() {
             self.return_queue();
         }
@@ -286,8 +319,15 @@ impl Lane {
 
     /// Returns the number of items to ask for in advance. It grows with the number of measurements.
     fn prefetch(&self, now: Instant) -> usize {
+        if !self.has_demand || self.spec.max_running.is_some() || self.transfers.is_held() {
+            return 0;
+        }
+        if let Some(lead) = self.transfers.lead() {
+            return self.starts_within(now, lead).saturating_sub(self.queue.len());
+        }
+
         // After a pause, the next items may be the long ones that another worker has returned.
-        if !self.has_demand || self.spec.max_running.is_some() || now - self.finished_at > PREFETCH {
+        if now - self.finished_at > PREFETCH {
             return 0;
         }
         let by_time = PREFETCH.as_micros() * self.occupied().max(1) as u128 / self.mean.as_micros().max(1);

@@ -2,13 +2,14 @@
 //! schedulers.
 //!
 //! The runner decides which batch gets a free slot, and only then asks that batch's scheduler for an item.
-//! Only short items are requested in advance.
+//! Only short items, and those whose input files take time to arrive, are requested in advance.
 
 mod allocation;
 mod lane;
 mod needs;
 mod permit;
 mod sharing;
+mod transfers;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +22,9 @@ use phalanx_jobs::items::{BatchId, Item, ItemEnd, ItemWarning};
 use tokio::time::Instant;
 
 pub use self::allocation::Allocation;
-use self::lane::{Lane, Queued, Running};
+use self::lane::{Lane, Queued, Running, Stage};
+pub(super) use self::transfers::Fetch;
+use self::transfers::Interest;
 use super::protocol::{
     Condition, EXCHANGE_TIMEOUT, Exchange, FAILURES_IN_A_ROW, HOLD, MESSAGE_BYTES, Order, QUEUED_MAX,
     RaisedMemory, Reply, Report, Standing, Ticket, bounded, size,
@@ -73,12 +76,15 @@ pub(super) struct Start {
     pub(super) ticket: Ticket,
     pub(super) item: Item,
     pub(super) is_followed: bool,
+    pub(super) _interest: Option<Interest>,
 }
 
 /// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
 pub(super) enum Action<R> {
     /// Ends with [`Runner::handle_end`], even if the attempt is killed.
     Start(Start),
+    /// Ends with [`Runner::handle_fetched`], unless the driver leaves the files to the attempt.
+    Fetch(Fetch),
     Kill(u64),
     /// Kills an attempt without a grace period.
     Abort(u64),
@@ -323,10 +329,12 @@ impl<R> Runner<R> {
                 lane.secrets = Arc::new(order.secrets);
             }
             let RaisedMemory(raised) = order.fields.get().ok().flatten().unwrap_or_default();
+            let queued = lane.queue.len();
             for (ticket, items) in order.grants {
                 let memory = raised.iter().find(|(index, _)| *index == ticket.indexes.start).map(|it| it.1);
                 lane.enqueue(now, ticket, &items, memory);
             }
+            self.actions.extend(lane.fetches(order.batch, queued).map(Action::Fetch));
         } else {
             lane.return_queue();
         }
@@ -367,26 +375,15 @@ impl<R> Runner<R> {
     pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {
         self.charge(now);
         let Some(lane) = self.lanes.get_mut(&batch) else { return };
-        lane.held.remove(&run);
+
         let Some(run) = lane.running.remove(&run) else { return };
+        lane.transfers.leave(run.stage);
         lane.version = next(&mut self.version);
         if !run.is_stopped {
             self.failures = if end.failure.is_some() { self.failures + 1 } else { 0 };
             lane.finish(now, lane.version, run, bounded(end), self.allocation.result_delay);
         } else if run.is_interrupted && Some(run.started_at) <= self.outlasted_before {
             lane.finish(now, lane.version, run, allocation::outlasted(), Duration::ZERO);
-        }
-    }
-
-    /// Frees the resources of an attempt whose results wait for space. Its batch starts no item here until it has ended.
-    pub(super) fn handle_held(&mut self, batch: BatchId, run: u64) {
-        let Some(lane) = self.lanes.get_mut(&batch) else { return };
-        let Some(running) = lane.running.get_mut(&run) else { return };
-        if lane.held.insert(run) {
-            running._reservation = None;
-            lane.slots.clear();
-            lane.return_queue();
-            lane.version = next(&mut self.version);
         }
     }
 
@@ -412,6 +409,7 @@ impl<R> Runner<R> {
         let (expiry, release) = (self.expire_permits(now), self.apply_allocation(now));
         self.update_capacities();
         self.fill(now);
+        let request = self.plan_requests(now);
         self.check_pools(now);
         self.update_conditions();
         if self
@@ -427,7 +425,7 @@ impl<R> Runner<R> {
         for (_, boot) in deadlines.iter().filter(|(due, _)| *due <= now) {
             self.reply(now, boot, &is_waiting);
         }
-        let timers = [self.next_tick, expiry, release].into_iter().flatten();
+        let timers = [self.next_tick, expiry, release, request].into_iter().flatten();
         deadlines.into_iter().map(|(due, _)| due).filter(|due| *due > now).chain(timers).min()
     }
 
@@ -515,7 +513,7 @@ impl<R> Runner<R> {
             if lane.slots.is_empty() {
                 return;
             }
-            let Some(Queued { grant, index, item }) = lane.queue.pop_front() else { return };
+            let Some(Queued { grant, index, item, interest }) = lane.queue.pop_front() else { return };
             lane.raise.returns = if grant.memory.is_some() { 0 } else { lane.raise.returns };
             lane.pool.iter_mut().for_each(|pool| pool.is_unchecked = true);
             let (reservation, run) = (lane.slots.pop().flatten(), next(&mut self.version));
@@ -532,6 +530,7 @@ impl<R> Runner<R> {
                 index,
                 ticket,
                 item,
+                _interest: interest,
                 is_followed: lane.queue.len() > 2 * lane.occupied(),
             }));
             lane.running.insert(
@@ -540,6 +539,9 @@ impl<R> Runner<R> {
                     grant,
                     index,
                     started_at: now,
+                    ready_at: now,
+                    exited_at: None,
+                    stage: Stage::Program,
                     needs: lane.needs.clone(),
                     weight: lane.weight,
                     is_stopped: false,

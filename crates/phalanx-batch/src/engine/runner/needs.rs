@@ -54,7 +54,7 @@ impl Lane {
     pub(super) fn expire_queue(&mut self, now: Instant) -> bool {
         let (len, is_raised) = (self.queue.len(), self.next_memory().is_some());
         let waited = self.queue.front().map_or(Duration::ZERO, |next| now - next.grant.received_at);
-        if waited < WAIT_MAX {
+        if waited < WAIT_MAX + self.transfers.lead().unwrap_or_default() {
             return false;
         } else if is_raised && waited < RAISED_WAIT * (1 << self.raise.returns.min(20)) {
             self.queue.truncate(1);

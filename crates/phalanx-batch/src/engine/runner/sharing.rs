@@ -89,7 +89,7 @@ impl<R> Runner<R> {
             return Vec::new();
         }
         let unblocked =
-            self.lanes.iter().filter(|(_, it)| it.held.is_empty() && it.result_bytes < RESULT_BYTES_MAX);
+            self.lanes.iter().filter(|(_, it)| !it.transfers.is_held() && it.result_bytes < RESULT_BYTES_MAX);
         let waiting = unblocked.filter(|(_, lane)| {
             let class_max = lane.admission.as_ref().map_or(0, |max| max.unwrap_or(usize::MAX));
             let of_class = busy.iter().filter(|other| other.spec.class.name == lane.spec.class.name);
@@ -169,7 +169,7 @@ impl<R> Runner<R> {
     pub(super) fn freed(&self, free: &Resources, since: Option<Instant>) -> Resources {
         let mut ending = Vec::new();
         for lane in self.lanes.values().filter(|lane| lane.occupied() > 0) {
-            let runs = lane.running.values().filter(|run| Some(run.started_at) > since);
+            let runs = lane.programs().filter(|run| Some(run.started_at) > since);
             if lane.is_uniform {
                 ending.push((&lane.needs, since.map_or(lane.occupied(), |_| runs.count())));
             } else {

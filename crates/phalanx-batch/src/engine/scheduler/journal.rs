@@ -28,6 +28,9 @@ use crate::retention::Expired;
 /// The minimum interval between commits that nothing waits for.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The same while further items wait, so that the end of the batch is not near.
+const BUSY_COMMIT_INTERVAL: Duration = Duration::from_millis(200);
+
 /// The size at which a commit takes no further result.
 const COMMIT_BYTES: usize = 512 << 10;
 
@@ -226,6 +229,14 @@ impl Checkpoint {
 /// A worker's results up to a serial number, which it may drop once everything before has been recorded.
 pub(super) type Receipt = (NodeId, Generation, u64);
 
+/// How soon a commit follows the previous one.
+#[derive(Clone, Copy)]
+pub(super) enum Pace {
+    Immediate,
+    Prompt,
+    Busy,
+}
+
 enum Queued {
     Result(ItemResult),
     Receipt(Receipt),
@@ -255,7 +266,8 @@ pub(super) struct Journal {
     pub(super) progress: Progress,
     queue: VecDeque<(Queued, usize)>,
     in_flight: Option<Vec<Receipt>>,
-    next_commit: Instant,
+    /// The start of the last commit with results.
+    committed_at: Option<Instant>,
     /// The number and the size of the commits since the last checkpoint.
     uncovered: (u32, usize),
     checkpoint_bytes: usize,
@@ -287,7 +299,7 @@ impl Journal {
             progress,
             queue: VecDeque::new(),
             in_flight: None,
-            next_commit: now,
+            committed_at: None,
             uncovered: (0, 0),
             checkpoint_bytes: 0,
         }
@@ -363,14 +375,19 @@ impl Journal {
         self.needs_checkpoint || (is_narrow && !self.stored.workers.is_empty())
     }
 
-    /// Returns when the next commit is due. `is_last` says that no further results are expected soon.
-    pub(super) fn due(&self, now: Instant, items: u64, is_last: bool) -> Option<Instant> {
+    /// Returns when the next commit is due.
+    pub(super) fn due(&self, now: Instant, items: u64, pace: Pace) -> Option<Instant> {
         if self.in_flight.is_some() {
             None
         } else if self.is_checkpoint_urgent(items) || self.bytes >= COMMIT_BYTES || self.cancellations.0 > 0 {
             Some(now)
         } else {
-            (!self.queue.is_empty()).then_some(if is_last { now } else { self.next_commit })
+            let interval = match pace {
+                Pace::Immediate => Duration::ZERO,
+                Pace::Prompt => COMMIT_INTERVAL,
+                Pace::Busy => BUSY_COMMIT_INTERVAL,
+            };
+            (!self.queue.is_empty()).then(|| self.committed_at.map_or(now, |at| at + interval))
         }
     }
 
@@ -415,7 +432,7 @@ impl Journal {
             checkpoint
         });
         if !results.is_empty() {
-            self.next_commit = now + COMMIT_INTERVAL;
+            self.committed_at = Some(now);
         }
         (is_due || !results.is_empty()).then(|| Commit {
             progress: self.progress.clone(),

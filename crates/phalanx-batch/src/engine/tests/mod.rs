@@ -6,6 +6,7 @@ mod locality;
 mod queues;
 mod quotas;
 mod retries;
+mod transfers;
 mod uneven;
 mod vectors;
 mod world;

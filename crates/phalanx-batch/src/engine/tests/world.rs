@@ -8,7 +8,7 @@ use bytes::Bytes;
 use phalanx_base::release::Release;
 use phalanx_base::{Boot, Generation, Labels, NodeId, Resources};
 use phalanx_jobs::internal::Ledger;
-use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd};
+use phalanx_jobs::items::{BatchId, Cause, Content, Item, ItemEnd, Remainder};
 use phalanx_jobs::wire::ClassId;
 use tokio::time::Instant;
 
@@ -32,6 +32,8 @@ pub(super) const fn ms(millis: u64) -> Duration {
 
 pub(super) enum Outcome {
     End(Duration, ItemEnd),
+    /// The program succeeds after the first time, and its outputs of this size take the second time to store.
+    Store(Duration, u64, Duration),
     /// The worker crashes after this time, and restarts.
     Crash(Duration),
 }
@@ -54,6 +56,8 @@ enum Event {
     Commit(usize, BatchId, u64, Commit),
     Load(usize, BatchId, u64),
     End(usize, Generation, BatchId, u64, ItemEnd),
+    Exit(usize, BatchId, u64, u64),
+    Fetched(usize, BatchId, u64, Duration),
     Crash(usize, Generation),
     WakeScheduler(usize),
     WakeWorker(usize),
@@ -113,6 +117,9 @@ pub(super) struct World {
     pub(super) has_old_workers: bool,
     /// How long a stopped attempt takes to exit.
     pub(super) stop_time: Duration,
+    /// How long an input file takes to arrive, if the items have one, and when that of each item does.
+    pub(super) fetch_time: Option<Duration>,
+    arrivals: BTreeMap<u64, Instant>,
     /// Whether workers stay in the list while the scheduler cannot reach them.
     pub(super) lists_cut_workers: bool,
     pub(super) workers: Vec<Worker>,
@@ -165,6 +172,8 @@ impl World {
             has_quorum: true,
             is_single_node: false,
             has_old_workers: false,
+            fetch_time: None,
+            arrivals: BTreeMap::new(),
             stop_time: Duration::ZERO,
             lists_cut_workers: false,
             workers: (0..workers).map(|number| new_worker(number, 1, cores)).collect(),
@@ -339,13 +348,14 @@ impl World {
                     count: PAGE.min(items - first),
                     width: 0,
                 };
-                let is_fed = self.batches[&id].header.spec.is_fed();
-                let file =
-                    |at| is_fed.then_some(Content::Stored { len: 1 << 30, hash: [(first + at) as u8; 32] });
+                let has_files = self.batches[&id].header.spec.is_fed() || self.fetch_time.is_some();
+                let file = |at| {
+                    has_files.then_some(Content::Stored { len: 1 << 30, hash: [(first + at) as u8; 32] })
+                };
                 let list = Items::List(
                     (0..).map_while(|at| Some(Item { file: file(at), ..range.get(at)? })).collect(),
                 );
-                let page = if !is_fed && (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
+                let page = if !has_files && (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
                 self.with_scheduler(scheduler, |core, _| core.handle_items(id, Ok((first, page))));
             }
             Event::End(worker, generation, batch, run, end)
@@ -353,6 +363,15 @@ impl World {
             {
                 self.workers[worker].running.remove(&run);
                 self.with_worker(worker, |core, now| core.handle_end(now, batch, run, end));
+            }
+            Event::Exit(worker, batch, run, bytes) => {
+                self.workers[worker].running.insert(run, (batch, 0.0));
+                self.with_worker(worker, |core, now| {
+                    _ = core.handle_exit(now, batch, run, Remainder { bytes, depth_max: 4 })
+                });
+            }
+            Event::Fetched(worker, batch, index, time) => {
+                self.with_worker(worker, |core, now| core.handle_fetched(now, batch, index, time));
             }
             Event::Crash(worker, generation) if self.workers[worker].boot.generation == generation => {
                 self.restart(worker);
@@ -461,6 +480,11 @@ impl World {
                     reply.iter_mut().for_each(|reply| (self.tamper)(number, reply));
                     self.send(number, || Event::Response(call, reply.clone()));
                 }
+                runner::Action::Fetch(fetch) => {
+                    let Some(time) = self.fetch_time else { continue };
+                    self.arrivals.insert(fetch.index, self.now + time);
+                    self.after(time, Event::Fetched(number, fetch.batch, fetch.index, time));
+                }
                 runner::Action::CheckPool(..) | runner::Action::Release(..) => {}
             }
         }
@@ -481,6 +505,15 @@ impl World {
             Outcome::End(delay, mut end) => {
                 start.spec.record_settings(&start.needs, &mut end);
                 self.after(delay, Event::End(number, generation, start.batch, start.run, end))
+            }
+            Outcome::Store(run_time, bytes, store_time) => {
+                let exit =
+                    run_time + self.arrivals.get(&start.index).map_or(Duration::ZERO, |at| *at - self.now);
+                self.after(exit, Event::Exit(number, start.batch, start.run, bytes));
+                self.after(
+                    exit + store_time,
+                    Event::End(number, generation, start.batch, start.run, ItemEnd::default()),
+                );
             }
             Outcome::Crash(delay) => self.after(delay, Event::Crash(number, generation)),
         }

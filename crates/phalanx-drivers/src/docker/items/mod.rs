@@ -309,6 +309,10 @@ impl Launcher for ContainerLauncher {
         true
     }
 
+    fn fetches_inputs(&self) -> bool {
+        true
+    }
+
     fn items_max(&self) -> Option<usize> {
         Some(self.shared.policy.containers_max as usize)
     }

@@ -30,10 +30,10 @@ pub use self::running::{CancelBatchItems, WorkerItemView};
 pub use self::settings::{SettingsForm, SettingsView, amend};
 pub use self::storage::StorageView;
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
+pub(super) use self::views::stalled_batches;
 pub use self::views::{
     AttemptView, BatchView, FailureView, FileTotals, FileView, ItemView, WarningView, state_name,
 };
-pub(super) use self::views::{command_of, stalled_batches};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec, Text};
 use crate::forms::{ApiError, Code, TimeSpan};
 

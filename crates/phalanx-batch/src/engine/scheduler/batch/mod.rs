@@ -26,7 +26,7 @@ use tokio::time::Instant;
 
 pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use super::estimate::RunTimes;
-use super::journal::{Checkpoint, Journal};
+use super::journal::{Checkpoint, Journal, Pace};
 use super::locality::Locality;
 use super::pages::Pages;
 use super::permits::Permits;
@@ -227,7 +227,14 @@ impl Batch {
         let is_client_waiting = self.header.spec.lease.is_some() && self.pool.len() == 0;
         let is_last =
             is_client_waiting || self.journal.live.done.len() >= self.header.items || !self.is_active();
-        self.journal.due(now, self.header.items, is_last)
+        let pace = if is_last {
+            Pace::Immediate
+        } else if self.pool.len() > 0 && self.header.spec.lease.is_none() {
+            Pace::Busy
+        } else {
+            Pace::Prompt
+        };
+        self.journal.due(now, self.header.items, pace)
     }
 
     pub(super) fn begin_commit(&mut self, now: Instant) -> Option<Commit> {

@@ -7,7 +7,7 @@ use std::os::unix::fs::MetadataExt;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry};
 
@@ -21,6 +21,9 @@ use crate::items::{
 
 /// The number of outputs that are opened by the thread that lists them, which saves a change of threads for each.
 const EAGER_FILES_MAX: usize = 8;
+
+/// The size of a list of about 20,000 inputs. The supervisor needs memory for each file that stays in its slot.
+const LASTING_LIST_BYTES_MAX: u64 = 1 << 20;
 
 /// Whether the worker's umask makes every new file private, so that a file's mode does not show the program's intent.
 static HAS_PRIVATE_UMASK: LazyLock<bool> = LazyLock::new(|| {
@@ -71,20 +74,30 @@ pub(super) async fn stage_uploads(
     share.link(&site.directory, site.owner).await
 }
 
-/// Replaces the uploads that the supervisor has removed because an item changed them.
+/// Replaces the uploads and the step's inputs that the supervisor has removed because an item changed them.
 pub(super) async fn restore_uploads(
     site: &Site,
     template: &Template,
     run: &ItemRun,
 ) -> Result<(), ItemFailure> {
-    let (directory, uploads) = (site.directory.clone(), template.known_uploads());
-    let find_missing = move || {
-        let (mut present, input) = (SortedSet::new(), TreeEntry::Directory("in".into()));
+    let directory = site.directory.clone();
+    let list = move || {
+        let mut present = SortedSet::new();
         directory.walk(&mut |_, path, _| Ok(present.insert(path.as_os_str().as_bytes().to_vec())))?;
-        Ok(uploads.iter().chain([&input]).filter(|it| !present.contains(&**it.path())).cloned().collect())
+        Ok(present)
     };
-    let missing: Vec<_> = blocking(find_missing).await?;
-    write_uploads(site, template.source(run, Scope::Uploads), &missing).await
+    let present = blocking(list).await?;
+
+    let mut missing =
+        Vec::from_iter(template.known_uploads().iter().cloned().chain([TreeEntry::Directory("in".into())]));
+    missing.retain(|entry| !present.contains(&**entry.path()));
+    write_uploads(site, template.source(run, Scope::Uploads), &missing).await?;
+
+    if site.inputs.is_some() {
+        // The size was checked when the slot started.
+        stage_step_inputs(site, template, run, u64::MAX, present).await?;
+    }
+    Ok(())
 }
 
 async fn write_uploads(site: &Site, source: Source, entries: &[TreeEntry]) -> Result<(), ItemFailure> {
@@ -111,19 +124,28 @@ pub(super) async fn stage_input(
     Box::pin(stager.stage(stream::iter(entries).map(Ok).boxed())).await
 }
 
-/// Writes the files of the steps that the item's step waits for.
+/// Returns the list of a step's inputs, if a slot can keep them for all its items.
+pub(super) fn lasting_inputs(run: &ItemRun) -> Option<&Content> {
+    run.inputs.as_ref().filter(|list| list.size() <= LASTING_LIST_BYTES_MAX)
+}
+
+/// Writes the files of the steps that the item's step waits for, except for the `present` ones.
 pub(super) async fn stage_step_inputs(
     site: &Site,
     template: &Template,
     run: &ItemRun,
     bytes_max: u64,
+    present: SortedSet<Vec<u8>>,
 ) -> Result<(), ItemFailure> {
     let (list, mut bytes) = (template.source(run, Scope::Inputs), 0);
     let inputs = read_inputs(run, &list, bytes_max).map(move |entry| {
         bytes += entry.as_ref().map_or(0, size);
         check_capacity(site, bytes).and(entry)
     });
-    stager(site, template.source(run, Scope::Inputs)).stage(inputs.boxed()).await
+    let missing = inputs.try_filter(move |entry| std::future::ready(!present.contains(&**entry.path())));
+
+    let newest = if site.inputs.is_some() { site.staged_at } else { staging_time() };
+    Stager { newest, ..stager(site, template.source(run, Scope::Inputs)) }.stage(missing.boxed()).await
 }
 
 /// Returns a file that a pooled process has created in its directory.
@@ -215,49 +237,70 @@ fn list(out: &Directory, bytes_max: u64) -> Result<Outputs<Location>, ItemFailur
     })
 }
 
-/// Stores the files below `out/`, and moves the large ones into the cache.
-pub(super) async fn collect(
-    site: &Site,
-    template: &Template,
-    run: &ItemRun,
-    bytes_max: u64,
-) -> Result<Collected, ItemFailure> {
-    let (directory, owner, store) = (site.directory.clone(), site.owner, run.store.clone());
-    let prepare = move || {
-        let out = directory.descend("out".as_ref(), None)?;
-        let mut outputs = list(&out, bytes_max);
-        for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
-            output.location.opened = Some(Box::new(open(&out, output, owner, &*store)?));
-        }
-        Ok((Arc::new(out), outputs))
-    };
-    let (out, outputs) = blocking(prepare).await?;
-    let (out, source) = (&out, &template.source(run, Scope::Item));
-    let save = move |mut output: Output<Location>| async move {
-        let (path, directory, store) = (output.path.clone(), out.clone(), run.store.clone());
-        // A file with several names must stay in place, because it is read once for each.
-        let is_movable = output.location.link_target.is_none();
+/// The files below `out/`.
+pub(super) struct Listed {
+    out: Arc<Directory>,
+    owner: Owner,
+    outputs: Outputs<Location>,
+}
 
-        let opened = match output.location.opened.take() {
-            Some(opened) => *opened,
-            None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
+impl Listed {
+    pub(super) async fn read(site: &Site, run: &ItemRun, bytes_max: u64) -> Result<Self, ItemFailure> {
+        let directory = site.directory.clone();
+        let owner = site.owner;
+        let store = run.store.clone();
+        let prepare = move || {
+            let out = directory.descend("out".as_ref(), None)?;
+            let mut outputs = list(&out, bytes_max);
+            for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
+                output.location.opened = Some(Box::new(open(&out, output, owner, &*store)?));
+            }
+            Ok((Arc::new(out), outputs))
         };
-        let content = match opened {
-            Opened::Kept(content) => content,
-            Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
-        };
-        if run.caches_outputs && is_movable {
-            source.adopt(&content, out, as_path(&path)).await;
-        }
-        Ok(content)
-    };
-    let mut collected = outputs?.store(&*run.store, move |output| save(output).boxed()).await?;
+        let (out, outputs) = blocking(prepare).await?;
+        Ok(Self { out, owner, outputs: outputs? })
+    }
 
-    if !collected.attributes.empty_directories.is_empty() {
-        collected.omit_prepared(&template.expand(run, b"")?.directories);
+    pub(super) fn bytes(&self) -> u64 {
+        self.outputs.files.iter().map(|file| file.len).sum()
     }
-    if run.inheritance.umask && *HAS_PRIVATE_UMASK {
-        collected.attributes.private_files.clear();
+
+    /// Returns whether the files can still be stored after they have been removed from `out/`.
+    pub(super) fn is_detached(&self, run: &ItemRun) -> bool {
+        let moves_to_cache = |file: &Output<Location>| run.caches_outputs && file.len > CHUNK_BYTES as u64;
+        self.outputs.files.iter().all(|file| file.location.opened.is_some() && !moves_to_cache(file))
     }
-    Ok(collected)
+
+    /// Stores the files, and moves the large ones into the cache.
+    pub(super) async fn store(self, template: &Template, run: &ItemRun) -> Result<Collected, ItemFailure> {
+        let Self { ref out, owner, outputs } = self;
+        let source = &template.source(run, Scope::Item);
+        let save = move |mut output: Output<Location>| async move {
+            let (path, directory, store) = (output.path.clone(), out.clone(), run.store.clone());
+            // A file with several names must stay in place, because it is read once for each.
+            let is_movable = output.location.link_target.is_none();
+
+            let opened = match output.location.opened.take() {
+                Some(opened) => *opened,
+                None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
+            };
+            let content = match opened {
+                Opened::Kept(content) => content,
+                Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
+            };
+            if run.caches_outputs && is_movable {
+                source.adopt(&content, out, as_path(&path)).await;
+            }
+            Ok(content)
+        };
+        let mut collected = outputs.store(&*run.store, move |output| save(output).boxed()).await?;
+
+        if !collected.attributes.empty_directories.is_empty() {
+            collected.omit_prepared(&template.expand(run, b"")?.directories);
+        }
+        if run.inheritance.umask && *HAS_PRIVATE_UMASK {
+            collected.attributes.private_files.clear();
+        }
+        Ok(collected)
+    }
 }

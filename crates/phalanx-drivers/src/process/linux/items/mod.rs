@@ -12,8 +12,10 @@ mod memory_kills;
 mod meter;
 mod pool;
 mod python;
+mod share_scans;
 mod site;
 mod slot;
+mod success;
 mod supervision;
 
 use std::collections::BTreeMap;
@@ -27,29 +29,30 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use phalanx_base::Resources;
-use phalanx_base::sorted::SortedMap;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, WarningKind,
 };
 use tokio::time::{Instant, sleep};
 
 use self::activity::Activity;
-use self::background::{OpenFile, Straggler};
 use self::directory::as_path;
 use self::environments::{Environments, Recipe, blame_worker};
 use self::pool::{Exchange, stray_output};
 pub(super) use self::python::environments;
 pub use self::python::{Interpreters, Python};
+use self::share_scans::DeferredScan;
 use self::site::Site;
 use self::slot::{Attempt, Outcome, Slot};
-use self::supervision::{Remains, Request, Restrictions, Spawn};
+use self::success::Success;
+use self::supervision::{Request, Restrictions, Spawn};
 pub(super) use self::supervision::{exec_limited, run as supervise};
 use super::isolation::temporary;
 use super::policy::{Permit, Policy, SEARCH};
 use crate::fault::{Fault, described, reported};
 use crate::items::{
-    Cache, Capture, Collected, Invocation, Template, before_start, blocking, directory, killed_writer, lock,
-    not_started, thread_limits,
+    Cache, Capture, Collected, Invocation, Template, before_start, blocking, directory, lock, not_started,
+    thread_limits,
 };
 use crate::output::Stream;
 use crate::process::class::{Exit, Limits, ProcessError, Run};
@@ -78,6 +81,8 @@ struct Batch {
     idle: Mutex<Vec<IdleSlot>>,
     /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
     is_tested: AtomicBool,
+    /// Whether the shared files have changed, so that each item is checked alone.
+    has_changed_share: AtomicBool,
     /// The unreported warning about a pooled process that has ended. It is locked while such processes are checked.
     doubt: Arc<tokio::sync::Mutex<Option<ItemWarning>>>,
 }
@@ -101,6 +106,9 @@ impl Batch {
             })
             .map(|position| idle.remove(position).slot)
             .filter(|slot| slot.site.share.as_ref().is_none_or(|share| share.is_usable()))
+            .filter(|slot| {
+                !slot.site.scans.has_failed() && slot.site.inputs.as_ref() == files::lasting_inputs(run)
+            })
     }
 
     /// Waits until a slot's directory is reset, and restores changed uploads. Returns whether the slot is usable.
@@ -121,6 +129,57 @@ impl Batch {
             let (devices, needs) = (run.devices.clone(), run.needs.clone());
             lock(&self.idle).push(IdleSlot { slot, since: Instant::now(), devices, needs });
         }
+    }
+
+    /// Returns the later check of the shared files, if a program that has succeeded was too short for one of its own.
+    fn defer_scan(
+        &self,
+        slot: &Slot,
+        outcome: &Result<Outcome, ItemFailure>,
+        run: &ItemRun,
+        run_time: Duration,
+    ) -> Option<DeferredScan> {
+        let Site { share: Some(share), scans, directory, .. } = &slot.site else { return None };
+        let has_succeeded = matches!(outcome, Ok(Outcome::Exited { exit, remains }) if exit.is_success() && remains.straggler.is_none());
+        if !has_succeeded
+            || slot.is_spent
+            || run.on_exit.is_none()
+            || self.has_changed_share.load(Ordering::Relaxed)
+        {
+            return None;
+        }
+        scans.defer(share, directory, run_time)
+    }
+
+    async fn await_scan(&self, scan: DeferredScan) -> Result<(), ItemFailure> {
+        scan.await.inspect_err(|_| self.has_changed_share.store(true, Ordering::Relaxed))
+    }
+
+    /// Keeps the files of a program that has failed, frees its slot, and returns its failure.
+    async fn salvage(
+        &self,
+        mut slot: Box<Slot>,
+        outcome: Result<Outcome, ItemFailure>,
+        capture: &mut Capture,
+        run: &ItemRun,
+    ) -> Result<Collected, ItemFailure> {
+        let files = match outcome {
+            Ok(Outcome::Exited { exit, .. }) => {
+                Err(blame_disk(slot.failure(capture, cause(exit)), &slot.site))
+            }
+            outcome => outcome.map(|_| Collected::default()),
+        };
+
+        if let (Err(failure), true) = (&files, slot.has_files) {
+            let site = &slot.site;
+            let collect = |limit| async move {
+                files::Listed::read(site, run, limit).await?.store(&self.template, run).await
+            };
+            capture.salvage(failure, collect).await;
+            slot.send(&Request::Reset).await;
+        }
+        self.put(slot, run);
+        files
     }
 
     /// Checks a pooled process after its first result.
@@ -199,8 +258,14 @@ impl ProcessLauncher {
         template.files.trees.clone_from(&run.uploads);
         let doubt = batches.get(&run.batch).map(|outdated| outdated.doubt.clone()).unwrap_or_default();
         let python = Recipe::take(&mut template.command).map(|recipe| (recipe, Default::default()));
-        let batch =
-            Arc::new(Batch { template, python, idle: Mutex::default(), is_tested: false.into(), doubt });
+        let batch = Arc::new(Batch {
+            template,
+            python,
+            idle: Mutex::default(),
+            is_tested: false.into(),
+            has_changed_share: false.into(),
+            doubt,
+        });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
         // The slots with earlier uploads get no further item.
         if let Some(outdated) = batches.insert(run.batch, batch.clone()) {
@@ -294,21 +359,30 @@ impl ProcessLauncher {
         let mut capture =
             Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
         files::stage_input(&slot.site, template, &invocation, run).await.map_err(before_start)?;
-        if run.inputs.is_some() {
-            let staged = files::stage_step_inputs(&slot.site, template, run, policy.item_bytes_max);
+        if run.inputs.is_some() && slot.site.inputs.is_none() {
+            let staged =
+                files::stage_step_inputs(&slot.site, template, run, policy.item_bytes_max, SortedSet::new());
             Box::pin(staged).await.map_err(before_start)?;
         }
         let request = self.spawn_request(template, invocation, &slot.site, run)?;
         slot.send(&request).await;
+        let started = Instant::now();
         let outcome = slot.watch(Attempt { capture: &mut capture, exchange: None, run }).await;
-        let mut files = match check_share(outcome, &mut slot).await {
+
+        let scan = batch.defer_scan(&slot, &outcome, run, started.elapsed());
+        let outcome = if scan.is_some() { outcome } else { check_share(outcome, &mut slot).await };
+        let files = match outcome {
             Ok(Outcome::Exited { exit, remains }) if exit.is_success() => {
-                self.collect(&mut slot, remains, &mut capture, template, run).await
+                let success =
+                    Success { batch, run, capture: &mut capture, remains, awaits_scan: scan.is_some() };
+                Box::pin(success.collect(slot, policy.item_bytes_max)).await
             }
-            Ok(Outcome::Exited { exit, .. }) => {
-                Err(blame_disk(slot.failure(&capture, cause(exit)), &slot.site))
-            }
-            outcome => outcome.map(|_| Collected::default()),
+            outcome => Box::pin(batch.salvage(slot, outcome, &mut capture, run)).await,
+        };
+
+        let mut files = match scan {
+            Some(scan) => batch.await_scan(scan).await.and(files),
+            None => files,
         };
         if let Err(failure @ ItemFailure { lacks_resources: true, cause: Cause::Storage, .. }) = &mut files
             && self.cache.yield_to(&template.files.lease).await
@@ -316,41 +390,7 @@ impl ProcessLauncher {
             // The item has filled the disk faster than the cache could make way.
             failure.cause = Cause::Shortage;
         }
-        if let (Err(failure), true) = (&files, slot.has_files) {
-            capture.salvage(failure, |limit| files::collect(&slot.site, template, run, limit)).await;
-            slot.send(&Request::Reset).await;
-        }
-        batch.put(slot, run);
         capture.finish(files, &*run.store).await
-    }
-
-    /// Stores the files of a program that has exited with 0, unless they may be incomplete.
-    async fn collect(
-        &self,
-        slot: &mut Slot,
-        remains: Remains,
-        capture: &mut Capture,
-        template: &Template,
-        run: &ItemRun,
-    ) -> Result<Collected, ItemFailure> {
-        if let Some(Straggler { name, open }) = remains.straggler {
-            if open == Some(OpenFile::Output) {
-                slot.is_spent = true;
-                return Err(killed_writer(&format!("the background process `{name}`")));
-            }
-            capture.warn(WarningKind::KilledProcess, &name);
-        }
-        let mut files = Collected::default();
-        if std::mem::take(&mut slot.has_files) {
-            let collected =
-                Box::pin(files::collect(&slot.site, template, run, self.policy.item_bytes_max)).await;
-            slot.send(&Request::Reset).await;
-            files = slot.site.check_present().and(collected)?;
-        }
-        if !files.has_data() {
-            capture.explain_empty_result(template, &files, remains.leftover.as_deref());
-        }
-        Ok(files)
     }
 
     async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
@@ -442,7 +482,7 @@ impl ProcessLauncher {
 /// Replaces an item's outcome by a failure if its shared files have changed, so that it may have read wrong data.
 async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> Result<Outcome, ItemFailure> {
     let Some(share) = &slot.site.share else { return outcome };
-    let checked = Box::pin(share.check(Some(slot.site.directory.clone()))).await;
+    let checked = Box::pin(slot.site.scans.check_now(share, &slot.site.directory)).await;
     slot.is_spent |= checked.is_err();
     outcome.and_then(|outcome| checked.map(|()| outcome))
 }
@@ -470,6 +510,11 @@ async fn start_slot(
     site.uploads = template.uploads(run).await?.len();
     site.share = Box::pin(template.share(run)).await.map_err(before_start)?;
     files::stage_uploads(&site, template, run).await.map_err(before_start)?;
+    site.inputs = files::lasting_inputs(run).cloned();
+    if site.inputs.is_some() {
+        let staged = files::stage_step_inputs(&site, template, run, policy.item_bytes_max, SortedSet::new());
+        Box::pin(staged).await.map_err(before_start)?;
+    }
     let directories = [site.path.clone(), temporary::beside(&site.path)];
     site.account = policy.disk_account(run.owner.clone(), directories.to_vec(), site.shared_paths());
     writable.extend(directories.into_iter().chain([site.fifo()]));
@@ -546,6 +591,10 @@ impl Launcher for ProcessLauncher {
 
     fn cached(&self, owner: &str) -> Vec<(u64, ChunkHash)> {
         self.cache.large_blobs(owner)
+    }
+
+    fn fetches_inputs(&self) -> bool {
+        true
     }
 
     fn items_max(&self) -> Option<usize> {

@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use phalanx_jobs::internal::SecretValues;
-use phalanx_jobs::items::{Cause, ItemFailure};
+use phalanx_jobs::items::{Cause, Content, ItemFailure};
 
 use super::directory::{self, Directory, Owner};
+use super::share_scans::ShareScans;
 use super::supervision::THREADS;
 use crate::items::{Cache, Share, SharedPaths, staging_time, unused_name};
 use crate::process::class::Limits;
@@ -102,6 +103,9 @@ pub(super) struct Site {
     pub(super) owner: Owner,
     pub(super) cache: Arc<Cache>,
     pub(super) share: Option<Arc<Share>>,
+    pub(super) scans: Arc<ShareScans>,
+    /// The list of the files below `inputs/`, if they stay for the next item.
+    pub(super) inputs: Option<Content>,
     /// The modification time of the newest uploads, and the number of all.
     pub(super) staged_at: SystemTime,
     pub(super) uploads: usize,
@@ -140,6 +144,8 @@ impl Site {
             owner: policy.user,
             cache,
             share: None,
+            scans: Arc::default(),
+            inputs: None,
             staged_at: staging_time(),
             uploads: 0,
             needs_unlocking: needs_unlocking(policy),
