@@ -71,7 +71,7 @@ pub struct FileFindings<T> {
     pub unavailable: Vec<T>,
     /// The holders with a file that has too few reachable copies.
     pub short: Vec<T>,
-    /// Whether all copies have been counted since a node last started or stopped.
+    /// Whether all copies have been counted since a node last started or stopped, and no sign of a loss awaits its check.
     pub is_complete: bool,
 }
 
@@ -124,7 +124,7 @@ pub enum StorageState {
     Ready,
     /// The worker has reached its limit, or its disk's reserve.
     Full,
-    /// The worker has a damaged or unreadable database.
+    /// The worker has found damaged files, or cannot read a database.
     Damaged,
     /// The worker's files are being copied to other nodes.
     Retiring,

@@ -14,6 +14,7 @@ use crate::artifact_model::{self, HASHES_MAX, StoredArtifact};
 use crate::backup_model::{Audit, AuditCursor};
 use crate::entry::Phase;
 use crate::error::{BatchError, BatchErrorKind};
+use crate::model::BatchState;
 use crate::removal_model::FileLosses;
 use crate::storage_model::{FileFindings, StoredFiles};
 
@@ -206,6 +207,11 @@ impl Catalog {
                 cursor = AuditCursor { member: cursor.member + 1, ..AuditCursor::default() };
                 continue;
             };
+
+            // The inputs of such a step are results of an earlier one, which a retry may have replaced since.
+            let is_consumed = stored.root.spec.is_fed() && stored.entry.state() == BatchState::Succeeded;
+            let with_files = with_files && !(series == Series::Items && is_consumed);
+
             let start = cursor.position.max(live.start);
             cursor.position =
                 live.end.min(start.saturating_add(if series == Series::Items { 1_024 } else { 16 }));

@@ -59,6 +59,7 @@ pub(crate) use group::Group;
 pub(crate) use layout::Stored;
 use layout::{PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
+pub(crate) use reruns::LostResults;
 
 /// One transaction of a scheduler.
 pub(crate) struct Commit {

@@ -31,6 +31,9 @@ fn is_loss(outcome: Result<(), BatchError>) -> Result<bool, BatchError> {
     }
 }
 
+/// The chunks of each item, or `None` if the list of its files is lost.
+type ItemChunks = SortedMap<u64, Option<SortedSet<ChunkHash>>>;
+
 struct Search<'a> {
     catalog: &'a Catalog,
     id: BatchId,
@@ -44,49 +47,66 @@ impl Search<'_> {
         References { catalog: self.catalog, id: self.id, stored: self.stored, chunks }
     }
 
-    async fn check(&self, chunks: SortedSet<ChunkHash>) -> Result<(), BatchError> {
+    async fn lost_among(&self, chunks: SortedSet<ChunkHash>) -> Result<SortedSet<ChunkHash>, BatchError> {
         let spec = &self.stored.root.spec;
-        self.catalog.0.files.check_stored(spec.group_id(self.id), spec.data_set.as_deref(), chunks).await
+        self.catalog.0.files.lost_among(spec.group_id(self.id), spec.data_set.as_deref(), chunks).await
     }
 
-    /// Returns the chunks of each result, or `None` for one whose list of files is lost.
-    async fn chunks_of(
-        &self,
-        results: Vec<ItemResult>,
-    ) -> Result<SortedMap<u64, Option<SortedSet<ChunkHash>>>, BatchError> {
-        let mut all = SortedMap::new();
+    /// Returns the items that have lost a chunk.
+    async fn affected(&self, items: ItemChunks) -> Result<BTreeSet<u64>, BatchError> {
+        let lost = self.lost_among(items.values().flatten().flatten().copied().collect()).await?;
+        let is_intact = |chunks: &SortedSet<_>| !chunks.iter().any(|hash| lost.contains(hash));
+        Ok(items
+            .into_iter()
+            .filter(|(_, it)| !it.as_ref().is_some_and(is_intact))
+            .map(|(index, _)| index)
+            .collect())
+    }
+
+    async fn with_lost_outputs(&self, results: Vec<ItemResult>) -> Result<BTreeSet<u64>, BatchError> {
+        let mut items = ItemChunks::new();
         for result in results {
             let mut chunks = SortedSet::new();
             let is_lost = is_loss(self.references(&mut chunks).add_attempt(result.end, true).await)?;
-            all.insert(result.index, (!is_lost).then_some(chunks));
+            items.insert(result.index, (!is_lost).then_some(chunks));
         }
-        Ok(all)
+        self.affected(items).await
     }
 
-    /// Checks the inputs that all items share.
-    async fn check_shared_inputs(&self) -> Result<(), BatchError> {
-        let mut chunks = SortedSet::new();
-        let mut references = self.references(&mut chunks);
-        if self.stored.root.template.is_none() {
-            references.add_uploads(&self.stored.entry.header.spec).await?;
-        }
-        references.add_step_inputs().await?;
-        self.check(chunks).await
-    }
-
-    async fn check_inputs(&mut self, index: u64) -> Result<(), BatchError> {
+    async fn with_lost_inputs(&mut self, indexes: &BTreeSet<u64>) -> Result<BTreeSet<u64>, BatchError> {
         // The items of a schedule's run belong to its template, which the audit checks as a whole.
         if self.stored.root.template.is_some() && !self.stored.root.spec.is_fed() {
-            return Ok(());
+            return Ok(BTreeSet::new());
         }
 
+        let mut items = ItemChunks::new();
+        for &index in indexes {
+            let mut chunks = SortedSet::new();
+            let is_lost = is_loss(self.add_inputs(index, &mut chunks).await)?;
+            items.insert(index, (!is_lost).then_some(chunks));
+        }
+        self.affected(items).await
+    }
+
+    async fn add_inputs(&mut self, index: u64, chunks: &mut SortedSet<ChunkHash>) -> Result<(), BatchError> {
         let find = |(first, items): &(u64, Items)| items.get(index.checked_sub(*first)?);
         if find(&self.page).is_none() {
             self.page = self.catalog.items(self.id, index).await?;
         }
+        self.references(chunks).add_items(Items::List(Vec::from_iter(find(&self.page))), 0..1).await
+    }
+
+    /// Returns whether an input that all items share is lost.
+    async fn lacks_shared_inputs(&self) -> Result<bool, BatchError> {
         let mut chunks = SortedSet::new();
-        self.references(&mut chunks).add_items(Items::List(Vec::from_iter(find(&self.page))), 0..1).await?;
-        self.check(chunks).await
+        let mut references = self.references(&mut chunks);
+        let lacks_uploads = match self.stored.root.template {
+            Some(template) => self.catalog.0.files.has_losses(template),
+            None => is_loss(references.add_uploads(&self.stored.entry.header.spec).await)?,
+        };
+        Ok(lacks_uploads
+            || is_loss(references.add_step_inputs().await)?
+            || !self.lost_among(chunks).await?.is_empty())
     }
 }
 
@@ -105,9 +125,7 @@ impl Catalog {
         }
 
         let mut search = Search { catalog: self, id, stored, page: (0, Items::List(Vec::new())) };
-        let is_blocked = group.has_released_input(stored)
-            || stored.root.template.is_some_and(|template| self.0.files.has_losses(template))
-            || is_loss(search.check_shared_inputs().await)?;
+        let is_blocked = group.has_released_input(stored) || search.lacks_shared_inputs().await?;
 
         let first = indexes.first().copied().unwrap_or(0);
         let end = indexes.last().map_or(u64::MAX, |last| last.saturating_add(1));
@@ -119,31 +137,17 @@ impl Catalog {
         };
 
         let mut cursor = stored.archive.expired.pages;
-        while cursor < stored.entry.progress.pages {
+        while cursor < stored.entry.progress.pages && Instant::now() < deadline {
             let (results, next) = self.scan_with(id, stored, cursor, filter, &select).await?;
             cursor = next;
 
-            // One request usually shows that all of these results are intact.
-            let results = search.chunks_of(results).await?;
-            let has_loss =
-                is_loss(search.check(results.values().flatten().flatten().copied().collect()).await)?;
-            for (index, chunks) in results {
-                if Instant::now() >= deadline {
-                    return Ok(LostResults { is_partial: true, ..lost });
-                }
-                if let Some(chunks) = chunks
-                    && !(has_loss && is_loss(search.check(chunks).await)?)
-                {
-                    continue;
-                }
-
-                if is_blocked || is_loss(search.check_inputs(index).await)? {
-                    lost.blocked.insert(index);
-                } else {
-                    lost.repeatable.insert(index);
-                }
-            }
+            let affected = search.with_lost_outputs(results).await?;
+            let blocked =
+                if is_blocked { affected.clone() } else { search.with_lost_inputs(&affected).await? };
+            lost.repeatable.extend(affected.difference(&blocked));
+            lost.blocked.extend(blocked);
         }
+        lost.is_partial = cursor < stored.entry.progress.pages;
         Ok(lost)
     }
 
@@ -164,7 +168,6 @@ impl Catalog {
                     "the batch changed during the search for lost files; retry",
                 ));
             }
-            stored.check_single_items()?;
 
             let mut reruns = header.reruns.clone();
             reruns.push(header.round.saturating_add(1), indexes);

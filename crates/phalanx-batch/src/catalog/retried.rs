@@ -25,7 +25,7 @@ impl Stored {
     }
 
     /// Checks that a new round would run only the items that it reopens.
-    pub(super) fn check_single_items(&self) -> Result<(), BatchError> {
+    pub(crate) fn check_single_items(&self) -> Result<(), BatchError> {
         let Self { entry, settings, .. } = self;
         let has_other_work =
             entry.unfinished() > 0 || (settings.is_open && settings.phase == Phase::Cancelled);
@@ -91,7 +91,12 @@ impl Catalog {
         let mut group = self.group(stored.root.spec.group_id(id))?;
         group.keep_downstream(id);
         for (step, stored) in group.members.iter().filter(|(step, _)| *step != id) {
-            transaction = self.write_settings(transaction, *step, stored, stored.settings.with_halt(None));
+            let mut settings = stored.settings.with_halt(None);
+            // A step that has made nothing yet waits for the repeated results, and lists its inputs again.
+            let awaits =
+                stored.root.spec.step.iter().any(|it| it.after.iter().any(|name| it.id_of(name) == id));
+            settings.gate.is_waiting |= awaits && stored.entry.succeeded() == 0;
+            transaction = self.write_settings(transaction, *step, stored, settings);
         }
         Ok(transaction)
     }

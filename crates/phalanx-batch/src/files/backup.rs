@@ -109,6 +109,32 @@ impl Files {
         pages.map(check).buffer_unordered(CHECKS_IN_FLIGHT).boxed().try_collect().await
     }
 
+    /// Returns those of `hashes` that are lost. Fails if an unreachable node may have one of them.
+    pub(crate) async fn lost_among(
+        &self,
+        holder: BatchId,
+        data_set: Option<&str>,
+        hashes: SortedSet<ChunkHash>,
+    ) -> Result<SortedSet<ChunkHash>, BatchError> {
+        let mut lost = SortedSet::new();
+        for page in Vec::from_iter(hashes).chunks(if data_set.is_some() { 1 } else { PAGE_HASHES }) {
+            if data_set.is_none() {
+                lost.extend(self.replicas.certainly_unlisted(holder, page.to_vec()).await?);
+                continue;
+            }
+            match self.check_stored(holder, data_set, page.iter().copied().collect()).await {
+                Err(error) if error.kind() == BatchErrorKind::Storage => lost.extend(page),
+                checked => checked?,
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Returns whether a node has found a chunk corrupt that no other one has. The audit may not know that yet.
+    pub(crate) async fn has_corrupt_last_copy(&self, holder: BatchId) -> bool {
+        self.replicas.describe(holder, None).await.is_lost
+    }
+
     async fn list_objects(
         &self,
         set: String,

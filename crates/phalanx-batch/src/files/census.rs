@@ -14,6 +14,7 @@ use super::placement::{Stage, in_stage};
 use super::policy::{Copies, REPLICAS};
 use super::replicas::{REQUEST_TIMEOUT, Replicas, alive};
 use super::server::{Reply, Request};
+use crate::error::BatchError;
 use crate::storage_model::StoredFiles;
 
 /// How long the nodes may take to verify and link chunks. After that, the writer sends them.
@@ -140,6 +141,27 @@ impl Replicas {
 
     /// Returns those of `hashes` that no responding control node or storage worker has.
     pub(super) async fn unlisted(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
+        self.retain_unlisted(holder, &mut hashes).await;
+        hashes
+    }
+
+    /// Like [`unlisted`](Self::unlisted), but fails if a node that has not responded may have one of them.
+    pub(super) async fn certainly_unlisted(
+        &self,
+        holder: BatchId,
+        mut hashes: Vec<ChunkHash>,
+    ) -> Result<Vec<ChunkHash>, BatchError> {
+        let lacking = self.retain_unlisted(holder, &mut hashes).await;
+        match self.sites().into_iter().find(|site| !lacking.0.contains_key(&site.node)) {
+            Some(site) if !hashes.is_empty() => Err(BatchError::unavailable(format_args!(
+                "{} does not respond, and may have them",
+                site.node
+            ))),
+            _ => Ok(hashes),
+        }
+    }
+
+    async fn retain_unlisted(&self, holder: BatchId, hashes: &mut Vec<ChunkHash>) -> Lacking {
         let mut nodes = alive(&self.network.members());
         nodes.extend(self.network.workers().into_iter().map(|worker| worker.node));
         let request = Request::Compare(holder, hashes.clone());
@@ -150,7 +172,7 @@ impl Replicas {
 
         let lacking = Lacking::new(&self.gather_until(&nodes, &request, REQUEST_TIMEOUT, is_decided).await);
         hashes.retain(|hash| lacking.copies(&nodes, hash) == 0);
-        hashes
+        lacking
     }
 
     /// Exempts chunks from the current sweep. Returns those that are not as durable as after a put.

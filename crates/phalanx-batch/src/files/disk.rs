@@ -142,6 +142,8 @@ pub(super) struct Signals {
     pub(super) created: watch::Sender<()>,
     /// The holders that have too few copies, if this node coordinates the audit.
     pub(super) short: watch::Sender<BTreeSet<BatchId>>,
+    /// The holders of which this node has lost chunks since it started.
+    pub(super) corrupted: watch::Sender<BTreeSet<BatchId>>,
     /// The batches whose first database is damaged.
     pub(super) damaged: watch::Sender<BTreeSet<BatchId>>,
 }
@@ -158,8 +160,14 @@ impl Signals {
 
     /// Reports that this node has lost chunks, of which it may have had the last copies.
     fn lose(&self, holder: BatchId) {
+        self.corrupted.send_if_modified(|corrupted| corrupted.insert(holder));
         self.report(holder, Concern::Copies);
         self.report(holder, Concern::References);
+    }
+
+    /// Returns the number of holders with a damaged database or pack.
+    pub(super) fn count_damaged(&self) -> usize {
+        self.damaged.borrow().union(&self.corrupted.borrow()).count()
     }
 
     pub(super) fn set_short(&self, batch: BatchId, is_short: bool) {
@@ -260,6 +268,15 @@ impl Disk {
             holder => holder?,
         };
         if let Some(record) = holder.record()? {
+            // The pack may have been truncated while the node was down.
+            let is_first_use =
+                self.batches.as_ref().is_some_and(|batches| batches.get(&batch) == Some(&None));
+            if is_first_use
+                && let Some(size) = self.packs.size(batch.0)
+                && size < holder.indexed_end()?
+            {
+                self.scrubs.entry(batch).or_default();
+            }
             return Ok((holder, record));
         }
         if !is_damaged && self.packs.size(batch.0).is_some_and(|size| size > 0) {
@@ -698,7 +715,7 @@ impl Disk {
         let ids = Vec::from_iter(self.batches()?.keys().copied()).into_iter();
         let holders: BTreeMap<_, _> =
             ids.map(|id| (id, self.record(id).ok().flatten().zip(self.usage(id).ok()))).collect();
-        let is_damaged = !self.signals.damaged.borrow().is_empty() || holders.values().any(Option::is_none);
+        let is_damaged = self.signals.count_damaged() > 0 || holders.values().any(Option::is_none);
         let has_space = self.check_space(self.refused_bytes).is_ok();
         Ok(Inventory {
             holders,
@@ -748,6 +765,7 @@ impl Disk {
         self.evict(batch);
         self.used.remove(&batch);
         self.suspects.remove(&batch);
+        self.signals.corrupted.send_if_modified(|corrupted| corrupted.remove(&batch));
         self.refused_bytes = 0;
         self.shares.sizes.clear();
         let removed =

@@ -286,11 +286,20 @@ impl Holder {
         })
     }
 
+    /// Returns the end of the last chunk in the pack.
+    pub(super) fn indexed_end(&self) -> Result<u64, Error> {
+        self.view(PACKED, |table| {
+            table.iter()?.try_fold(0, |end: u64, row| {
+                let (offset, len) = row?.1.value();
+                Ok(end.max(offset.saturating_add(len.into())))
+            })
+        })
+    }
+
     /// Cuts off the gap at the end of the pack.
     pub(super) fn truncate_pack(&self) -> Result<(), Error> {
         if self.packs.list()?.contains(&self.id.0) {
-            let ends = self.extents()?.into_keys().map(|(offset, len)| offset + u64::from(len));
-            self.truncate_pack_at(ends.max().unwrap_or(0))?;
+            self.truncate_pack_at(self.indexed_end()?)?;
             // Otherwise a power cut would take the freed space back.
             self.pack()?.sync()?;
         }

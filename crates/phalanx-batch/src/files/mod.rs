@@ -166,7 +166,7 @@ metric_definitions! {
     SHORT "phalanx_batch_files_short" Gauge Control []
         "Batches whose files have too few copies. Only the control node that coordinates the audit counts them."
     DAMAGED "phalanx_batch_files_damaged" Gauge Control []
-        "Batches whose database of files was found damaged on this control node."
+        "Batches whose stored files were found damaged on this control node."
     LOST "phalanx_batch_files_lost" Gauge Control []
         "Batches that refer to a file of which no node has an intact copy."
     SCRUBBED "phalanx_batch_files_scrub_timestamp_seconds" Gauge Control []
@@ -610,7 +610,7 @@ impl Service for Files {
             ledger.lost().iter().filter(|holder| holders.contains(holder)).count() as u64,
         );
         families.count(SCRUBBED, &[], ledger.scrub_progress().finished_ms.unwrap_or(0) / 1_000);
-        families.count(DAMAGED, &[], signals.damaged.borrow().len() as u64);
+        families.count(DAMAGED, &[], signals.count_damaged() as u64);
         Box::pin(async {
             let Summary { users, capacity } = self.measure().await;
             users.iter().for_each(|(user, bytes)| families.count(BYTES, &[user], *bytes));

@@ -51,7 +51,7 @@ impl Session {
         catalog.amend(id, amendment).await?;
 
         if amendment.retry.as_ref().is_some_and(|(_, indexes)| indexes.is_empty()) {
-            warnings.extend(Box::pin(self.rerun_lost(id, &[])).await?);
+            warnings.extend(Box::pin(self.rerun_lost(id, &[])).await?.conclude(true)?);
         }
         Ok(Response::Warnings(warnings))
     }

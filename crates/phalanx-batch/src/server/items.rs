@@ -91,7 +91,7 @@ impl Session {
             return Ok(Response::Done);
         }
 
-        let warnings = self.rerun_lost(id, indexes).await?;
+        let warnings = self.rerun_lost(id, indexes).await?.conclude(false)?;
         catalog.retry_items(id, round, indexes).await?;
         Ok(super::reruns::response(warnings))
     }

@@ -118,19 +118,17 @@ impl Session {
         let whole = catalog.group(group.first().header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
         match change {
-            Change::Retry(round) if round == group.round() => self.check_retry(&whole)?,
+            Change::Retry(round) if round == group.round() => {
+                self.check_retry(&whole)?;
+                return Box::pin(self.retry_all(id, round)).await;
+            }
             // A fast upload may have passed the quota between two measurements.
             Change::Start(_) if whole.state() == BatchState::Submitting => {
                 self.parts.monitor.check_storage(&whole.first().header.owner, true).await?;
             }
             _ => {}
         }
-        catalog.change(id, change).await?;
-
-        match change {
-            Change::Retry(_) => Box::pin(self.rerun_lost(id, &[])).await.map(super::reruns::response),
-            _ => Ok(Response::Done),
-        }
+        catalog.change(id, change).await.map(|()| Response::Done)
     }
 
     pub(super) fn may_read_output(&self, spec: &Spec) -> Result<(), BatchError> {

@@ -22,9 +22,11 @@ impl Project {
         let env = TestEnv::new();
         let root = env.path("").display().to_string();
         let data = env.path("store").display().to_string();
-        let flags =
-            ["--drivers.process.programs", "sh", "--drivers.process.roots", &root, "--data-dir", &data];
-        let agent = env.agent("control", &flags);
+        let programs = "--drivers.process.programs";
+        let agent = env.agent(
+            "control",
+            &[programs, "sh", programs, "bash", "--drivers.process.roots", &root, "--data-dir", &data],
+        );
         agent.wait_until_ready();
 
         fs::write(env.path("tr.sh"), SCRIPT).unwrap();
@@ -126,4 +128,40 @@ fn repeated_result_is_not_passed_to_the_next_step_again() {
     project.cli("batch get p second").exits_with(0);
     assert_eq!(project.read("second/digits/b"), "2".repeat(FILE_BYTES));
     assert_eq!(project.read("runs").len(), 8);
+}
+
+#[test]
+fn pipeline_recovers_although_a_repeated_result_differs() {
+    let project = Project::new();
+    let file = r#"env = { PLACE = 'HERE' }
+retries = 0
+[steps]
+make = { script = 'cp "$PLACE/in/a" "$outdir/x"' }
+count = { each = "make", script = 'wc -c < "$in"' }
+last = { after = "make", script = '[ -e "$PLACE/go" ] && head -c 3 "$inputs/make/x"' }"#;
+    fs::write(project.env.path("p.toml"), file.replace("HERE", project.env.path("").to_str().unwrap()))
+        .unwrap();
+    project.cli("batch run --name p -f p.toml").exits_with(1);
+
+    project.lose(b'a');
+    fs::rename(project.env.path("in/b"), project.env.path("in/a")).unwrap();
+    fs::write(project.env.path("go"), "").unwrap();
+    project.cli("batch retry p").exits_with(0);
+    project.cli("batch wait p").exits_with(0);
+
+    assert_eq!(project.cli("batch logs p:last").out.trim(), "bbb");
+    assert!(!project.has_finding());
+    project.cli("backup save saved").exits_with(0);
+}
+
+#[test]
+fn loss_among_many_files_is_retried_right_after_a_download_has_found_it() {
+    let project = Project::new();
+    let script = r#"[ $1 = 1 ] || exec cp "${0%/*}/in/a" $2; seq 250000 | split -a 4 -b 1100 - $2/"#;
+    fs::write(project.env.path("tr.sh"), script).unwrap();
+    project.cli("batch run --name t -j 1 --range 1..2 --out first -- sh SCRIPT {} {outdir}").exits_with(0);
+
+    project.lose(b'a');
+    project.cli("batch get t broken --item 2").exits_with(1);
+    assert!(project.cli("batch retry t").exits_with(0).err.contains("item 2"));
 }

@@ -188,15 +188,15 @@ pub(super) fn storage_workers(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("storage-workers-degraded", reporters(first), description, remedy)]
 }
 
-/// Reports control nodes that have found a batch's database damaged.
+/// Reports control nodes that have found a batch's files damaged.
 pub(super) fn damaged_batch_files(facts: &Facts) -> Vec<Finding> {
     let nodes = facts.nodes_where("phalanx_batch_files_damaged", &[], |count| count > 0.0);
     if nodes.is_empty() {
         return Vec::new();
     }
     let description = format!("Files of batches were found damaged on {}.", name_list(&nodes));
-    let remedy = "Check the node's disk; its log names the batches. Damaged files are lost unless another \
-         control node has a copy. Removing the batches clears this finding.";
+    let remedy = "Check the node's disk; its log names the batches. Damaged files are replaced from other \
+         nodes, and reported as lost only if none has a copy. This finding ends when the batches expire or are removed.";
     vec![Finding::new("batch-files-damaged", nodes, description, remedy).past()]
 }
 

@@ -116,16 +116,25 @@ impl Trial {
         let wanted = output(item);
         let mut places = Vec::new();
 
-        for pack in disk.image.keys().filter(|name| name.starts_with("packs.") && !name.contains('-')) {
-            let mut bytes = Vec::new();
-            for number in 0..32 {
-                let Some(block) = disk.image.get(&format!("{pack}-{number}")) else { continue };
-                bytes.resize(number * BLOCK_BYTES, 0);
-                bytes.extend(block);
+        for file in disk.image.keys().filter(|name| !name.contains('-')) {
+            // Until a new node has the cluster state, it stores chunks as rows, each near the start of a page.
+            let (first, step) = match file.split_once('.') {
+                Some(("packs", _)) => (0, 1),
+                Some(("chunks" | "salvaged", _)) => (42, 4_096),
+                _ => continue,
+            };
+
+            let mut bytes = vec![0; u64::from_le_bytes(disk.image[file][..].try_into().unwrap()) as usize];
+            for (number, part) in bytes.chunks_mut(BLOCK_BYTES).enumerate() {
+                let Some(block) = disk.image.get(&format!("{file}-{number}")) else { continue };
+                let len = block.len().min(part.len());
+                part[..len].copy_from_slice(&block[..len]);
             }
-            let starts =
-                (0..bytes.len()).filter(|at| bytes[*at] == wanted[0] && bytes[*at..].starts_with(&wanted));
-            places.extend(starts.map(|at| (format!("{pack}-{}", at / BLOCK_BYTES), at % BLOCK_BYTES)));
+
+            let starts = (first..bytes.len())
+                .step_by(step)
+                .filter(|at| bytes[*at] == wanted[0] && bytes[*at..].starts_with(&wanted));
+            places.extend(starts.map(|at| (format!("{file}-{}", at / BLOCK_BYTES), at % BLOCK_BYTES)));
         }
         places
     }

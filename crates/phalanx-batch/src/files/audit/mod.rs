@@ -24,8 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join4;
-use futures_util::future::select;
+use futures_util::future::{join4, select};
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, NodeId};
 use phalanx_consensus::internal::Consensus;
@@ -79,6 +78,8 @@ struct Agenda {
     repairs: Queue,
     /// The checks of references, from the most urgent. Each stays here until it has an outcome.
     checks: VecDeque<(BatchId, AuditCursor)>,
+    /// The holders with a sign of a loss, each with whether a check has begun since that sign.
+    suspects: SortedMap<BatchId, bool>,
     /// The holders whose last check had no outcome, each with whether an unreachable node explains that.
     undecided: SortedMap<BatchId, bool>,
 }
@@ -88,8 +89,9 @@ impl Agenda {
         self.counts.is_idle() && self.repairs.is_idle() && self.checks.is_empty()
     }
 
-    /// Puts the check of a holder first, without restarting one that is in progress.
+    /// Puts the check of a suspect holder first. One that is in progress continues, and another follows it.
     fn check_first(&mut self, holder: BatchId) {
+        self.suspects.insert(holder, false);
         let position = self.checks.iter().position(|(other, _)| *other == holder);
         let check = position.and_then(|position| self.checks.remove(position));
         self.checks.push_front(check.unwrap_or((holder, AuditCursor::default())));
@@ -236,7 +238,7 @@ impl Auditor {
             }
         }
 
-        let is_complete = is_complete();
+        let is_complete = is_complete() && self.agenda.borrow().suspects.is_empty();
         let agenda = self.agenda.borrow();
         let unavailable = agenda.undecided.iter().filter(|(_, is_unavailable)| **is_unavailable);
         Some(Findings {

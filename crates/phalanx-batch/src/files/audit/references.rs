@@ -35,6 +35,8 @@ impl Auditor {
         let repetitions = async {
             loop {
                 sleep(RETRY_INTERVAL).await;
+                // Most of the burst stays for new losses.
+                self.budget.wait(BURST / 10).await;
                 self.repeat_failed_checks();
             }
         };
@@ -49,6 +51,12 @@ impl Auditor {
     }
 
     async fn check_part(&self, cx: &NodeState, topology: &Topology, holder: BatchId, cursor: AuditCursor) {
+        if cursor == AuditCursor::default() {
+            self.agenda.send_modify(|agenda| {
+                _ = agenda.suspects.entry(holder).and_modify(|has_begun| *has_begun = true)
+            });
+        }
+
         let outcome = self.budget.charge(cx.catalog.check_references(holder, cursor)).await;
         let is_recorded = match outcome {
             Ok(Audit::Continue(next)) => {
@@ -69,6 +77,10 @@ impl Auditor {
         let is_unavailable = outcome == Ok(Audit::Unknown) && !topology.sites.iter().all(Site::is_reachable);
         self.agenda.send_modify(|agenda| {
             agenda.checks.retain(|check| check.0 != holder);
+            if agenda.suspects.remove(&holder) == Some(false) && outcome == Ok(Audit::Complete) {
+                agenda.suspects.insert(holder, false);
+                agenda.check_last([holder]);
+            }
             if is_recorded {
                 agenda.undecided.remove(&holder);
             } else {

@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
-use futures_util::stream::StreamExt;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn, Work};
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, Content, InputRequest};

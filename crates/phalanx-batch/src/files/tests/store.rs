@@ -384,3 +384,16 @@ async fn concurrent_puts_of_several_holders_survive_a_crash() {
     assert_readable(&node, THIRD, &chunks).await;
     assert_readable(&*machine.crashed().start().await, BATCH, &chunks).await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn pack_that_is_truncated_while_the_node_is_down_is_noticed_and_counts_as_damage() {
+    let machine = Machine::new();
+    put_all(&*machine.start().await, 4, 100).await;
+    let node = machine.start().await;
+    std::fs::File::options().write(true).open(machine.path("packs", BATCH)).unwrap().set_len(300).unwrap();
+
+    repair(&node, BATCH).await;
+    pass(1).await;
+    assert_eq!(node.local.disk.run(|disk| disk.usage(BATCH)).await.unwrap().chunks, 2);
+    assert_eq!(node.local.signals.count_damaged(), 1);
+}
