@@ -18,6 +18,8 @@ const PROGRESS: &str = "1";
 pub(in crate::files) struct ScrubProgress {
     /// The current holder and its last verified chunk, unless no scrub is in progress.
     pub(super) position: Option<(BatchId, Option<ChunkHash>)>,
+    /// When the latest scrub began, in Unix milliseconds.
+    pub(super) started_ms: Option<u64>,
     /// When the last scrub ended, in Unix milliseconds.
     pub(in crate::files) finished_ms: Option<u64>,
 }

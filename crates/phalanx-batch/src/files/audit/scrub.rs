@@ -13,7 +13,7 @@ use crate::files::maintenance::Context;
 use crate::files::policy::{Plan, Status};
 use crate::files::repair::{Page, Repair, STEP_CHUNKS};
 
-/// The time from the end of one scrub to the start of the next.
+/// The time between the starts of two scrubs, unless the first takes longer.
 const INTERVAL_MS: u64 = 24 * 3_600_000;
 
 /// The interval at which a scrub saves its position, and at which the task looks whether one is due.
@@ -35,12 +35,15 @@ impl Auditor {
 
         loop {
             sleep(TICK).await;
-            let progress = self.ledger.scrub_progress();
-            let is_due =
-                progress.finished_ms.is_none_or(|at| at.abs_diff(self.clock.unix_ms()) >= INTERVAL_MS);
-            if is_due || progress.position.is_some() {
-                Scrub { auditor: self, topology, progress, saved_at: Instant::now() }.run(cx).await;
+            let mut progress = self.ledger.scrub_progress();
+            if progress.position.is_none() {
+                let now_ms = self.clock.unix_ms();
+                if progress.started_ms.is_some_and(|at| at.abs_diff(now_ms) < INTERVAL_MS) {
+                    continue;
+                }
+                progress.started_ms = Some(now_ms);
             }
+            Scrub { auditor: self, topology, progress, saved_at: Instant::now() }.run(cx).await;
         }
     }
 }
@@ -54,7 +57,7 @@ impl Scrub<'_> {
         }
 
         let finished_ms = Some(self.auditor.clock.unix_ms());
-        self.auditor.ledger.save(&ScrubProgress { position: None, finished_ms }).await;
+        self.auditor.ledger.save(&ScrubProgress { position: None, finished_ms, ..self.progress }).await;
     }
 
     async fn verify(&mut self, holder: BatchId, mut after: Option<ChunkHash>) {
