@@ -21,6 +21,7 @@ mod retries;
 mod reuse;
 mod takeover;
 mod tickets;
+mod waitlist;
 mod withdrawals;
 mod workers;
 
@@ -44,6 +45,7 @@ pub(crate) use self::journal::Checkpoint;
 pub(super) use self::now::Now;
 pub(super) use self::reuse::Lookup;
 pub(super) use self::tickets::is_genuine;
+use self::waitlist::Waitlist;
 use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
 use super::ranges::Ranges;
 use crate::catalog::Commit;
@@ -132,6 +134,7 @@ pub(super) struct Scheduler {
     batches: SortedMap<BatchId, Batch>,
     /// The batches with [`KillWhenLost`].
     exclusive: BTreeSet<BatchId>,
+    waitlist: Waitlist,
     links: SortedMap<NodeId, Link>,
     silent: SortedMap<NodeId, Silence>,
     candidates: SortedMap<NodeId, Candidate>,
@@ -172,10 +175,30 @@ impl Scheduler {
     ) {
         self.remove(id);
         self.exclusive.extend(header.spec.has::<KillWhenLost>().then_some(id));
-        let mut batch = Batch::new(now, id, epoch, header, state);
-        match_workers(&mut batch, &self.candidates);
-        self.batches.insert(id, batch);
+        let (checkpoint, progress) = &state;
+        if progress.pages == 0 {
+            self.waitlist.join(id, &header, checkpoint.workers.is_empty());
+        }
+
+        self.batches.insert(id, Batch::new(now, id, epoch, header, state));
+        self.offer(id);
+    }
+
+    /// Gives a batch its workers, unless it is parked.
+    fn offer(&mut self, id: BatchId) {
+        if let Some(batch) = self.batches.get_mut(&id)
+            && self.waitlist.parked_behind(id).is_none()
+        {
+            match_workers(batch, &self.candidates);
+        }
         self.stirred.insert(id);
+    }
+
+    fn leave_waitlist(&mut self, id: BatchId) {
+        let was_parked = self.waitlist.parked_behind(id).is_some();
+        if let Some(next) = self.waitlist.leave(id).or(was_parked.then_some(id)) {
+            self.offer(next);
+        }
     }
 
     /// Names the worker that dies together with this scheduler. Call this right after the batch is added.
@@ -190,6 +213,7 @@ impl Scheduler {
         self.exclusive.remove(&id);
         self.stirred.extend(self.sharers(id));
         let Some(batch) = self.batches.remove(&id) else { return };
+        self.leave_waitlist(id);
         for (worker, _) in batch.workers.iter() {
             self.unlink(worker, id);
         }
@@ -253,7 +277,7 @@ impl Scheduler {
         }
         for (id, batch) in &mut self.batches {
             batch.workers.has_list = true;
-            if !unmatched.is_empty() {
+            if !unmatched.is_empty() && self.waitlist.parked_behind(*id).is_none() {
                 match_workers(batch, unmatched.iter().filter_map(|it| self.candidates.get_key_value(it)));
                 self.stirred.insert(*id);
             }
@@ -524,6 +548,10 @@ impl Scheduler {
             link.is_dirty = true;
             self.ready.insert(worker);
         }
+
+        if !batch.waits_only_for_workers() {
+            self.leave_waitlist(id);
+        }
     }
 
     fn send(&mut self, now: Instant, worker: NodeId) {
@@ -570,6 +598,8 @@ impl Scheduler {
 
     pub(super) fn activity(&self, now: Instant, id: BatchId, me: &NodeId) -> Option<Activity> {
         let may_replace = !self.is_replacement_held && !self.is_mass_failure();
+        // A parked batch waits for the same reasons as the first one in its line.
+        let id = self.waitlist.parked_behind(id).unwrap_or(id);
         Some(self.batches.get(&id)?.activity(now, me.clone(), may_replace))
     }
 }

@@ -171,3 +171,23 @@ fn the_totals_name_a_worker_only_if_failures_concentrate_on_it() {
         assert_eq!(named, suspects);
     }
 }
+
+#[test]
+fn workers_see_few_of_many_single_commands_and_start_them_in_order() {
+    let mut world = World::new(0, 1, 1.0, |_, _| succeed(1_000));
+    let mut submit = |_| {
+        world.created_ms += 1;
+        world.submit("ann", 1, |_| {})
+    };
+    let ids = Vec::from_iter((0..60).map(&mut submit));
+
+    world.run_for(ms(500));
+    assert_eq!(world.workers[0].core.end_batches(&[]).len(), 17);
+    assert_eq!(world.waiting(ids[59]), world.waiting(ids[16]));
+
+    world.take_over(true);
+    world.finish();
+    // The first start goes to whichever batch reaches the worker first.
+    assert!(world.starts[1..].is_sorted_by_key(|start| ids.iter().position(|id| *id == start.batch)));
+    assert_eq!(world.starts.len(), 60);
+}

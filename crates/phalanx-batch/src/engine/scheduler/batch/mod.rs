@@ -188,6 +188,12 @@ impl Batch {
         self.header.phase == Phase::Active && !is_aborted && self.secrets.is_ok()
     }
 
+    /// Returns whether an item waits, and nothing but a free worker decides when it starts.
+    pub(super) fn waits_only_for_workers(&self) -> bool {
+        let has_errors = self.pages.error.is_some() || self.journal.error.is_some();
+        self.is_active() && self.pool.len() > 0 && self.quota.is_none() && !has_errors
+    }
+
     pub(super) fn consumption(&self) -> Consumption {
         let need = Amount::of(&self.header.spec.needs);
         let held = self.pool.held_count();
