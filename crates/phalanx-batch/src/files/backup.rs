@@ -13,8 +13,9 @@ use tokio::time::timeout;
 
 use super::cache_holders::storage_ids;
 use super::placement::{Stage, in_stage};
+use super::policy::Member;
 use super::replicas::{Replicas, alive};
-use super::server::{Member, PAGE_HASHES, Reply, Request};
+use super::server::{PAGE_HASHES, Reply, Request};
 use super::{Files, SOURCES_MAX, WORKER_TIMEOUT, objects};
 use crate::artifact_model::HASHES_MAX;
 use crate::backend::Response;

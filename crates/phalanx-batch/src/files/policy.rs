@@ -9,8 +9,6 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_base::{NodeId, planted};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
-use super::server::Member;
-
 /// The number of nodes that store each chunk, and so the number of storage workers from which they are used.
 pub(super) const REPLICAS: usize = 3;
 
@@ -31,6 +29,14 @@ pub(super) enum Status {
     /// The node has only just become unreachable, and may be restarting.
     Away,
     Down,
+}
+
+/// A control node that has not left the cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Member {
+    pub(super) node: NodeId,
+    pub(super) is_alive: bool,
+    pub(super) is_leaving: bool,
 }
 
 /// A node that may store chunks.

@@ -16,6 +16,7 @@ use super::cache_table::{CacheReply, CacheRequest};
 use super::disk::{Concern, Disk, DiskHandle, Failure, Inventory, MayUpgrade, Signals};
 use super::holder::{Record, Usage};
 use super::placement::Listed;
+use super::policy::Member;
 use super::transfer::encode;
 
 /// The messages of chunk servers, for fuzzing.
@@ -131,14 +132,6 @@ impl From<NoReply> for Failure {
     fn from(why: NoReply) -> Self {
         Self::Unreachable(why.to_string())
     }
-}
-
-/// A control node that has not left the cluster.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
-    pub(super) node: NodeId,
-    pub(super) is_alive: bool,
-    pub(super) is_leaving: bool,
 }
 
 /// The other nodes that store chunks.

@@ -27,9 +27,10 @@ use super::disk::{Disk, DiskHandle, Signals};
 use super::evacuation::hand_over;
 use super::maintenance::{CREATION_GRACE_MS, Context, ORPHAN_RETENTION_MS, collect_once, local_batches};
 use super::placement::Listed;
+use super::policy::Member;
 use super::repair::Repair;
 use super::replicas::{DISK_PATIENCE, Replicas, alive};
-use super::server::{Member, Network, NoReply, Request, Server};
+use super::server::{Network, NoReply, Request, Server};
 use super::transfer::{Transfer, encode};
 use crate::error::{BatchError, BatchErrorKind};
 

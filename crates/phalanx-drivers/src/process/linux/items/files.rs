@@ -276,7 +276,9 @@ impl Listed {
         let Self { ref out, owner, outputs } = self;
         let source = &template.source(run, Scope::Item);
         let save = move |mut output: Output<Location>| async move {
-            let (path, directory, store) = (output.path.clone(), out.clone(), run.store.clone());
+            let path = output.path.clone();
+            let directory = out.clone();
+            let store = run.store.clone();
             // A file with several names must stay in place, because it is read once for each.
             let is_movable = output.location.link_target.is_none();
 
