@@ -184,7 +184,13 @@ fn guarded<T>(work: impl FnOnce() -> Result<T, redb::Error>) -> Result<T, redb::
 fn is_corruption(error: &redb::Error) -> bool {
     match error {
         redb::Error::Io(error) => matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof),
-        error => matches!(error, redb::Error::Corrupted(_)),
+        // All releases write the same file format of redb, and the same types to each table.
+        redb::Error::Corrupted(_)
+        | redb::Error::UpgradeRequired(_)
+        | redb::Error::TableTypeMismatch { .. }
+        | redb::Error::TypeDefinitionChanged { .. }
+        | redb::Error::TableIsMultimap(_) => true,
+        _ => false,
     }
 }
 

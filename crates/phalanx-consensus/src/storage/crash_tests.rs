@@ -167,6 +167,14 @@ fn damaged_last_checkpoint_is_not_rolled_back() {
 }
 
 #[test]
+fn flipped_format_number_counts_as_damage() {
+    let mut file = files_after(1);
+    // The first commit slot of redb's header begins with that number.
+    file.state.bytes[64] ^= 1;
+    assert!(matches!(recovered(file), Err(StorageError::Damaged(_))));
+}
+
+#[test]
 fn wal_keeps_the_records_before_a_damaged_one() {
     let mut file = files_after(6);
     file.wal.bytes[2 * SECTOR_BYTES] ^= 1;

@@ -66,6 +66,8 @@ impl<E: Into<redb::Error>> From<E> for StorageError {
     fn from(error: E) -> Self {
         match error.into() {
             redb::Error::Corrupted(reason) => Self::Damaged(reason),
+            // All releases write the same file format of redb, whose number is read before the header's checksum.
+            redb::Error::UpgradeRequired(_) => Self::Damaged("its header is invalid".to_owned()),
             redb::Error::Io(error) => match error.kind() {
                 io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Self::Damaged(error.to_string()),
                 _ => Self::Failed(error.to_string()),

@@ -358,6 +358,19 @@ async fn flipped_key_in_an_index_loses_nothing_however_often_it_happens() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn flipped_bit_in_the_header_of_an_index_loses_nothing() {
+    // The header has a magic number, flags, the layout, and two commit slots that begin with the format's number.
+    for at in (8..32).chain([64, 192]) {
+        let machine = Machine::new();
+        let node = machine.start().await;
+        let chunks = put_all(&node, 2, 100).await;
+
+        machine.flip("chunks", BATCH, at).await;
+        assert_readable(&node, BATCH, &chunks).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn chunk_that_is_readable_again_is_listed_again() {
     let machine = Machine::new();
     let node = machine.start().await;
