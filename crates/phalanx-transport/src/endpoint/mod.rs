@@ -160,7 +160,7 @@ impl Endpoint {
         let failed = |source| BindError::Socket { listen, source };
         let Sockets { udp, local_addr, listener } = Sockets::bind(&config, listen, seams.network)?;
         seams.spawn.spawn(evidence.ping_idle_peers(role, config.worker_keep_alive_interval));
-        let adapter = Arc::new(Adapter::new(udp, evidence.clone(), role));
+        let adapter = Arc::new(Adapter::new(udp, evidence.clone(), role, config.idle_timeout));
         let quinn = quinn::Endpoint::new_with_abstract_socket(
             settings.endpoint,
             Some(settings.server),

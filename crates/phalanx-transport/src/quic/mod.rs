@@ -1,5 +1,6 @@
 //! The integration with quinn: its socket and settings, and links carried by QUIC.
 
+mod backlog;
 pub(crate) mod carrier;
 pub(crate) mod long_datagrams;
 pub(crate) mod lost;

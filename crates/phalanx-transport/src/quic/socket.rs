@@ -14,11 +14,14 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use phalanx_base::Role;
 use quinn::udp::{BATCH_SIZE, EcnCodepoint, RecvMeta, Transmit as QuinnTransmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+use tokio::time::Instant;
 
+use super::backlog::Backlog;
 use super::long_datagrams::SEGMENTS_MAX;
 use crate::evidence::Evidence;
 use crate::evidence::ping_request::PING_REQUEST;
@@ -33,13 +36,20 @@ pub(crate) struct Adapter {
     /// connections keep the adapter alive for longer than the port should stay bound.
     socket: RwLock<Option<Arc<dyn UdpSocket>>>,
     hint: Mutex<Option<Unreachable>>,
+    backlog: Mutex<Backlog>,
     evidence: Arc<Evidence>,
     role: Role,
 }
 
 impl Adapter {
-    pub(crate) fn new(socket: Arc<dyn UdpSocket>, evidence: Arc<Evidence>, role: Role) -> Self {
-        Self { socket: RwLock::new(Some(socket)), hint: Mutex::default(), evidence, role }
+    pub(crate) fn new(
+        socket: Arc<dyn UdpSocket>,
+        evidence: Arc<Evidence>,
+        role: Role,
+        idle_timeout: Duration,
+    ) -> Self {
+        let backlog = Mutex::new(Backlog::new(idle_timeout, Instant::now()));
+        Self { socket: RwLock::new(Some(socket)), hint: Mutex::default(), backlog, evidence, role }
     }
 
     /// Drops the socket, which frees its port. Nothing is sent or received afterwards.
@@ -122,18 +132,27 @@ impl AsyncUdpSocket for Adapter {
         let socket = self.socket();
         let Some(socket) = &*socket else { return Poll::Pending };
         self.poll_hints(socket, cx);
-        let count =
-            match ready!(socket.poll_recv(cx, &mut buffers[..batch_size], &mut received[..batch_size])) {
-                Ok(count) => count.min(batch_size),
-                Err(error) if is_transient(error.kind()) => {
-                    return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
-                }
-                Err(error) => return Poll::Ready(Err(error)),
-            };
+
+        let now = Instant::now();
+        let mut backlog = self.backlog.lock().unwrap_or_else(PoisonError::into_inner);
+        let Poll::Ready(outcome) =
+            socket.poll_recv(cx, &mut buffers[..batch_size], &mut received[..batch_size])
+        else {
+            backlog.mark_empty(now);
+            return Poll::Pending;
+        };
+
+        let count = match outcome {
+            Ok(count) => count.min(batch_size),
+            Err(error) if is_transient(error.kind()) => {
+                return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
+            }
+            Err(error) => return Poll::Ready(Err(error)),
+        };
         for ((to, from), buffer) in meta.iter_mut().zip(&received).zip(&*buffers).take(count) {
             // `RecvMeta` has platform-specific fields, so update it in place instead of constructing it.
             to.addr = from.source;
-            to.len = from.bytes;
+            to.len = if backlog.accept(buffer, now) { from.bytes } else { 0 };
             to.stride = from.segment_bytes;
             to.ecn = from.mark.map(code_point_of);
             to.dst_ip = from.destination;

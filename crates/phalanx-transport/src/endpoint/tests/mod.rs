@@ -350,7 +350,7 @@ async fn connect_unauthenticated(to: &Endpoint) -> (quinn::Endpoint, Connection)
     let quinn = quinn::Endpoint::new_with_abstract_socket(
         settings.endpoint,
         None,
-        Arc::new(Adapter::new(socket, Arc::default(), Role::Control)),
+        Arc::new(Adapter::new(socket, Arc::default(), Role::Control, Duration::MAX)),
         Arc::new(TokioRuntime),
     )
     .unwrap();
