@@ -265,7 +265,7 @@ impl<'a> Repair<'a> {
         });
         self.verify_on(kept, chunks).await;
 
-        // If a verification has failed, the new plan relies on a copy that nobody has read.
+        // A failed verification changes the plan, and the new plan may keep an unverified copy.
         let unchanged = chunks.iter().zip(plans).filter(|(chunk, plan)| self.plan(chunk) == *plan);
         let confirmed = Vec::from_iter(unchanged.map(|(chunk, _)| chunk.clone()));
         for (node, hashes) in by_node(&confirmed, |chunk| self.plan(chunk).surplus) {
