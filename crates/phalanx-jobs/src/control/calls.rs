@@ -66,8 +66,7 @@ impl Proxy {
                     logs.open(TaskId(call.id.clone()), class.clone(), instance.clone());
                 }
                 self.in_flight.insert(call.id.clone(), call.deadline);
-                let remaining = call.deadline.saturating_duration_since(now);
-                let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+                let remaining_ms = crate::wire::remaining_ms(call.deadline.saturating_duration_since(now));
                 let ProxyCall { id, generation, verb, .. } = call;
                 let call = Call { id, fence, generation, remaining_ms, verb };
                 let frame = match trace.filter(|_| wire >= TRACES_SINCE) {

@@ -242,8 +242,7 @@ async fn reserve_slot<T>(inbox: &mpsc::Sender<T>, until: Instant) -> Result<mpsc
 /// Converts a call into the message that forwards it to another control node.
 fn forward(worker: &NodeId, call: ProxyCall) -> Forward {
     let ProxyCall { id, generation, deadline, verb } = call;
-    let remaining = deadline.saturating_duration_since(now());
-    let remaining_ms = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
+    let remaining_ms = crate::wire::remaining_ms(deadline.saturating_duration_since(now()));
     Forward { worker: worker.clone(), id, generation, remaining_ms, verb }
 }
 

@@ -116,13 +116,12 @@ impl Gateway {
         let wire = self.0.carrier.wire();
         let (verb, extensions) = attempts.form(verb);
         let suffix = verb.suffix(&extensions, wire)?;
-        let milliseconds = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let call = GatewayCall {
             number,
             worker: worker.clone(),
             bound,
-            remaining_ms: milliseconds(options.deadline),
-            patience_ms: milliseconds(options.patience),
+            remaining_ms: crate::wire::remaining_ms(options.deadline),
+            patience_ms: crate::wire::remaining_ms(options.patience),
             idempotent: options.idempotent,
             verb,
         };

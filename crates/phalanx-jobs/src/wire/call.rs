@@ -1,6 +1,8 @@
 //! The messages that carry a call from the control node where it enters the cluster to the worker's owner, on
 //! to the worker, and back.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use phalanx_base::{Fence, Generation, NodeId};
 use serde::{Deserialize, Serialize};
@@ -8,6 +10,13 @@ use serde::{Deserialize, Serialize};
 use super::encoding::encode;
 use super::{CallId, ClassId, CommandStream, Frame, Instance, Kind, TaskId};
 use crate::outcome::Outcome;
+
+/// Converts the time until a call's deadline for the wire. The time is rounded up, because the receiver would otherwise end
+/// the call before its deadline.
+pub(crate) fn remaining_ms(remaining: Duration) -> u64 {
+    let started = u64::from(!remaining.subsec_nanos().is_multiple_of(1_000_000));
+    u64::try_from(remaining.as_millis()).map_or(u64::MAX, |whole| whole.saturating_add(started))
+}
 
 /// The operation that a call requests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -152,4 +161,18 @@ pub struct ForwardOutcome {
     pub id: CallId,
     /// The call's outcome.
     pub outcome: Outcome,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deadline_on_the_wire_is_never_early() {
+        assert_eq!(remaining_ms(Duration::ZERO), 0);
+        assert_eq!(remaining_ms(Duration::from_nanos(1)), 1);
+        assert_eq!(remaining_ms(Duration::from_micros(299_924)), 300);
+        assert_eq!(remaining_ms(Duration::from_millis(300)), 300);
+        assert_eq!(remaining_ms(Duration::MAX), u64::MAX);
+    }
 }

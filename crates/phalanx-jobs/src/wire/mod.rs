@@ -28,6 +28,7 @@ mod table;
 mod topics;
 mod traced;
 
+pub(crate) use call::remaining_ms;
 pub use call::{Call, Cancel, Forward, ForwardCancel, ForwardOutcome, OnDisconnect, OutcomeOf, Verb};
 #[cfg(feature = "tokio")]
 pub(crate) use changes::{ChangeCursor, Changes, ListReply, ListRequest, WorkerDetails};
