@@ -8,6 +8,7 @@ use phalanx_base::extensions::Extension;
 use phalanx_jobs::items::{BatchId, Cause};
 use serde::{Deserialize, Serialize};
 
+use crate::in_place_model::{DirectoryReport, Unsaved};
 use crate::model::{BatchState, Spec, Totals};
 use crate::options::FinalCheck;
 use crate::reruns::Reruns;
@@ -77,6 +78,27 @@ pub(crate) struct Progress {
     pub(crate) updated_ms: u64,
 }
 
+/// The part of an in-place batch that its publisher writes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Publication {
+    /// The end of the batch for which all files are durable under their names. A retry outdates it.
+    pub(crate) covers: Option<Ending>,
+    /// Whether the hidden files have yet to be deleted.
+    pub(crate) is_cleaning: bool,
+    pub(crate) unsaved: Option<Unsaved>,
+    pub(crate) report: Option<DirectoryReport>,
+    /// Why no file is published for now.
+    pub(crate) obstacle: Option<String>,
+}
+
+/// Identifies the results with which the items of a batch have ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Ending {
+    round: u32,
+    pages: u64,
+    state: BatchState,
+}
+
 /// A batch in this node's replica.
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
@@ -91,11 +113,46 @@ pub(crate) struct Entry {
     pub(crate) template: Option<BatchId>,
     /// Whether a merge has dropped accepted items. Set only once the batch has finished.
     pub(crate) has_lost_items: bool,
+    /// Set if workers save the batch's files.
+    pub(crate) publication: Option<Arc<Publication>>,
 }
 
 impl Entry {
-    /// Derives the batch's state from its header and progress.
+    /// Returns the batch's state. An in-place batch runs until its files are published.
     pub(crate) fn state(&self) -> BatchState {
+        let state = self.state_of_items();
+        if self.publication.is_none() || !state.is_finished() {
+            return state;
+        }
+
+        match self.current_publication() {
+            Some(Publication { is_cleaning: false, unsaved: Some(_), .. }) => BatchState::Failed,
+            Some(Publication { is_cleaning: false, .. }) => state,
+            _ if self.header.phase == Phase::Cancelled => BatchState::Cancelled,
+            _ => BatchState::Running,
+        }
+    }
+
+    /// Returns the end of the batch's items, once they have ended.
+    pub(crate) fn ending(&self) -> Option<Ending> {
+        let state = self.state_of_items();
+        state.is_finished().then_some(Ending { round: self.header.round, pages: self.progress.pages, state })
+    }
+
+    /// Returns the publication if it covers all results.
+    pub(crate) fn current_publication(&self) -> Option<&Publication> {
+        self.publication.as_deref().filter(|it| it.covers.is_some() && it.covers == self.ending())
+    }
+
+    /// Returns whether the batch has, or may get, files to publish. Those of a cancelled batch wait for a retry, because
+    /// they could replace the results of a later one.
+    pub(crate) fn is_publishing(&self) -> bool {
+        let is_started = matches!(self.header.phase, Phase::Active | Phase::Paused);
+        self.publication.is_some() && is_started && !self.state().is_finished()
+    }
+
+    /// Derives the state from the header and the progress alone.
+    pub(crate) fn state_of_items(&self) -> BatchState {
         let header = &self.header;
         let failed = self.failed();
         let Gate { is_waiting, halt } = self.gate;
@@ -106,7 +163,7 @@ impl Entry {
         let is_halted = halt.is_some() && (is_waiting || self.unfinished() == 0);
         match header.phase {
             Phase::Submitting | Phase::Template | Phase::Released => BatchState::Submitting,
-            _ if is_complete && failed == 0 && self.permanent_failure().is_none() => BatchState::Succeeded,
+            _ if is_complete && failed == 0 && self.failure_of_items().is_none() => BatchState::Succeeded,
             _ if is_complete || header.spec.max_failures.is_some_and(|max| failed >= max) => {
                 BatchState::Failed
             }
@@ -120,7 +177,17 @@ impl Entry {
     }
 
     /// Returns why the batch cannot succeed, even if all its items do.
-    pub(crate) fn permanent_failure(&self) -> Option<(Cause, &'static str)> {
+    pub(crate) fn permanent_failure(&self) -> Option<(Cause, String)> {
+        if let Some((cause, message)) = self.failure_of_items() {
+            return Some((cause, message.to_owned()));
+        }
+
+        let Unsaved { count, first } = self.current_publication()?.unsaved.as_ref()?;
+        let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
+        Some((Cause::Storage, format!("{first}{others}")))
+    }
+
+    fn failure_of_items(&self) -> Option<(Cause, &'static str)> {
         if self.has_lost_items {
             return Some((Cause::Storage, LOST_ITEMS));
         }
@@ -130,7 +197,7 @@ impl Entry {
 
     /// Returns whether the batch needs a scheduler.
     pub(crate) fn is_scheduled(&self) -> bool {
-        !self.gate.is_waiting && matches!(self.state(), BatchState::Running | BatchState::Paused)
+        !self.gate.is_waiting && matches!(self.state_of_items(), BatchState::Running | BatchState::Paused)
     }
 
     pub(crate) fn is_template(&self) -> bool {

@@ -14,8 +14,11 @@ mod feature;
 mod feature_gate;
 mod files;
 mod flow;
+mod in_place;
+mod in_place_model;
 mod model;
 mod options;
+mod output;
 mod pipe;
 mod pipeline;
 mod quota_model;
@@ -62,8 +65,14 @@ pub mod internal {
     pub use crate::files::is_storage_worker;
     pub use crate::files::{send_input, with_direct_transfers};
     pub use crate::flow::{Joined, ReadsTick, SourceOrder, TICK_VARIABLE, Temporary};
+    pub use crate::in_place::origin_of;
+    pub use crate::in_place_model::{DirectoryReport, InPlace, OtherFiles, PROTECTED_INPUTS, SavedTotals};
     pub use crate::model::*;
     pub use crate::options::*;
+    pub use crate::output::{
+        Destination, Directory, Listed, LocalOutputs, Output, REPLACED, STEPS, STEPS_MARKER, SaveError,
+        SaveTime, WholeFile, blocking, has_unusable_name, is_kept_aside, list_outputs,
+    };
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::quota_model::{JobDemand, JobReservation};

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::compat::ignore;
 use crate::feature::Feature;
 use crate::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary};
+use crate::in_place_model::{DirectoryReport, InPlace};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 use crate::retention::Retention;
 use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, Refresh, WorkIdentity};
@@ -162,6 +163,7 @@ impl Extensible for Spec {
         Inheritance::TAG,
         TrackedOutput::TAG,
         UploadExclusions::TAG,
+        InPlace::TAG,
     ];
 }
 
@@ -181,6 +183,7 @@ impl Spec {
             ),
             (self.has::<Joined>(), Feature::new("joins of steps", Release::V0_1_15)),
             (self.has::<Refresh>(), Feature::new("--refresh", Release::V0_1_15)),
+            (self.has::<InPlace>(), Feature::new("--in-place", Release::V0_1_15)),
         ];
         features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
     }
@@ -230,6 +233,9 @@ impl Spec {
         // The inheritance of a cached batch follows from its other settings, and from the store's context.
         spec.fields.remove::<Inheritance>();
 
+        if let Some(in_place) = spec.in_place() {
+            spec.fields.set(&in_place.for_cache_key()).ok()?;
+        }
         if spec.has::<ItemKeys>() {
             ignore::<WorkIdentity>(&mut spec)?;
             let command = Command { uploads: Vec::new(), ..postcard::from_bytes(&spec.template).ok()? };
@@ -279,6 +285,12 @@ impl Spec {
     #[must_use]
     pub fn inheritance(&self) -> Inheritance {
         self.fields.get().ok().flatten().unwrap_or(Inheritance::ALL)
+    }
+
+    /// Returns the settings of a batch whose files are on a shared file system.
+    #[must_use]
+    pub fn in_place(&self) -> Option<InPlace> {
+        self.fields.get().ok()?
     }
 
     /// Returns the batch's [`InputRoot`].
@@ -411,6 +423,7 @@ impl Extensible for Totals {
         FinalCheck::TAG,
         UncheckedWorkers::TAG,
         crate::statistics::Statistics::TAG,
+        DirectoryReport::TAG,
     ];
 }
 

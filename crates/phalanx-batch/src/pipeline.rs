@@ -86,6 +86,12 @@ impl Spec {
         self.step.as_ref().is_some_and(|step| step.each.is_some())
     }
 
+    /// Returns whether the batch is a step whose standard output is its file.
+    #[must_use]
+    pub fn passes_on_output(&self) -> bool {
+        self.step.is_some() && self.command().is_some_and(|command| !command.writes_files())
+    }
+
     /// Returns the batch's command, or `None` for a class in Rust.
     #[must_use]
     pub fn command(&self) -> Option<Command> {

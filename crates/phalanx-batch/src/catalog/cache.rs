@@ -201,7 +201,7 @@ fn load(
     for (id, known) in wanted {
         let mut batch = Stored::read(view, id, known.as_deref())?;
         if let Some(Ok(Stored { entry, .. })) = &mut batch
-            && entry.state().is_finished()
+            && entry.ending().is_some()
         {
             let losses = match &mut losses {
                 Some(losses) => losses,

@@ -547,6 +547,7 @@ mod tests {
             cursor: 0,
             template: None,
             has_lost_items: false,
+            publication: None,
         };
         (entry, Settings { phase, is_open, items, round, changed_ms: 0, bytes: 0, gate, inputs: None })
     }

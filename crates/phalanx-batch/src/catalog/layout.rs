@@ -10,6 +10,7 @@
 //! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
 //! | `batch/ID\0m` | the [`Archive`] of merged and expired pages |
 //! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step |
+//! | `batch/ID\0u` | the [`Publication`] of an in-place batch's files |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
 //! | `batch/ID\0x INDEX` | the last attempt of an item that a cancellation has stopped |
@@ -34,11 +35,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::overrides::{Overrides, current_spec};
-use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Retried};
+use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Publication, Retried};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::in_place_model::InPlace;
 use crate::model::Spec;
 use crate::reruns::Reruns;
 use crate::retention::Expired;
+use crate::reuse::DryRun;
 
 /// The first byte of every value and page.
 const FORMAT: u8 = 1;
@@ -52,6 +55,7 @@ pub(super) const RESULTS: char = 'r';
 pub(super) const CHECKPOINT: char = 'c';
 pub(super) const ARCHIVE: char = 'm';
 pub(super) const FED: char = 'f';
+pub(super) const PUBLICATION: char = 'u';
 pub(super) const LOST: char = 'l';
 pub(super) const STOPPED: char = 'x';
 
@@ -127,6 +131,13 @@ pub(super) struct Root {
     pub(super) key: [u8; 32],
     pub(super) created_ms: u64,
     pub(super) template: Option<BatchId>,
+}
+
+impl Root {
+    /// Returns whether workers save the batch's files.
+    fn is_published(&self) -> bool {
+        self.spec.has::<InPlace>() && !self.spec.has::<DryRun>()
+    }
 }
 
 /// The part of a batch that operators change.
@@ -273,6 +284,7 @@ pub(crate) struct Stored {
     pub(super) fed_revision: Option<u64>,
     pub(super) archive: Archive,
     pub(super) archive_revision: Option<u64>,
+    pub(super) publication_revision: Option<u64>,
 }
 
 impl Stored {
@@ -292,8 +304,10 @@ impl Stored {
         let [settings, progress] = [SETTINGS, PROGRESS].map(|kind| view.entry(&child_key(id, kind)));
         let is_fed = root.as_ref().is_ok_and(|root: &Arc<Root>| root.spec.is_fed());
         let fed = if is_fed { view.entry(&child_key(id, FED))? } else { None };
-        let entries =
-            [settings?, progress?, view.entry(&claim_key(id))?, fed, view.entry(&child_key(id, ARCHIVE))?];
+        let is_published = root.as_ref().is_ok_and(|root| root.is_published());
+        let publication = if is_published { view.entry(&child_key(id, PUBLICATION))? } else { None };
+        let claim = view.entry(&claim_key(id))?;
+        let entries = [settings?, progress?, claim, fed, view.entry(&child_key(id, ARCHIVE))?, publication];
         // A removal after the changes that were reported has deleted the root too.
         if known.is_some() && entries[0].is_none() {
             return Self::read(view, id, None);
@@ -303,16 +317,19 @@ impl Stored {
 
     fn decode(
         root: Arc<Root>,
-        entries: [Option<StateEntry>; 5],
+        entries: [Option<StateEntry>; 6],
         known: Option<&Self>,
     ) -> Result<Self, BatchError> {
-        let [Some(settings), Some(progress), claim, fed, archive] = entries else { return Err(damaged()) };
+        let [Some(settings), Some(progress), claim, fed, archive, publication] = entries else {
+            return Err(damaged());
+        };
         let (settings_revision, progress_revision) = (settings.revision, progress.revision);
         let (settings, settings_fields): (Settings, Fields<Settings>) = decode(&settings.value)?;
         let recorded: Recorded = decode(&progress.value)?;
         let claim = claim.map(|claim| decode::<NodeId>(&claim.value).map(|node| (claim.revision, node)));
         let ((fed, fed_revision), (archive, archive_revision)) =
             (optional::<Fed>(fed)?, optional::<Archive>(archive)?);
+        let (publication, publication_revision) = optional::<Publication>(publication)?;
         let header = match known {
             Some(known)
                 if known.settings == settings
@@ -355,6 +372,7 @@ impl Stored {
             cursor: fed.cursor,
             template: root.template,
             has_lost_items: false,
+            publication: root.is_published().then(|| Arc::new(publication)),
         };
         Ok(Self {
             entry,
@@ -368,6 +386,7 @@ impl Stored {
             fed_revision,
             archive,
             archive_revision,
+            publication_revision,
         })
     }
 

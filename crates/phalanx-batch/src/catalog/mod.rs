@@ -20,6 +20,7 @@ mod leases;
 mod losses;
 mod overrides;
 mod pages;
+mod publication;
 mod queues;
 mod quotas;
 mod references;

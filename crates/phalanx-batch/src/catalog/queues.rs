@@ -14,6 +14,7 @@ use super::losses::disputed_additions;
 use super::{Catalog, Group, Stored};
 use crate::backend::Filter;
 use crate::error::BatchError;
+use crate::model::BatchState;
 
 /// The number of ticks in a retention period.
 pub(super) const TICKS: u32 = 8;
@@ -48,6 +49,11 @@ impl Group {
 
     /// Returns the number of a step's pages that no other step will read.
     fn consumed(&self, id: BatchId) -> u64 {
+        // A new publisher reads all results again.
+        if self.first().publication.is_some() && self.state() != BatchState::Succeeded {
+            return 0;
+        }
+
         let cursor = |stored: &Stored| {
             let step = stored.root.spec.step.as_ref()?;
             let is_awaited = step.after.iter().any(|name| step.id_of(name) == id);

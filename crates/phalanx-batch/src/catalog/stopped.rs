@@ -19,7 +19,7 @@ impl Entry {
     /// Returns a value that changes whenever running items may have been stopped, or `None` if none were.
     pub(crate) fn cancellations(&self) -> Option<(u32, u64)> {
         let group = self.progress.totals.failures.iter().find(|group| group.cause == Cause::Cancelled);
-        let is_cut_short = self.state().is_finished() && self.unfinished() > 0;
+        let is_cut_short = self.ending().is_some() && self.unfinished() > 0;
         let count = group.map_or(0, |group| group.count) + u64::from(is_cut_short);
         (count > 0 && self.header.spec.lease.is_none()).then_some((self.progress.round, count))
     }

@@ -35,7 +35,7 @@ pub(super) async fn check(
     let is_relevant = |node: &NodeId| misfit.is_none() || !is_provisioned(node);
     listed.nodes.retain(|node| is_relevant(&node.node));
     let (problem, has_silent) = match find_worker(service, &listed.nodes, spec).await? {
-        Search::Found { warnings } => return Ok(warnings),
+        Search::Found { warnings, .. } => return Ok(warnings),
         Search::Failed { problem, has_silent } => (problem, has_silent),
     };
     let is_empty =
@@ -68,12 +68,12 @@ pub(super) async fn check(
 }
 
 /// The outcome of the search for a connected worker that accepts a batch.
-enum Search {
-    Found { warnings: Vec<String> },
+pub(super) enum Search {
+    Found { worker: NodeId, warnings: Vec<String> },
     Failed { problem: String, has_silent: bool },
 }
 
-async fn find_worker(
+pub(super) async fn find_worker(
     service: &ControlService,
     nodes: &[ListedNode],
     spec: &Spec,
@@ -116,8 +116,11 @@ async fn find_worker(
     } else if current.is_empty() {
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {
-        let Err((refusal, has_silent)) = ask(service, fitting, spec).await else {
-            return Ok(Search::Found { warnings: old_worker_warnings(spec, &matching) });
+        let (refusal, has_silent) = match ask(service, fitting, spec).await {
+            Ok(worker) => {
+                return Ok(Search::Found { worker, warnings: old_worker_warnings(spec, &matching) });
+            }
+            Err(refused) => refused,
         };
         let problem = refusal.unwrap_or_else(|| "no matching worker has responded".to_owned());
         return Ok(Search::Failed { problem, has_silent });
@@ -141,13 +144,13 @@ fn missing_class(spec: &Spec, nodes: &[ListedNode]) -> String {
     }
 }
 
-/// Succeeds if a worker accepts the batch. Otherwise returns the first refusal, and whether any worker was
+/// Returns the first worker that accepts the batch. Otherwise returns the first refusal, and whether any worker was
 /// silent.
 async fn ask(
     service: &ControlService,
     workers: Vec<NodeId>,
     spec: &Spec,
-) -> Result<(), (Option<String>, bool)> {
+) -> Result<NodeId, (Option<String>, bool)> {
     let (request, deadline) = (encode(&Call::Check(Box::new(spec.clone()))), Instant::now() + CHECK_TIMEOUT);
     let (mut unanswered, mut refusal) = (workers.len(), None);
     let calls = stream::iter(workers).map(|worker| {
@@ -160,7 +163,7 @@ async fn ask(
     let mut responses = calls.buffer_unordered(CONCURRENCY);
     while let Ok(Some((response, worker))) = timeout_at(deadline, responses.next()).await {
         let Some(response) = response else { continue };
-        let Some(why) = response else { return Ok(()) };
+        let Some(why) = response else { return Ok(worker) };
         refusal.get_or_insert_with(|| {
             format!("no worker accepts the batch; {worker} refuses it: {}", shortened(why))
         });

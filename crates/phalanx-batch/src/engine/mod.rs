@@ -3,6 +3,7 @@
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
 //! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
 //! `collector` keeps the output of cancelled ones. The `accountant` records what each runner's `meter` has charged.
+//! The `publisher` has a worker save the recorded files of an in-place batch.
 
 mod accountant;
 mod attempts;
@@ -15,6 +16,7 @@ mod lookup;
 mod meter;
 mod prefetch;
 mod protocol;
+mod publisher;
 mod ranges;
 mod runner;
 mod runner_driver;
@@ -64,6 +66,7 @@ pub(crate) const CODECS: &[Codec] = &[
     recode::<protocol::Reply>,
     recode::<protocol::Stopped>,
     recode::<meter::Reading>,
+    recode::<crate::in_place::Response>,
 ];
 
 /// The capacity of the queue of requests to the schedulers.
@@ -124,6 +127,7 @@ impl Schedulers {
             collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
                 .run(workers),
         );
+        publisher::start(cx, catalog.clone(), files.clone());
         cx.spawn(Driver::new(cx, catalog.clone(), files, vault, monitor).run(queries));
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());

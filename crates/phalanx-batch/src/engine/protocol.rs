@@ -25,6 +25,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Receipt;
+use crate::in_place;
 use crate::model::{Items, RunId, Spec};
 use crate::quota_model::Amount;
 
@@ -74,6 +75,8 @@ pub(super) enum Call {
     Stopped(Vec<RunId>),
     /// Confirms that a statement is recorded, and returns the meter's next `Reading`.
     Usage(Option<Receipt>),
+    /// Changes the output directory of an in-place batch.
+    InPlace(Box<in_place::Call>),
 }
 
 /// An attempt that was asked to stop.

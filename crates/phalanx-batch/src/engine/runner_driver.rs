@@ -30,6 +30,7 @@ use super::protocol::{
 use super::runner::{Action, Allocation, Fetch, Mode, Runner, Start};
 use crate::compat::FieldsRunnerClass;
 use crate::files::{Courier, Peers};
+use crate::in_place::{Sessions, SharedStore, check_inputs, run_attempt};
 use crate::model::Spec;
 use crate::options::{KillWhenLost, Strict, ThreadLimit};
 use crate::quota_model::Amount;
@@ -67,6 +68,8 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         spawn: cx.spawn.clone(),
         ledger: cx.ledger.clone(),
         cached: SortedMap::new(),
+        sessions: Sessions::new(cx.environment.entropy.clone(), cx.spawn.clone()),
+        stores: SortedMap::new(),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {
@@ -169,6 +172,9 @@ struct Launchers {
     spawn: Arc<dyn Spawn>,
     ledger: Ledger,
     cached: SortedMap<ClassId, Arc<dyn Launcher>>,
+    sessions: Sessions,
+    /// The stores of the in-place batches that have started an item here.
+    stores: SortedMap<BatchId, Arc<SharedStore>>,
 }
 
 impl Launchers {
@@ -192,7 +198,24 @@ impl Launchers {
         if total.fits(&spec.needs) == 0 {
             return Err(shortened(format!("an item needs {}, but the worker has {total}", spec.needs)));
         }
-        launcher.check(&spec.template).map(|()| launcher.items_max()).map_err(shortened)
+        launcher.check(&spec.template).map_err(shortened)?;
+        if let Some(settings) = spec.in_place() {
+            let store = SharedStore::open(settings, BatchId(0), &*launcher, self.sessions.entropy.clone());
+            store.and_then(|store| check_inputs(&store)).map_err(shortened)?;
+        }
+        Ok(launcher.items_max())
+    }
+
+    /// Returns the store of an in-place batch.
+    fn shared_store(&mut self, batch: BatchId, spec: &Spec) -> Result<Option<Arc<SharedStore>>, String> {
+        if let Some(store) = self.stores.get(&batch) {
+            return Ok(Some(store.clone()));
+        }
+        let Some((settings, launcher)) = spec.in_place().zip(self.get(&spec.class)) else { return Ok(None) };
+
+        let store =
+            SharedStore::open(settings, spec.group_id(batch), &*launcher, self.sessions.entropy.clone())?;
+        Ok(Some(self.stores.entry(batch).or_insert(Arc::new(store)).clone()))
     }
 }
 
@@ -283,6 +306,10 @@ impl Driver {
             Input::Call(_, Call::Usage(recorded), reply) => {
                 _ = reply.send(encode(&self.attempts.read_meter(now, recorded)))
             }
+            Input::Call(_, Call::InPlace(call), reply) => {
+                let launcher = self.launchers.get(&call.class);
+                self.launchers.sessions.serve(*call, launcher, reply);
+            }
             Input::Allocation(allocation) => self.core.allocation = allocation,
             Input::Load(reply) => {
                 let has_programs = self.attempts.running.values().any(|it| it.stop.has_listener());
@@ -345,6 +372,7 @@ impl Driver {
             }
             Action::Release(batch, spec) => {
                 self.reported.remove(&batch);
+                self.launchers.stores.remove(&batch);
                 self.launchers.get(&spec.class).iter().for_each(|one| one.release(batch))
             }
         }
@@ -414,6 +442,7 @@ impl Driver {
             devices,
             secrets,
             store: self.store(batch, run, index),
+            in_place: None,
             on_exit: spec.max_running.is_none().then(|| self.on_exit(batch, run)),
             uploads: spec.uploads(),
             layout: spec.layout(),
@@ -426,14 +455,21 @@ impl Driver {
             probe: probe.clone(),
         };
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
-        let work = async move {
-            match load_value(input, takes_value).await {
-                Ok(input) => Some(launcher?.run(input).await),
-                Err(failure) => Some(ItemEnd::from(failure)),
-            }
+        let launch = move |input| -> Work {
+            Box::pin(async move {
+                match load_value(input, takes_value).await {
+                    Ok(input) => Some(launcher?.run(input).await),
+                    Err(failure) => Some(ItemEnd::from(failure)),
+                }
+            })
+        };
+        let work: Work = match self.launchers.shared_store(batch, &spec) {
+            Ok(None) => launch(input),
+            Ok(Some(store)) => Box::pin(run_attempt(store, spec.clone(), input, launch)),
+            Err(problem) => Box::pin(std::future::ready(Some(failure(Cause::Shortage, problem)))),
         };
         self.launchers.spawn.spawn_user(Box::pin(supervise(
-            abortable(Box::pin(work), aborted),
+            abortable(work, aborted),
             (batch, run),
             (spec, needs),
             (stop, probe),

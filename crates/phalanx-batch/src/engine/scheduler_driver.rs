@@ -25,12 +25,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
+use super::publisher::verify_hits;
 use super::ranges::Ranges;
 use super::scheduler::{Action, Candidate, Checkpoint, Lookup, Now, Placement, Scheduler};
 use crate::catalog::{Catalog, Claim, Commit, CommitError};
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::Files;
+use crate::in_place_model::InPlace;
 use crate::model::{Activity, Items};
 use crate::options::Held;
 use crate::quota_monitor::QuotaMonitor;
@@ -400,8 +402,14 @@ impl Driver {
     fn look_up(&self, id: BatchId, mut lookup: Box<Lookup>) {
         let (catalog, files, secrets) =
             (self.catalog.clone(), self.files.clone(), self.vault.fingerprint(&lookup.secrets));
+        let service = self.service.clone();
         self.spawn(id, async move {
-            let found = look_up(&catalog, &files, id, &mut lookup, secrets).await;
+            let mut found = look_up(&catalog, &files, id, &mut lookup, secrets).await;
+            if let (Ok(items), true) = (&mut found, lookup.header.spec.has::<InPlace>())
+                && let Err(error) = Box::pin(verify_hits(&catalog, &files, &service, id, items)).await
+            {
+                found = Err(error);
+            }
             if found.is_err() {
                 sleep(RETRY_DELAY).await;
             }

@@ -42,7 +42,7 @@ fn endings(entries: &SortedMap<BatchId, Entry>) -> Endings {
     entries
         .iter()
         .map(|(id, entry)| {
-            (*id, (entry.state().is_finished().then_some(entry.header.round), entry.cancellations()))
+            (*id, (entry.ending().is_some().then_some(entry.header.round), entry.cancellations()))
         })
         .collect()
 }
@@ -138,7 +138,7 @@ async fn sweep(
     let ended = batches.into_iter().filter_map(|(id, epoch)| match entry(id) {
         // A retry that this replica has not seen yet has a later epoch than this claim.
         Some(entry) => {
-            entry.claim.as_ref().filter(|_| entry.state().is_finished()).map(|(claim, _)| (id, *claim))
+            entry.claim.as_ref().filter(|_| entry.ending().is_some()).map(|(claim, _)| (id, *claim))
         }
         None => (has_missing && is_current && is_gone(id)).then_some((id, epoch)),
     });

@@ -68,11 +68,11 @@ pub trait ResultStore: Send + Sync {
     fn restore<'a>(&'a self, scope: &'a ResultScope, ends: Vec<&'a ItemEnd>) -> BoxFuture<'a, Vec<bool>>;
 }
 
-/// Returns the contents of a success that are not inline, or `None` if its list of files is unreadable.
+/// Returns the contents of a success that have chunks, or `None` if its list of files is unreadable.
 pub async fn stored_contents(end: &ItemEnd, store: &dyn ChunkStore) -> Option<Vec<Content>> {
     let mut contents: Vec<_> =
         end.read_files(store).map_ok(|(file, _)| file.content).try_collect().await.ok()?;
     contents.extend([end.output.clone(), end.log.clone()].into_iter().chain(end.listings()));
-    contents.retain(|content| matches!(content, Content::Stored { .. }));
+    contents.retain(|content| matches!(content, Content::Stored { .. }) && !content.is_in_place());
     Some(contents)
 }

@@ -37,7 +37,7 @@ impl Session {
         let wanted: Ranges = indexes.iter().copied().map(single).collect();
         let deadline = Instant::now() + SCHEDULER_WAIT;
         loop {
-            match stored.entry.state() {
+            match stored.entry.state_of_items() {
                 state if state.is_finished() => break,
                 BatchState::Running | BatchState::Paused if stored.entry.is_scheduled() => {}
                 _ => {
@@ -54,7 +54,7 @@ impl Session {
                 return Err(BatchError::unavailable(format!(
                     "the scheduler of batch {name} does not respond"
                 )));
-            } else if !stored.entry.state().is_finished() {
+            } else if stored.entry.ending().is_none() {
                 sleep(RETRY_DELAY).await;
             }
         }

@@ -26,6 +26,7 @@ use crate::backend::{Backend, Identity, Principal, Request, Response};
 use crate::catalog::Catalog;
 use crate::client::Batches;
 use crate::engine::{Accountant, Schedulers, Supply, start_runner};
+use crate::entry::Entry;
 use crate::error::BatchError;
 use crate::feature_gate::FeatureGate;
 use crate::files::{Courier, Files, Peers};
@@ -134,7 +135,8 @@ impl BatchService {
     /// unknown if the batch's scheduler does not respond.
     pub async fn demand(&self) -> Vec<(Spec, Option<u64>)> {
         let Parts { catalog, schedulers, .. } = &self.0.parts;
-        let batches = catalog.select(|entry| entry.state() == BatchState::Running && entry.unfinished() > 0);
+        let batches =
+            catalog.select(|entry| entry.state_of_items() == BatchState::Running && entry.unfinished() > 0);
         let mut queries = Vec::new();
         for (id, stored) in batches {
             queries.push(async move {
@@ -151,7 +153,13 @@ impl BatchService {
             });
         }
         let demand = stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await;
-        let demand = Vec::from_iter(demand.into_iter().flatten());
+        let mut demand = Vec::from_iter(demand.into_iter().flatten());
+
+        // One worker must save the files of an in-place batch whose own workers have left.
+        let is_blocked = |entry: &Entry| entry.publication.as_ref().is_some_and(|it| it.obstacle.is_some());
+        let unsaved =
+            catalog.select(|entry| entry.is_publishing() && entry.ending().is_some() && is_blocked(entry));
+        demand.extend(unsaved.into_iter().map(|(_, stored)| (stored.entry.header.spec.clone(), Some(1))));
         schedulers.supply.retain_obstacles(|batch| demand.iter().any(|(spec, _)| spec.name == batch));
         demand
     }

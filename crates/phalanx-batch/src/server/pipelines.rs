@@ -13,12 +13,12 @@ use crate::model::{
 pub(super) fn halt_failure(entry: &Entry) -> Option<FailureGroup> {
     let message = "the results of an earlier step cannot be read, or this step's items cannot be stored; \
                    see the control nodes' logs and `phalanx doctor`, then retry";
-    let halt = (entry.gate.halt == Some(Halt::Storage)).then_some((Cause::Storage, message));
+    let halt = (entry.gate.halt == Some(Halt::Storage)).then(|| (Cause::Storage, message.to_owned()));
     entry.permanent_failure().or(halt).map(|(cause, message)| FailureGroup {
         cause,
         count: 0,
         examples: Vec::new(),
-        message: message.to_owned(),
+        message,
     })
 }
 
@@ -26,6 +26,18 @@ pub(super) fn halt_failure(entry: &Entry) -> Option<FailureGroup> {
 pub(super) fn wait_reason(spec: &Spec) -> WaitReason {
     let after = spec.step.as_ref().map(|step| step.after.join(", ")).unwrap_or_default();
     WaitReason { text: format!("The step starts after {after}."), is_stalled: false }
+}
+
+/// Returns why an in-place batch has not ended: an obstacle, or else the files that remain after its last item.
+pub(super) fn publication_reason(entry: &Entry) -> Option<WaitReason> {
+    match &entry.publication.as_ref()?.obstacle {
+        Some(obstacle) => {
+            Some(WaitReason { text: format!("The results cannot be saved: {obstacle}."), is_stalled: true })
+        }
+        None => entry
+            .ending()
+            .map(|_| WaitReason { text: "The results are being saved.".to_owned(), is_stalled: false }),
+    }
 }
 
 /// Returns the status of a pipeline, given those of its steps.

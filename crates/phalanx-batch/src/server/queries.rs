@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::pipelines::{combine, halt_failure, wait_reason};
+use super::pipelines::{combine, halt_failure, publication_reason, wait_reason};
 use super::session::Session;
 use crate::backend::{Filter, Response, WAIT_MAX};
 use crate::catalog::{Group, Stored};
@@ -86,13 +86,27 @@ impl Session {
             let _ = totals.fields.set(&header.expired);
         }
         totals.failures.extend(halt_failure(&stored.entry));
+        if let Some(publication) =
+            stored.entry.current_publication().filter(|_| self.may_read_output(&header.spec).is_ok())
+            && let Some(report) = &publication.report
+        {
+            // Without the field, a client only lacks its summary.
+            let _ = totals.fields.set(report);
+        }
+
         let activity = match state {
+            BatchState::Running if stored.entry.ending().is_some() => {
+                publication_reason(&stored.entry).map(|reason| self.parts.schedulers.idle_activity(reason))
+            }
             BatchState::Waiting | BatchState::Paused if stored.entry.gate.is_waiting => {
                 Some(self.parts.schedulers.idle_activity(wait_reason(&spec)))
             }
             BatchState::Running | BatchState::Paused => {
                 let schedulers = &self.parts.schedulers;
-                schedulers.activity(id).await.map(|activity| schedulers.supply.explain(&spec, activity))
+                schedulers.activity(id).await.map(|mut activity| {
+                    activity.waiting.extend(publication_reason(&stored.entry));
+                    schedulers.supply.explain(&spec, activity)
+                })
             }
             _ => None,
         };

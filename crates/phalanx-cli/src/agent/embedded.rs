@@ -53,8 +53,13 @@ impl std::fmt::Debug for Embedded {
 }
 
 impl Embedded {
-    pub(crate) fn new(cores_min: usize, docker: Option<PathBuf>, files: Option<Arc<LocalFiles>>) -> Self {
-        Self { cores_min, docker, cache: files.as_ref().and_then(LocalCache::of), files, ..Self::default() }
+    pub(crate) fn new(
+        cores_min: usize,
+        docker: Option<PathBuf>,
+        cache: Option<LocalCache>,
+        files: Option<Arc<LocalFiles>>,
+    ) -> Self {
+        Self { cores_min, docker, cache, files, ..Self::default() }
     }
 
     /// Returns a cluster that leaves all items to the workers that join it.

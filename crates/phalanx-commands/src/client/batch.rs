@@ -21,7 +21,8 @@ use crate::results::{
     Destination, ItemLister, ItemQuery, ItemState, check_not_pipeline, describe_warning, expiry_warning,
 };
 use crate::staging::definition::Definition;
-use crate::staging::directory::{Directory, check_step_output};
+use crate::staging::directory::{check_step_output, open_directory};
+use crate::staging::in_place::refuse_download;
 use crate::staging::source::{Source, SourceOptions};
 use crate::staging::submission::Appender;
 use crate::staging::uplink::Uplink;
@@ -183,13 +184,14 @@ impl CommandBatch {
         let path = directory.into();
         on_thread(move || async move {
             let status = this.status().await?;
+            refuse_download(&status)?;
             for (_, destination) in saved_parts(&status) {
                 match destination {
                     Destination::Step(step) => check_step_output(&this.local.step_inputs, &step, &path)?,
                     _ => this.local.check_output(&path)?,
                 }
             }
-            let directory = Directory::open(&path)?.tracking_download(&status).protecting(&this.local.inputs);
+            let directory = open_directory(&path)?.tracking_download(&status).protecting(&this.local.inputs);
             save_all(&this.batches, &status, &directory).await
         })
         .await

@@ -125,6 +125,14 @@ impl CommandBatchBuilder {
         self
     }
 
+    /// Reads the input files where they are, and has the workers save the results in `directory`. Both must be on a file
+    /// system that this machine shares with the workers, at the same paths. The batch ends once all files are saved.
+    pub fn in_place(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.0.form.local.in_place = true;
+        self.0.form.local.out = Some(directory.into());
+        self
+    }
+
     /// Keeps the batch open for [more items](CommandBatch::add) until it is [closed](phalanx_batch::Batch::close). Without a
     /// source of items, the queue starts empty.
     pub fn queue(mut self) -> Self {
@@ -225,6 +233,7 @@ impl CommandBatchBuilder {
                 return Err(invalid("the batch does not use the cache: set `cache`, or call `dry_run`"));
             }
             make_temporary(&batches, &mut parts).await?;
+            let _marker = parts[0].marker.clone();
 
             let status =
                 match submit(&batches, &self.0.warnings, id, parts, Some(Start { is_open: false })).await {

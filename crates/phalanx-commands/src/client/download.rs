@@ -1,11 +1,13 @@
 //! Saves files for the Rust API, which returns one error instead of printing each.
 
-use phalanx_batch::internal::{Filter, ItemResult, ResultReader, ResultSink, Status, Strict, read_results};
+use phalanx_batch::internal::{
+    Filter, ItemResult, ResultReader, ResultSink, Status, Strict, has_unusable_name, read_results,
+};
 use phalanx_batch::{BatchError, BatchState, Batches};
 
 use crate::error::storage_error;
-use crate::results::{Destination, STEP_CONCURRENCY, SaveError, Saver};
-use crate::staging::directory::{Directory, has_unusable_name};
+use crate::results::{Destination, STEP_CONCURRENCY, SaveError, Saver, describe_save_error};
+use crate::staging::directory::{Directory, describe_other_files, other_files};
 use crate::staging::uplink::Uplink;
 
 /// The download of one batch or step.
@@ -19,9 +21,9 @@ impl Download<'_> {
     pub(super) async fn save(&mut self, results: &[ItemResult]) -> Result<(), BatchError> {
         let mut on_error = |error: SaveError| {
             if !has_unusable_name(&error.cause) {
-                return Err(storage_error(error));
+                return Err(storage_error(describe_save_error(&error)));
             }
-            self.skipped.get_or_insert(storage_error(error));
+            self.skipped.get_or_insert(storage_error(describe_save_error(&error)));
             Ok(())
         };
         self.saver.save(&self.saver.files(results).await?, &mut on_error).await
@@ -77,7 +79,7 @@ pub(super) async fn save_all(
     if is_complete
         && is_strict
         && directory.is_tracked()
-        && let Some(text) = directory.describe_other_files()
+        && let Some(text) = other_files(directory).as_ref().map(describe_other_files)
     {
         return Err(storage_error(format!("{text}: a strict batch needs a directory of its own")));
     }

@@ -14,7 +14,7 @@ use phalanx_jobs::items::{BatchId, Cause, Content, ContentError};
 use super::download::Download;
 use crate::error::transfer_error;
 use crate::results::{Destination, Saver};
-use crate::staging::directory::Directory;
+use crate::staging::directory::open_directory;
 use crate::staging::uplink::Uplink;
 use crate::thread::on_thread;
 
@@ -101,7 +101,7 @@ impl CommandResult {
                 .await
                 .map_err(|error| store.explain(unread(index, &error)))?;
 
-            let directory = Directory::open(&path)?;
+            let directory = open_directory(&path)?;
             let mut download =
                 Download { saver: Saver::new(uplink, id, &directory, Destination::Top), skipped: None };
             download.save(&[record]).await?;

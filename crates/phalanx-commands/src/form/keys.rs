@@ -153,6 +153,7 @@ pub struct LocalFiles {
     pub pass_env: Vec<String>,
     pub wheels: Option<PathBuf>,
     pub out: Option<PathBuf>,
+    pub in_place: bool,
 }
 
 /// Reads the top level or a step. Each error starts with its key.
@@ -238,6 +239,7 @@ fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
         pass_env: section.all("pass-env"),
         wheels: section.one("wheels"),
         out: section.one("out"),
+        in_place: section.one("in-place").unwrap_or(false),
     }
 }
 

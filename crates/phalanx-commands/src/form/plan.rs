@@ -38,6 +38,7 @@ impl BatchForm {
             refuse(self.schedule_keys(), "only a schedule has this setting: give `every` too")?;
         }
         refuse([("open", self.open && self.every.is_some())], "a schedule cannot start a queue")?;
+        self.check_in_place()?;
         if self.steps.is_empty() {
             self.check_conflicts()?;
             return Ok(vec![(String::new(), self.clone())]);
@@ -205,6 +206,24 @@ impl BatchForm {
         refuse(unpooled.into_iter().filter(|_| self.pool.is_some()), "cannot be combined with `pool`")
     }
 
+    fn check_in_place(&self) -> Result<(), FormError> {
+        if !self.local.in_place {
+            return Ok(());
+        }
+
+        let has_image = self.steps.values().chain([self]).any(|step| step.image.is_some());
+        let problem = if self.local.out.is_none() {
+            "needs a directory for the results on the shared file system: add --out DIR, or use --no-copy for items that only read"
+        } else if self.open {
+            "cannot be combined with a queue: submit a batch for each set of items"
+        } else if has_image {
+            "cannot be combined with an image, because containers do not see the shared file system"
+        } else {
+            return Ok(());
+        };
+        Err(FormError::new("in-place", problem))
+    }
+
     fn check_join(&self) -> Result<(), FormError> {
         let is_repeated = |(at, name)| self.join[..at].contains(name) || self.after.contains(name);
         let problem = match self.join.len() {
@@ -231,6 +250,7 @@ impl BatchForm {
             ("steps", !step.steps.is_empty()),
             ("params", !self.steps[name].params.is_empty()),
             ("out", step.local.out.is_some()),
+            ("in-place", step.local.in_place),
             ("dry_run", step.dry_run),
         ];
         refuse([("open", step.open)], "a pipeline cannot be a queue")?;

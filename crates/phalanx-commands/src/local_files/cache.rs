@@ -19,6 +19,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_batch::internal::{ResultKey, ResultScope, ResultStore, Spec, StoredResult, stored_contents};
+use phalanx_batch::internal::{WholeFile, blocking};
 use phalanx_jobs::items::{
     ChunkHash, ChunkStore, Command, Content, ContentError, ContentWriter, Item, ItemEnd, WholeFiles, Word,
     transfer_files,
@@ -26,7 +27,6 @@ use phalanx_jobs::items::{
 use serde::Serialize;
 
 use super::cache_directory::{CacheDirectory, ENTRIES, FILES};
-use super::entry::{Entry, blocking};
 use super::store::{LocalFiles, number_of};
 
 /// The size of the entries at which one read ends.
@@ -59,7 +59,7 @@ pub(crate) fn local_context(command: &Command) -> Option<LocalContext> {
             |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0);
         let path =
             std::env::split_paths(OsStr::from_bytes(&search?)).map(|it| it.join(&name)).find(is_program)?;
-        Some(Entry::hashed(&path).ok()?.1)
+        Some(WholeFile::hashed(&path).ok()?.1)
     });
     Some(LocalContext { variables, programs })
 }
@@ -87,15 +87,15 @@ impl LocalCache {
     pub(super) fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> Option<Content> {
         let add = || {
             self.directory.reserve(range.end.saturating_sub(range.start) + tail.len() as u64)?;
-            self.publish(&Entry::output(self.directory.random_path(FILES), file, range, tail)?)
+            self.publish(&WholeFile::output(self.directory.random_path(FILES), file, range, tail)?)
         };
         add().inspect_err(|error| self.directory.warn(error)).ok()
     }
 
     /// Renames a new file in the cache to its hash. Blocks.
-    fn publish(&self, temporary: &Entry) -> io::Result<Content> {
+    fn publish(&self, temporary: &WholeFile) -> io::Result<Content> {
         self.directory.pin(&temporary.path)?;
-        let (mut entry, hash) = Entry::hashed(&temporary.path)?;
+        let (mut entry, hash) = WholeFile::hashed(&temporary.path)?;
         entry.path = self.directory.path(FILES, &hash);
         fs::rename(&temporary.path, &entry.path)?;
         Ok(self.files.insert_hashed(hash, entry))
@@ -106,9 +106,9 @@ impl LocalCache {
         let Content::Stored { hash, .. } = *content else { return true };
         let path = self.directory.path(FILES, &hash);
         self.files.entry(content).is_some()
-            || self.directory.pin(&path).and_then(|()| Entry::hashed(&path)).is_ok_and(|(entry, actual)| {
-                actual == hash && self.files.insert_hashed(hash, entry) == *content
-            })
+            || self.directory.pin(&path).and_then(|()| WholeFile::hashed(&path)).is_ok_and(
+                |(entry, actual)| actual == hash && self.files.insert_hashed(hash, entry) == *content,
+            )
     }
 
     async fn unblocked<T: Default + Send + 'static>(
@@ -124,7 +124,7 @@ impl LocalCache {
         let (this, len) = (self.clone(), content.size());
         let create = move || {
             this.directory.reserve(len)?;
-            let temporary = Entry::output(this.directory.random_path(FILES), None, 0..0, &[])?;
+            let temporary = WholeFile::output(this.directory.random_path(FILES), None, 0..0, &[])?;
             Ok((File::options().append(true).open(&temporary.path)?, temporary))
         };
         let ((mut file, temporary), mut pieces) = (blocking(create).await?, content.stream(chunks));

@@ -6,7 +6,6 @@
 mod cache;
 mod cache_directory;
 mod claims;
-mod entry;
 mod launcher;
 mod space;
 mod store;

@@ -7,23 +7,22 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
-use crate::staging::directory::{LocalOutput, LocalOutputs};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::SortedMap;
+use phalanx_batch::internal::{LocalOutputs, WholeFile, blocking};
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
 use phalanx_transport::SystemEntropy;
 
 use super::cache_directory::CacheDirectory;
 use super::claims::Claims;
-use super::entry::{Entry, blocking};
 use super::lock;
 
 /// The start of every handle. The file's number follows it. Finding a chunk with such a hash is infeasible.
 const HANDLE_PREFIX: &[u8; 24] = b"phalanx local file no. \0";
 
-type Table = Arc<Mutex<SortedMap<u64, Arc<Entry>>>>;
+type Table = Arc<Mutex<SortedMap<u64, Arc<WholeFile>>>>;
 
 /// The files of one local run.
 #[derive(Default)]
@@ -31,7 +30,7 @@ pub struct LocalFiles {
     table: Table,
     next_number: AtomicU64,
     /// The files that are named by their content, if the run needs the keys of the result cache.
-    hashed: Option<Mutex<SortedMap<ChunkHash, Arc<Entry>>>>,
+    hashed: Option<Mutex<SortedMap<ChunkHash, Arc<WholeFile>>>>,
     pub(super) cache: Option<Arc<CacheDirectory>>,
     /// The directory of the outputs, once the node has started.
     directory: OnceLock<PathBuf>,
@@ -67,8 +66,8 @@ impl LocalFiles {
         Self { next_number, hashed: Some(Mutex::default()), cache: cache.map(Arc::new), ..Self::default() }
     }
 
-    pub(super) fn insert_hashed(&self, hash: ChunkHash, entry: Entry) -> Content {
-        let len = entry.len();
+    pub(super) fn insert_hashed(&self, hash: ChunkHash, entry: WholeFile) -> Content {
+        let len = entry.size();
         if let Some(hashed) = &self.hashed {
             lock(hashed).insert(hash, Arc::new(entry));
         }
@@ -81,18 +80,18 @@ impl LocalFiles {
     }
 
     /// Returns the file that `content` names, or `None` unless it is the handle of a file that is still needed.
-    pub fn entry(&self, content: &Content) -> Option<Arc<Entry>> {
+    pub fn entry(&self, content: &Content) -> Option<Arc<WholeFile>> {
         match (number_of(content), content) {
             (Some(number), _) => lock(&self.table).get(&number).cloned(),
             (None, Content::Stored { len, hash }) => {
-                lock(self.hashed.as_ref()?).get(hash).filter(|entry| entry.len() == *len).cloned()
+                lock(self.hashed.as_ref()?).get(hash).filter(|entry| entry.size() == *len).cloned()
             }
             (None, Content::Inline(_)) => None,
         }
     }
 
-    fn insert(&self, number: u64, entry: Entry) -> Content {
-        let (len, mut hash) = (entry.len(), [0; 32]);
+    fn insert(&self, number: u64, entry: WholeFile) -> Content {
+        let (len, mut hash) = (entry.size(), [0; 32]);
         hash.copy_from_slice(&[&HANDLE_PREFIX[..], &number.to_le_bytes()].concat());
         lock(&self.table).insert(number, Arc::new(entry));
         Content::Stored { len, hash }
@@ -101,27 +100,27 @@ impl LocalFiles {
     pub(super) fn output(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Output> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.get().ok_or(io::ErrorKind::NotFound)?.join(number.to_string());
-        let content = self.insert(number, Entry::output(path, file, range, tail)?);
+        let content = self.insert(number, WholeFile::output(path, file, range, tail)?);
         Ok(Output { table: self.table.clone(), number, content })
     }
 }
 
 impl LocalOutputs for LocalFiles {
-    fn find(&self, content: &Content) -> Option<Arc<dyn LocalOutput>> {
-        Some(self.entry(content)?)
+    fn find(&self, content: &Content) -> Option<Arc<WholeFile>> {
+        self.entry(content)
     }
 }
 
 impl WholeFiles for LocalFiles {
     fn refer(&self, path: &Path) -> io::Result<Content> {
         if self.hashed.is_some() {
-            let (entry, hash) = Entry::hashed(path)?;
+            let (entry, hash) = WholeFile::hashed(path)?;
             // The user's file may change, so it must not replace an equal output or upload.
             let hash =
                 if self.cache.is_some() { blake3::derive_key("phalanx local input", &hash) } else { hash };
             return Ok(self.insert_hashed(hash, entry));
         }
-        Ok(self.insert(self.next_number.fetch_add(1, Ordering::Relaxed), Entry::input(path)?))
+        Ok(self.insert(self.next_number.fetch_add(1, Ordering::Relaxed), WholeFile::input(path)?))
     }
 
     // Only attempts have outputs.
@@ -136,7 +135,7 @@ impl WholeFiles for LocalFiles {
     fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
         let entry = self.entry(content)?;
         // An empty file is read too, because it may have changed.
-        let offsets = stream::iter((0..entry.len().max(1)).step_by(CHUNK_BYTES));
+        let offsets = stream::iter((0..entry.size().max(1)).step_by(CHUNK_BYTES));
         let pieces = offsets.then(move |offset| {
             let entry = entry.clone();
             async move {

@@ -5,5 +5,6 @@ mod saver;
 mod summary;
 
 pub use listing::{Attempt, ItemLister, ItemQuery, ItemState, ListedItem};
-pub use saver::{Destination, FileSet, STEP_CONCURRENCY, SaveError, Saver};
+pub use phalanx_batch::internal::{Destination, SaveError};
+pub use saver::{FileSet, STEP_CONCURRENCY, Saver, describe_save_error};
 pub use summary::{check_not_pipeline, describe_warning, expiry_warning};

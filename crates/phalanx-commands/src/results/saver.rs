@@ -1,50 +1,25 @@
 //! Saves the files of results in a [`Directory`].
 
-use std::path::PathBuf;
 use std::time::Duration;
-use std::{fmt, io};
 
-use bytes::Bytes;
 use futures_util::stream::{self, Stream, StreamExt};
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{ItemResult, Spec};
+use phalanx_batch::internal::{
+    Destination, Directory, ItemResult, Listed, Output, SaveError, SaveTime, Spec, list_outputs,
+};
 use phalanx_jobs::items::{BatchId, Content, ItemLayout, NamedFile, transfer_files};
 
-use crate::staging::directory::{
-    Directory, FileAttributes, Listed, Output, has_unusable_name, is_name_taken,
-};
 use crate::staging::uplink::{Store, Uplink};
 use crate::text::escape;
 
 /// The number of a pipeline's steps that are followed at once.
 pub const STEP_CONCURRENCY: usize = 8;
 
-/// The place of a batch's files within the directory.
-#[derive(Clone)]
-pub enum Destination {
-    Top,
-    /// The subdirectory of a step whose files are among a pipeline's results.
-    Step(String),
-    /// The subdirectory of any other step. Its items may share names, because the next step can take each item alone.
-    EarlierStep(String),
-}
-
-/// A file that could not be saved.
-pub struct SaveError {
-    /// The item's number, counted from 1.
-    pub item: u64,
-    path: Bytes,
-    pub cause: io::Error,
-    /// The path that the file got instead, because its name is taken.
-    pub kept_as: Option<PathBuf>,
-}
-
-impl fmt::Display for SaveError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "cannot save {} of item {}: {}", escape::bytes(&self.path), self.item, self.cause)?;
-        let Some(path) = &self.kept_as else { return Ok(()) };
-        write!(f, "; the file is kept as {}", escape::bytes(path.as_os_str().as_encoded_bytes()))
-    }
+/// Returns the message for a file that could not be saved.
+pub fn describe_save_error(SaveError { item, path, cause, kept_as }: &SaveError) -> String {
+    let kept = kept_as.as_ref().map(|path| escape::bytes(path.as_os_str().as_encoded_bytes()));
+    let kept = kept.map(|path| format!("; the file is kept as {path}")).unwrap_or_default();
+    format!("cannot save {} of item {item}: {cause}{kept}", escape::bytes(path))
 }
 
 /// The files of some results.
@@ -68,7 +43,7 @@ pub struct Saver<'a> {
 }
 
 fn stored_size((_, file): &Listed) -> u64 {
-    if let Ok(Output::File(NamedFile { content: Content::Stored { len, .. }, .. }, _)) = file {
+    if let Ok(Output::File { file: NamedFile { content: Content::Stored { len, .. }, .. }, .. }) = file {
         *len
     } else {
         0
@@ -90,7 +65,7 @@ impl<'a> Saver<'a> {
 
         // The status of a pipeline omits the commands of its steps.
         let spec = self.uplink.batches.persistent().status(self.id, Duration::ZERO).await?.spec;
-        if spec.command().is_some_and(|command| !command.writes_files()) {
+        if spec.passes_on_output() {
             self.output_layout = Some(spec.layout());
         }
         Ok(self)
@@ -118,9 +93,10 @@ impl<'a> Saver<'a> {
     }
 
     fn list<'s>(&'s self, files: &'s FileSet<'_>) -> impl Stream<Item = Listed> + 's {
-        let outputs = stream::iter(&files.outputs)
-            .map(|(index, file)| (*index, Ok(Output::File(file.clone(), FileAttributes::default()))));
-        self.directory.list(files.results, &self.lists).chain(outputs)
+        let outputs = stream::iter(&files.outputs).map(|(index, file)| {
+            (*index, Ok(Output::File { file: file.clone(), age: None, is_private: false }))
+        });
+        stream::iter(files.results).flat_map(|it| list_outputs(it.index, &it.end, &self.lists)).chain(outputs)
     }
 
     /// Returns the bytes that saving the files will report to the meter.
@@ -134,8 +110,9 @@ impl<'a> Saver<'a> {
         files: &FileSet<'_>,
         on_error: &mut dyn FnMut(SaveError) -> Result<(), BatchError>,
     ) -> Result<(), BatchError> {
+        let time = SaveTime::default();
         let mut outcomes =
-            transfer_files(self.list(files).map(|file| (stored_size(&file), self.save_file(file))));
+            transfer_files(self.list(files).map(|file| (stored_size(&file), self.save_file(file, &time))));
         while let Some(outcome) = outcomes.next().await {
             tokio::task::consume_budget().await;
             if let Err(error) = outcome {
@@ -146,51 +123,12 @@ impl<'a> Saver<'a> {
         Ok(())
     }
 
-    async fn save_file(&self, listed: Listed) -> Result<(), SaveError> {
+    async fn save_file(&self, listed: Listed, time: &SaveTime) -> Result<(), SaveError> {
         let size = stored_size(&listed);
-        let (index, output) = listed;
-        let item = index + 1;
-        let error = |path, cause| SaveError { item, path, cause, kept_as: None };
-        let below = |prefix: &str, path: &[u8]| Bytes::from([prefix.as_bytes(), path].concat());
-        let prefix = match &self.destination {
-            Destination::Top => String::new(),
-            Destination::Step(step) | Destination::EarlierStep(step) => format!("{step}/"),
-        };
-
-        let (file, attributes) = match output {
-            Err(cause) => return Err(error("the files".into(), io::Error::other(cause))),
-            Ok(Output::File(file, attributes)) => (file, attributes),
-            Ok(Output::EmptyDirectory(path)) => {
-                let path = below(&prefix, &path);
-                return self.directory.save_directory(&path).map_err(|cause| error(path, cause));
-            }
-        };
-
-        let mut target = NamedFile { path: below(&prefix, &file.path), ..file };
-        let mut outcome = self.directory.save(index, &target, attributes, &self.contents).await;
-        if let Destination::EarlierStep(step) = &self.destination
-            && outcome.as_ref().is_err_and(is_name_taken)
-        {
-            target.path = below(&format!("{step}@{item}/"), &file.path);
-            outcome = self.directory.save(index, &target, attributes, &self.contents).await;
+        let was_present = self.directory.save_output(&self.destination, listed, time, &self.contents).await?;
+        if was_present || self.uplink.whole_files.is_some() {
+            self.uplink.meter.add_bytes(size);
         }
-
-        match outcome {
-            Ok(was_present) => {
-                if was_present || self.uplink.whole_files.is_some() {
-                    self.uplink.meter.add_bytes(size);
-                }
-                Ok(())
-            }
-            // The item may have moved the user's only copy of the file into its result.
-            Err(cause)
-                if has_unusable_name(&cause) && !phalanx_base::planted!("colliding-results-vanish") =>
-            {
-                let kept =
-                    Box::pin(self.directory.save_aside(index, &target, attributes, &self.contents)).await;
-                Err(SaveError { kept_as: kept.ok(), ..error(target.path, cause) })
-            }
-            Err(cause) => Err(error(target.path, cause)),
-        }
+        Ok(())
     }
 }

@@ -12,10 +12,10 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::Items;
+use phalanx_batch::internal::{InPlace, Items, Spec, origin_of};
 use phalanx_jobs::items::{
-    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, Item, WholeFiles,
-    transfer_files,
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, Item, Origin,
+    WholeFiles, transfer_files,
 };
 
 use super::file_columns::FileColumns;
@@ -92,14 +92,72 @@ pub async fn send_file_to(
     Ok((content, is_executable))
 }
 
-/// Stores the items' files from below `root` or from their `columns`, and yields the pages with their contents.
+/// The way in which input files reach their items.
+#[derive(Clone, Copy)]
+pub enum Inputs<'a> {
+    Sent(&'a dyn ChunkStore),
+    /// Workers read the files where they are. Only a cached batch needs their hashes.
+    InPlace {
+        is_hashed: bool,
+    },
+}
+
+/// An input file as its item refers to it.
+pub(super) struct Input {
+    pub(super) content: Content,
+    pub(super) is_executable: bool,
+    pub(super) origin: Option<Origin>,
+}
+
+impl<'a> Inputs<'a> {
+    pub fn of(spec: &Spec, store: &'a dyn ChunkStore) -> Self {
+        if spec.has::<InPlace>() { Self::InPlace { is_hashed: spec.is_cached() } } else { Self::Sent(store) }
+    }
+
+    /// Sends or describes the file that an item's value at `position` names.
+    pub(super) async fn add(self, position: u32, path: &Path) -> Result<Input, BatchError> {
+        let is_hashed = match self {
+            Self::Sent(store) => {
+                let (content, is_executable) = send_file(store, path).await?;
+                return Ok(Input { content, is_executable, origin: None });
+            }
+            Self::InPlace { is_hashed } => is_hashed,
+        };
+
+        // The times precede the hash, so that a worker notices any later change.
+        let unreadable = |error| invalid(unreadable(path, &error));
+        let metadata = File::open(path).and_then(|file| file.metadata()).map_err(unreadable)?;
+        let origin = origin_of(position, &std::path::absolute(path).map_err(unreadable)?, &metadata);
+
+        let mut id = FileId::default();
+        if is_hashed {
+            let content = send_file(&Discard, path).await?.0.spill(&Discard).await.map_err(storage_error)?;
+            id = content.file_id().unwrap_or_default();
+        }
+        tokio::task::consume_budget().await;
+        let is_executable = metadata.mode() & 0o100 != 0;
+        Ok(Input { content: Content::in_place(metadata.len(), id), is_executable, origin: Some(origin) })
+    }
+}
+
+/// Gives an item the origins of its files, if it has any.
+pub(super) fn with_origins(mut item: Item, origins: Vec<Origin>) -> Result<Item, BatchError> {
+    if !origins.is_empty() {
+        let too_long =
+            |_| invalid("the paths of an item's files are too long for --in-place: use shorter ones");
+        item.set_origins(origins).map_err(too_long)?;
+    }
+    Ok(item)
+}
+
+/// Adds the items' files from below `root` or from their `columns`, and yields the pages with their contents.
 pub fn send_pages<'a>(
-    store: &'a dyn ChunkStore,
+    inputs: Inputs<'a>,
     (root, columns): (Option<&'a Path>, Option<&'a FileColumns>),
     pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
 ) -> LocalBoxStream<'a, Result<Items, BatchError>> {
     if let Some(columns) = columns {
-        return columns.send(store, pages);
+        return columns.send(inputs, pages);
     }
     let Some(root) = root else { return pages.boxed_local() };
     // `None` ends a page.
@@ -110,7 +168,8 @@ pub fn send_pages<'a>(
         let path = root.join(OsStr::from_bytes(name.map_or(&[][..], |name| name)));
         (fs::metadata(&path).map_or(0, |it| it.len()), async move {
             let Some(item) = entry? else { return Ok(None) };
-            Ok(Some(Item { file: Some(send_file(store, &path).await?.0), ..item }))
+            let Input { content, origin, .. } = inputs.add(0, &path).await?;
+            with_origins(Item { file: Some(content), ..item }, Vec::from_iter(origin)).map(Some)
         })
     });
     let mut page = Vec::new();

@@ -9,9 +9,9 @@ use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::BatchError;
 use phalanx_batch::internal::{Items, Spec};
-use phalanx_jobs::items::{ChunkStore, FileList, Item, ItemLayout, NamedFile, ages, transfer_files};
+use phalanx_jobs::items::{FileList, Item, ItemLayout, NamedFile, Origin, ages, transfer_files};
 
-use super::content::send_file;
+use super::content::{Input, Inputs, with_origins};
 use super::warnings::WarningSink;
 use crate::error::invalid;
 use crate::text::{escape, plural};
@@ -109,30 +109,41 @@ impl FileColumns {
     /// Stores the files of the items, and yields the pages with their lists of files.
     pub fn send<'a>(
         &'a self,
-        store: &'a dyn ChunkStore,
+        inputs: Inputs<'a>,
         pages: impl Stream<Item = Result<Items, BatchError>> + 'a,
     ) -> LocalBoxStream<'a, Result<Items, BatchError>> {
         let sent = pages.and_then(move |page| async move {
             let transfers = (0..).map_while(|at| page.get(at)).map(|item| {
                 let sizes = self.cells(&item).flat_map(|(_, value)| self.find(value)).map(|it| it.1.len());
-                (sizes.sum::<u64>(), self.send_item(store, item))
+                (sizes.sum::<u64>(), self.send_item(inputs, item))
             });
             Ok(Items::List(transfer_files(stream::iter(transfers)).try_collect().await?))
         });
         sent.boxed_local()
     }
 
-    async fn send_item(&self, store: &dyn ChunkStore, item: Item) -> Result<Item, BatchError> {
-        let paths =
-            self.cells(&item).filter_map(|(at, value)| Some((self.layout.column_path(&item, at)?, value)));
-        let (mut files, mut times) = (Vec::new(), Vec::new());
-        for (path, value) in SortedMap::from_iter(paths) {
+    async fn send_item(&self, inputs: Inputs<'_>, item: Item) -> Result<Item, BatchError> {
+        let mut named = SortedMap::<_, (&[u8], Vec<u32>)>::new();
+        for (position, value) in self.cells(&item) {
+            if let Some(path) = self.layout.column_path(&item, position) {
+                named.entry(path).or_insert((value, Vec::new())).1.push(position);
+            }
+        }
+
+        let mut files = Vec::new();
+        let mut times = Vec::new();
+        let mut origins = Vec::new();
+        for (path, (value, positions)) in named {
             let (source, metadata) = self.find(value).map_err(invalid)?;
-            let (content, is_executable) = send_file(store, &source).await?;
+            let Input { content, is_executable, origin } = inputs.add(positions[0], &source).await?;
             files.push(NamedFile { path: path.into(), is_executable, content });
             times.push(metadata.modified().ok());
+            origins.extend(
+                positions.into_iter().filter_map(|position| Some(Origin { position, ..origin.clone()? })),
+            );
         }
+
         let list = FileList { files: files.into_iter().zip(ages(times)).collect(), ..FileList::default() };
-        Ok(Item { file: list.encode(), ..item })
+        with_origins(Item { file: list.encode(), ..item }, origins)
     }
 }

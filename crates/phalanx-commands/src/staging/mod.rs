@@ -12,6 +12,7 @@ pub mod directory;
 pub mod environment;
 pub mod file_columns;
 pub mod forecast;
+pub mod in_place;
 pub mod last_run;
 pub mod lines;
 mod missing_inputs;

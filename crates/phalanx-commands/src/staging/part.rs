@@ -2,12 +2,14 @@
 
 use std::fs::File;
 use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
 
-use phalanx_batch::internal::Spec;
+use phalanx_batch::internal::{Spec, origin_of};
 use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::{BatchId, Command, Item, Word};
 
 use super::dependencies::Dependency;
+use super::in_place::Marker;
 use super::source::Source;
 use super::stream::ItemStream;
 use super::uploads::{UploadPlan, as_path};
@@ -31,6 +33,8 @@ pub struct Part {
     /// The files and directories on this machine that the batch reads, and that no result may replace.
     pub inputs: Vec<PathBuf>,
     pub dependencies: Vec<Dependency>,
+    /// The marker of an in-place batch, which all steps share.
+    pub marker: Option<Arc<Marker>>,
 }
 
 impl Part {
@@ -46,6 +50,7 @@ impl Part {
             stream: None,
             inputs: Vec::new(),
             dependencies: Vec::new(),
+            marker: None,
         }
     }
 
@@ -71,13 +76,17 @@ impl Part {
         is_open: bool,
         mut visit: impl FnMut(&Spec, &Command, u64, &Item) -> Result<(), E>,
     ) -> Result<(), E> {
-        let Self { spec, command, mut source, .. } = self;
+        let Self { spec, command, mut source, marker, .. } = self;
         let mut count = 0;
         while let Some(page) = source.pages.next().await? {
-            for item in (0..).map_while(|offset| page.get(offset)) {
+            for mut item in (0..).map_while(|offset| page.get(offset)) {
                 if let (Some(root), [name]) = (&source.root, &item.values[..]) {
                     let path = root.join(as_path(name));
-                    File::open(&path).map_err(|error| invalid(unreadable(&path, &error)))?;
+                    let metadata = File::open(&path).and_then(|file| file.metadata());
+                    let metadata = metadata.map_err(|error| invalid(unreadable(&path, &error)))?;
+                    if marker.is_some() {
+                        item.set_origins(vec![origin_of(0, &path, &metadata)]).map_err(invalid)?;
+                    }
                 }
                 visit(&spec, &command, count, &item)?;
                 count += 1;

@@ -2,12 +2,12 @@
 
 use futures_util::{StreamExt, TryStreamExt};
 use phalanx_batch::internal::{
-    Addition, DryRun, ItemFiles, Items, Spec, Start, Status, Strict, Writer, Written,
+    Addition, DryRun, InPlace, ItemFiles, Items, Spec, Start, Status, Strict, Writer, Written,
 };
 use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::{BatchId, ChunkStore};
 
-use super::content::{Discard, send_pages};
+use super::content::{Discard, Inputs, send_pages};
 use super::dependencies::Dependency;
 use super::part::{Part, refuse_empty};
 use super::source::{Source, SourceOptions};
@@ -52,10 +52,16 @@ impl<'a> Submission<'a> {
 
     /// Stores and starts the batch or pipeline, and returns the number of items. No item runs unless all are stored.
     pub async fn send_all(&mut self, parts: Vec<Part>) -> Result<u64, BatchError> {
+        let marker =
+            parts.first().filter(|part| !part.spec.has::<DryRun>()).and_then(|part| part.marker.clone());
         for part in parts {
             self.send(part).await?;
         }
         self.writer.finish().await?;
+
+        if let Some(marker) = marker {
+            marker.hand_over();
+        }
         Ok(self.writer.written().items)
     }
 
@@ -79,10 +85,11 @@ impl<'a> Submission<'a> {
         // Chunks belong to a batch, so that must exist before its files are sent.
         let is_forecast = spec.has::<DryRun>();
         self.uplink.batches.prepare_transfers();
-        self.warnings.report_all(&self.writer.create_empty(id, spec).await?);
+        self.warnings.report_all(&self.writer.create_empty(id, spec.clone()).await?);
 
         let store = self.uplink.linked_store(id);
         match source.bytes {
+            _ if spec.has::<InPlace>() => self.uplink.meter.expect(uploads.stored_bytes(), None),
             Some(bytes) => self.uplink.meter.expect(uploads.stored_bytes() + bytes, None),
             None => self.uplink.meter.expect(uploads.stored_bytes(), root),
         }
@@ -91,7 +98,7 @@ impl<'a> Submission<'a> {
         // A forecast needs only the hashes of the inputs. A store of whole files sends none anyway.
         let inputs: &dyn ChunkStore =
             if is_forecast && store.whole_files().is_none() { &Discard } else { &store };
-        let pages = send_pages(inputs, (root, source.file_columns.as_ref()), pages);
+        let pages = send_pages(Inputs::of(&spec, inputs), (root, source.file_columns.as_ref()), pages);
         self.writer.add(id, pages, Addition::Submission).await.map_err(|error| store.explain(error))
     }
 }
@@ -181,7 +188,11 @@ impl<'a> Appender<'a> {
         let addition = self.key.map_or(Addition::Stream, |key| Addition::Commands(key, files));
 
         let store = self.uplink.linked_store(*id);
-        let pages = send_pages(&store, (root, columns.as_ref()), source.pages.into_stream().map_ok(reorder));
+        let pages = send_pages(
+            Inputs::of(spec, &store),
+            (root, columns.as_ref()),
+            source.pages.into_stream().map_ok(reorder),
+        );
         self.writer.add(*id, pages, addition).await.map_err(|error| store.explain(error))
     }
 

@@ -8,11 +8,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use phalanx_jobs::items::{
     Cause, ChunkStore, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile, OutputAttributes,
-    WarningKind,
+    WarningKind, WholeFiles,
 };
 
 use super::streams::{LiveStreams, Streams};
-use super::{Collected, Template, last_line};
+use super::{Collected, Template, blocking, last_line};
 use crate::output::Stream;
 
 /// The size limits of standard output, unless it goes to a file, and of standard error.
@@ -36,6 +36,8 @@ pub(crate) struct Capture {
     streams: Arc<Streams>,
     partial_files: Collected,
     stdout_file: Option<Bytes>,
+    /// The shared file system that keeps that file, if the batch has one.
+    pub(crate) in_place: Option<Arc<dyn WholeFiles>>,
     /// The end of standard error.
     pub(crate) tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
@@ -50,6 +52,7 @@ impl Capture {
             streams: Arc::default(),
             partial_files: Collected::default(),
             stdout_file,
+            in_place: None,
             tail: Vec::new(),
             warning: None,
             is_provisional: false,
@@ -151,7 +154,14 @@ impl Capture {
         let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
         let streams = self.streams.clone();
         let [stdout, stderr] = &*streams.spools.read().await;
-        end.output = stdout.store(0..stdout.len().min(kept), store).await?;
+        let mut in_place = None;
+        if let (Some(files), Some(_), None) = (self.in_place.take(), &self.stdout_file, &end.failure) {
+            in_place = blocking(stdout.keep(&(0..stdout.len()), files)).await?;
+        }
+        end.output = match in_place {
+            Some(content) => content,
+            None => stdout.store(0..stdout.len().min(kept), store).await?,
+        };
         end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), store).await?;
         let partial = std::mem::take(&mut self.partial_files);
         if !partial.files.is_empty() {
@@ -169,7 +179,7 @@ impl Capture {
 
         if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
             let content = std::mem::take(&mut end.output);
-            // Equal files of a local run have different handles.
+            // Equal whole files may have different handles.
             let differs = |other: Content| match (&other, store.whole_files()) {
                 (Content::Stored { len, .. }, Some(_)) => *len != content.size(),
                 _ => other != content,

@@ -8,7 +8,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure};
+use phalanx_jobs::items::{
+    CHUNK_BYTES, ChunkStore, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure, WholeFiles,
+};
 
 use super::{blocking, disk_failure, unused_name};
 
@@ -67,6 +69,19 @@ impl Spool {
         Ok(Some(piece.into()))
     }
 
+    /// Returns the blocking work that passes `range` to [`WholeFiles::keep`].
+    pub(crate) fn keep(
+        &self,
+        range: &Range<u64>,
+        files: Arc<dyn WholeFiles>,
+    ) -> impl FnOnce() -> io::Result<Option<Content>> + use<> {
+        let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(self.file_len) as usize);
+        let file = self.file.clone();
+        let head = range.start.min(self.file_len)..range.end.min(self.file_len);
+        let tail = self.buffer[start..end].to_vec();
+        move || files.keep(file.as_deref(), head, &tail)
+    }
+
     /// Copies `range` to `store`.
     pub(crate) async fn store(
         &self,
@@ -79,13 +94,9 @@ impl Spool {
             )));
         }
         if let Some(files) = store.whole_files().filter(|_| range.end - range.start > INLINE_BYTES_MAX as u64)
+            && let Some(content) = blocking(self.keep(&range, files)).await?
         {
-            let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(self.file_len) as usize);
-            let (file, tail) = (self.file.clone(), self.buffer[start..end].to_vec());
-            let head = range.start.min(self.file_len)..range.end.min(self.file_len);
-            if let Some(content) = blocking(move || files.keep(file.as_deref(), head, &tail)).await? {
-                return Ok(content);
-            }
+            return Ok(content);
         }
         let mut writer = ContentWriter::new(store);
         while let Some(piece) = self.read(&mut range).await? {

@@ -131,6 +131,10 @@ impl Template {
 
     /// Returns the files of an item, with their paths in the attempt's directory.
     fn inputs(&self, ItemRun { item, layout, .. }: &ItemRun) -> Result<Vec<(NamedFile, u32)>, String> {
+        if !item.origins().is_empty() {
+            return Ok(Vec::new());
+        }
+
         let path = item.values.first().cloned().unwrap_or_default();
         let single = item.file.clone().map(|content| (NamedFile { path, is_executable: false, content }, 0));
         let mut files = layout.file_list(item).map_or_else(|| Vec::from_iter(single), |list| list.files);

@@ -149,20 +149,28 @@ impl Word {
     #[must_use]
     pub fn expand(&self, index: u64, item: &Item, layout: &ItemLayout, directory: &[u8]) -> Vec<u8> {
         let value = |position: u32| item.values.get(position as usize).map_or(&[][..], |value| value);
+        let input_path = |position: u32, name: &[u8]| {
+            let origin = item.origins().into_iter().find(|origin| origin.position == position);
+            origin.map_or_else(|| [directory, b"/in/", name].concat(), |origin| origin.path.into())
+        };
+
         let mut word = Vec::new();
         let mut add = |parts: &[&[u8]]| parts.iter().for_each(|part| word.extend_from_slice(part));
         for piece in &self.0 {
             match piece {
                 Piece::Text(text) => add(&[text]),
                 Piece::Value(position, transform) => match layout.column_path(item, *position) {
-                    Some(path) if *transform == Transform::Whole => add(&[directory, b"/in/", &path]),
+                    Some(path) if *transform == Transform::Whole => add(&[&input_path(*position, &path)]),
                     _ => add(&[transform.apply(value(*position))]),
                 },
                 Piece::Number => add(&[(index + 1).to_string().as_bytes()]),
-                Piece::In => match layout.input_name(item) {
-                    Some(name) => add(&[directory, b"/in/", &name]),
-                    None => add(&[value(layout.file_columns.first().copied().unwrap_or(0))]),
-                },
+                Piece::In => {
+                    let position = layout.file_columns.first().copied().unwrap_or(0);
+                    match layout.input_name(item) {
+                        Some(name) => add(&[&input_path(position, &name)]),
+                        None => add(&[value(position)]),
+                    }
+                }
                 Piece::Out(transform) => {
                     let transform = if layout.has_extension(item) { *transform } else { Transform::Whole };
                     add(&[directory, b"/out/", transform.apply(&item.name(index, layout))])

@@ -23,6 +23,12 @@ pub(super) const FAN_OUT: usize = if cfg!(test) { 3 } else { 1 << 10 };
 /// The BLAKE3 hash of a chunk.
 pub type ChunkHash = [u8; 32];
 
+/// The name of a file on a shared file system: the start of its hash, or random bytes.
+pub type FileId = [u8; 24];
+
+/// Precedes a [`FileId`] in the place of a hash. A chunk's hash starts like this with a probability of 2^-64.
+const IN_PLACE_PREFIX: &[u8; 8] = b"in place";
+
 /// Why content cannot be stored or read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{0}")]
@@ -103,6 +109,28 @@ impl Content {
         }
     }
 
+    /// Returns the handle of a file that stays on a shared file system, and has no chunks.
+    #[must_use]
+    pub fn in_place(len: u64, id: FileId) -> Self {
+        let mut hash = ChunkHash::default();
+        hash[..IN_PLACE_PREFIX.len()].copy_from_slice(IN_PLACE_PREFIX);
+        hash[IN_PLACE_PREFIX.len()..].copy_from_slice(&id);
+        Self::Stored { len, hash }
+    }
+
+    /// Returns whether this is a [handle](Self::in_place).
+    #[must_use]
+    pub fn is_in_place(&self) -> bool {
+        matches!(self, Self::Stored { hash, .. } if hash.starts_with(IN_PLACE_PREFIX))
+    }
+
+    /// Returns the name that the content has on a shared file system, unless it is inline.
+    #[must_use]
+    pub fn file_id(&self) -> Option<FileId> {
+        let Self::Stored { hash, .. } = self else { return None };
+        hash.strip_prefix(IN_PLACE_PREFIX).unwrap_or(hash).first_chunk().copied()
+    }
+
     /// Returns the first half of the content's hash.
     #[must_use]
     pub fn token(&self) -> u128 {
@@ -148,6 +176,11 @@ impl Content {
                 if let Some(pieces) = store.whole_files().and_then(|files| files.stream(self)) {
                     return pieces;
                 }
+                if self.is_in_place() {
+                    let message =
+                        "the cluster has no copy of the file: read it in the batch's output directory";
+                    return stream::iter([Err(ContentError(message.to_owned()))]).boxed();
+                }
                 let chunks = leaves(store, len, hash).map_ok(move |(len, hash)| get(store, len, hash));
                 chunks.try_buffered(IN_FLIGHT).boxed()
             }
@@ -160,6 +193,10 @@ impl Content {
     /// Returns an error if an inner chunk is missing or corrupt.
     pub async fn chunks(&self, store: &dyn ChunkStore) -> Result<Vec<ChunkHash>, ContentError> {
         let Self::Stored { len, hash } = *self else { return Ok(Vec::new()) };
+        if self.is_in_place() {
+            return Ok(Vec::new());
+        }
+
         let mut level: Vec<_> = leaves(store, len, hash).map_ok(|(_, hash)| hash).try_collect().await?;
         let mut all = level.clone();
         while level.len() > 1 {

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use phalanx_base::extensions::Extension;
-use phalanx_base::fields::{Extensible, Fields};
+use phalanx_base::fields::{Extensible, FieldError, Fields};
 use phalanx_base::sorted::SortedMap;
 use serde::{Deserialize, Serialize};
 
@@ -18,7 +18,7 @@ pub struct Item {
     pub values: Vec<Bytes>,
     /// The item's input file, or a [`FileList`](super::FileList) if the batch's [`ItemLayout`](super::ItemLayout) says so.
     pub file: Option<Content>,
-    /// The fields that were added after 0.1.14. Together they are far below the size limit, so setting one cannot fail.
+    /// The fields that were added after 0.1.14. Only the origins can reach the size limit.
     pub fields: Fields<Self>,
 }
 
@@ -31,6 +31,27 @@ struct Rank(Vec<u64>);
 /// The time since the Unix epoch.
 #[derive(Serialize, Deserialize)]
 struct Modified(Duration);
+
+/// An input file that its item reads on a shared file system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    /// The position of the value that names the file.
+    pub position: u32,
+    /// The absolute path.
+    pub path: Bytes,
+    /// The size at the submission.
+    pub len: u64,
+    /// The modification time and the change time at the submission, in seconds and nanoseconds.
+    pub times: [(i64, i64); 2],
+}
+
+#[derive(Serialize, Deserialize)]
+struct Origins(Vec<Origin>);
+
+impl Extension for Origins {
+    const TAG: u16 = 4;
+    const IS_CRITICAL: bool = false;
+}
 
 impl Extension for Repetition {
     const TAG: u16 = 1;
@@ -49,7 +70,7 @@ impl Extension for Modified {
 
 impl Extensible for Item {
     const KIND: u8 = 16;
-    const TAGS: &'static [u16] = &[Repetition::TAG, Rank::TAG, Modified::TAG];
+    const TAGS: &'static [u16] = &[Repetition::TAG, Rank::TAG, Modified::TAG, Origins::TAG];
 }
 
 impl Item {
@@ -88,10 +109,25 @@ impl Item {
         let _ = self.fields.set(&Modified(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()));
     }
 
+    /// Returns the input files that are not shipped.
+    #[must_use]
+    pub fn origins(&self) -> Vec<Origin> {
+        self.fields.get().ok().flatten().map(|Origins(origins)| origins).unwrap_or_default()
+    }
+
+    /// Makes the item read all its input files where they are.
+    ///
+    /// # Errors
+    /// Fails if the paths are too long.
+    pub fn set_origins(&mut self, origins: Vec<Origin>) -> Result<(), FieldError> {
+        self.fields.set(&Origins(origins))
+    }
+
     /// Returns the item with the same values and repetition, and another input.
     #[must_use]
     pub fn with_file(mut self, file: Option<Content>) -> Self {
         self.fields.remove::<Modified>();
+        self.fields.remove::<Origins>();
         Self { file, ..self }
     }
 }

@@ -1,5 +1,6 @@
 //! The interface between a worker's batch runner and the class that runs the items.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
 
-use super::{BatchId, ChunkStore, Content, Item, ItemEnd, ItemWarning};
+use super::{BatchId, ChunkStore, Content, Item, ItemEnd, ItemWarning, WholeFiles};
 use crate::secrets::SecretValues;
 
 /// Runs the batch items of one job class. Its futures run on the threads for user code.
@@ -36,6 +37,15 @@ pub trait Launcher: Send + Sync {
         false
     }
 
+    /// Checks that batches may save their files in `directory`, which is a real path. Returns the user who writes them,
+    /// unless that is the worker's own. Must not block for long.
+    ///
+    /// # Errors
+    /// Returns a message that says what to change.
+    fn check_output_directory(&self, _directory: &Path) -> Result<Option<UnixUser>, String> {
+        Err("only processes can write their files in place".to_owned())
+    }
+
     /// Runs one attempt. Dropping the future kills it.
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd>;
 
@@ -46,6 +56,17 @@ pub trait Launcher: Send + Sync {
 
     /// Frees what the launcher keeps for a batch, such as pooled processes and cached uploads. Must not block.
     fn release(&self, batch: BatchId);
+}
+
+/// The user as whom a worker runs items.
+#[derive(Debug, Clone)]
+pub struct UnixUser {
+    /// The user's ID.
+    pub user: u32,
+    /// The ID of the primary group.
+    pub group: u32,
+    /// The IDs of the supplementary groups.
+    pub groups: Vec<u32>,
 }
 
 /// The work that an attempt has left after its program has succeeded.
@@ -112,4 +133,6 @@ pub struct ItemRun {
     pub secrets: Arc<SecretValues>,
     /// The batch's chunks. Its calls wait for as long as the scheduler is unreachable.
     pub store: Arc<dyn ChunkStore>,
+    /// The shared file system that keeps the files of a success, instead of the store.
+    pub in_place: Option<Arc<dyn WholeFiles>>,
 }

@@ -29,12 +29,13 @@ use crate::outcome::truncate_reason;
 
 pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
-    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, INLINE_BYTES_MAX, InputRequest,
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, INLINE_BYTES_MAX,
+    InputRequest,
 };
 pub use file_name::file_name_key;
 pub use inheritance::{Inheritance, VariableGroup};
-pub use item::{Item, Repetitions};
-pub use launcher::{ItemRun, Launcher, OnExit, Remainder};
+pub use item::{Item, Origin, Repetitions};
+pub use launcher::{ItemRun, Launcher, OnExit, Remainder, UnixUser};
 pub use layout::{Feed, FileList, ItemLayout, ValueNames};
 pub use outputs::OutputAttributes;
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};

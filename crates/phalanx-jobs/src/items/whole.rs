@@ -1,4 +1,4 @@
-//! Files that a batch passes by reference, because its client and its worker are one process.
+//! Files that a batch passes by reference, because its client and its workers share a process or a file system.
 
 use std::fs::File;
 use std::io;
@@ -10,8 +10,8 @@ use futures_util::stream::BoxStream;
 
 use super::{Content, ContentError};
 
-/// Files that are neither split into chunks nor hashed. Each is a [`Content::Stored`] with a handle in place of its
-/// hash, so equal files have different contents, and must not be cached. Only `stream` does not block.
+/// Files that are not split into chunks. Each is a [`Content::Stored`] with a handle in place of its hash. Unless the batch
+/// is cached, equal files have different handles. Only `stream` does not block.
 pub trait WholeFiles: Send + Sync {
     /// Returns a handle for a file of the user, without reading it.
     ///

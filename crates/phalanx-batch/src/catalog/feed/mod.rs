@@ -16,7 +16,8 @@ use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, Content, FileList, Item};
 
 use self::join::{Row, join};
-use self::outputs::{Outputs, Product};
+pub(super) use self::outputs::Outputs;
+use self::outputs::Product;
 use self::page_writer::PageWriter;
 use super::layout::{FED, ITEMS, SETTINGS, Settings, child_key, encode, numbered_key};
 use super::{Catalog, Stored};
@@ -48,7 +49,7 @@ impl Entry {
     /// `upstream` returns the state of a batch, and its number of pages of results.
     fn advance(&self, upstream: &dyn Fn(BatchId) -> Option<(BatchState, u64)>) -> Option<Advance> {
         let step = self.header.spec.step.as_ref()?;
-        let state = self.state();
+        let state = self.state_of_items();
         if self.gate.halt.is_some() || state.is_finished() || state == BatchState::Submitting {
             return None;
         }

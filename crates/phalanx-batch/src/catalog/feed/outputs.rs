@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_base::planted;
 use phalanx_base::sorted::SortedMap;
-use phalanx_jobs::items::{BatchId, Feed, FileList, Item, ItemLayout, NamedFile};
+use phalanx_jobs::items::{BatchId, Content, Feed, FileList, Item, ItemLayout, NamedFile};
 
 use super::page_writer::PageWriter;
 use crate::backend::Filter;
@@ -31,7 +31,7 @@ pub(super) struct Product {
 }
 
 /// A reader of the outputs of one step.
-pub(super) struct Outputs<'a> {
+pub(in crate::catalog) struct Outputs<'a> {
     catalog: &'a Catalog,
     id: BatchId,
     stored: &'a Stored,
@@ -47,7 +47,7 @@ pub(super) struct Outputs<'a> {
 }
 
 impl<'a> Outputs<'a> {
-    pub(super) fn new(catalog: &'a Catalog, id: BatchId, stored: &'a Stored) -> Self {
+    pub(in crate::catalog) fn new(catalog: &'a Catalog, id: BatchId, stored: &'a Stored) -> Self {
         Self {
             catalog,
             id,
@@ -178,9 +178,18 @@ impl<'a> Outputs<'a> {
             return Ok(end.read_files(&self.store).map_err(|error| self.store.explain(error)).boxed());
         }
 
+        Ok(stream::iter([Ok((self.output_file(index, end.output).await?, 0))]).boxed())
+    }
+
+    /// Returns an item's standard output as a file.
+    pub(in crate::catalog) async fn output_file(
+        &mut self,
+        index: u64,
+        content: Content,
+    ) -> Result<NamedFile, BatchError> {
         let item = self.item(index).await?;
         let path = item.map_or_else(|| (index + 1).to_string().into(), |it| it.name(index, &self.layout));
-        Ok(stream::iter([Ok((NamedFile { path, is_executable: false, content: end.output }, 0))]).boxed())
+        Ok(NamedFile { path, is_executable: false, content })
     }
 
     /// Returns the [rank](Item::rank) of the item at `index`.

@@ -40,7 +40,9 @@ impl WaitingItems<'_> {
     fn large_input(&self, index: u64) -> Option<u32> {
         let item = Item::new(Vec::new(), self.pages.file(index).cloned());
         match self.spec.layout().contents(&item).iter().max_by_key(|file| file.size())? {
-            Content::Stored { len, hash } if *len > SMALL_BYTES => Some(Cached::key(hash)),
+            content @ Content::Stored { len, hash } if *len > SMALL_BYTES && !content.is_in_place() => {
+                Some(Cached::key(hash))
+            }
             _ => None,
         }
     }

@@ -13,6 +13,7 @@ use super::workers::{Worker, Workers};
 use crate::engine::protocol::{Ticket, encode};
 use crate::engine::ranges::Ranges;
 use crate::entry::Header;
+use crate::in_place_model::ChangedInput;
 use crate::model::Totals;
 use crate::reuse::{CacheEntry, DryRun, Execution, Found, Recipe, ResultKey};
 
@@ -93,6 +94,7 @@ impl Reuse {
             && mac == Some(ticket.mac)
             && end.failure.is_none()
             && is_repeatable
+            && !matches!(end.fields.get(), Ok(Some(ChangedInput)))
         {
             let mut end = end.clone();
             if let Some(id) = self.step {

@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use phalanx_commands::staging::directory::{Directory, REPLACED, Totals};
+use phalanx_batch::internal::DirectoryReport;
+use phalanx_commands::staging::directory::{
+    Directory, REPLACED, SavedTotals, describe_other_files, other_files,
+};
 
 use super::views::quote;
 use crate::output::plural;
@@ -19,7 +22,23 @@ pub(super) struct Saving {
 
 /// Prints the notes about the earlier files in the `directory` at `path`, and returns the warnings.
 pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<String> {
-    let Totals { replaced, superseded, obsolete, .. } = directory.totals.get();
+    let others = if saving.is_finished { other_files(directory) } else { None };
+    report_contents(
+        &DirectoryReport { totals: directory.totals.get(), others },
+        directory.is_tracked(),
+        path,
+        saving,
+    )
+}
+
+/// Like [`report`], for a directory with these `contents`. `is_tracked` says whether it has a manifest.
+pub(super) fn report_contents(
+    contents: &DirectoryReport,
+    is_tracked: bool,
+    path: &Path,
+    saving: Saving,
+) -> Vec<String> {
+    let SavedTotals { replaced, superseded, obsolete, .. } = contents.totals;
     let kept = quote(path.join(REPLACED).as_os_str().as_encoded_bytes());
     let mut warnings = Vec::new();
 
@@ -28,7 +47,7 @@ pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<
     }
     if let count @ 1.. = replaced - superseded {
         let text = format!("results replaced {}, now in {kept}", plural(count, "different file"));
-        if directory.is_tracked() {
+        if is_tracked {
             warnings.push(format!("{text}: check for changes of your own there"));
         } else if saving.is_cached {
             errln!("{text}");
@@ -37,11 +56,8 @@ pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<
         }
     }
 
-    if saving.is_finished
-        && let Some(text) = directory.describe_other_files()
-    {
-        if saving.is_strict && directory.is_tracked() && !phalanx_base::planted!("strict-accepts-other-files")
-        {
+    if let Some(text) = contents.others.as_ref().map(describe_other_files) {
+        if saving.is_strict && is_tracked && !phalanx_base::planted!("strict-accepts-other-files") {
             warnings.push(format!("{text}: remove them, or use another directory"));
         } else {
             errln!("{text}");

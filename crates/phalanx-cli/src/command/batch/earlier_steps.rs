@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::internal::Spec;
-use phalanx_commands::staging::directory::{Directory, REPLACED, STEPS, STEPS_MARKER, Totals};
+use phalanx_commands::staging::directory::{Directory, REPLACED, STEPS, STEPS_MARKER, SavedTotals};
 use phalanx_commands::staging::part::Part;
 
 use super::views::quote;
@@ -46,7 +46,7 @@ pub(super) fn report_discarded(parts: &[Part]) {
 
 /// Reports what was saved. Replaced files are no warning here, because they are not the run's results.
 pub(super) fn report_saved(directory: &Directory, out: &Path) {
-    let Totals { files, bytes, replaced, .. } = directory.totals.get();
+    let SavedTotals { files, bytes, replaced, .. } = directory.totals.get();
     let show = |path: PathBuf| quote(path.as_os_str().as_encoded_bytes());
     if files > 0 {
         errln!("kept {} ({}) of earlier steps in {}", plural(files, "file"), Size(bytes), show(path(out)));

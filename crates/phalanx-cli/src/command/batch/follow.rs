@@ -11,7 +11,9 @@ use phalanx_batch::internal::{
     ALL_ITEMS, Filter, ItemResult, ResultPage, ResultReader, ResultSink, Status, Until, read_results,
 };
 use phalanx_commands::local_files::Use;
-use phalanx_commands::results::{Destination, STEP_CONCURRENCY, SaveError, Saver, expiry_warning};
+use phalanx_commands::results::{
+    Destination, STEP_CONCURRENCY, SaveError, Saver, describe_save_error, expiry_warning,
+};
 use phalanx_commands::staging::directory::Directory;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content};
 use phalanx_operator::api::batches::ItemView;
@@ -254,10 +256,11 @@ impl<'a> Reader<'a> {
         let is_local = self.connection.is_local;
         let mut on_error = |error: SaveError| {
             self.errors += 1;
+            let text = describe_save_error(&error);
             let hint = match error.cause.kind() {
                 // A local run keeps no results, so all further work would be lost.
                 ErrorKind::StorageFull | ErrorKind::QuotaExceeded if is_local => {
-                    let message = format!("{error}; free space, or use another --out");
+                    let message = format!("{text}; free space, or use another --out");
                     return Err(BatchError::new(BatchErrorKind::Storage, message));
                 }
                 ErrorKind::AlreadyExists if self.is_earlier_step => {
@@ -265,7 +268,7 @@ impl<'a> Reader<'a> {
                 }
                 _ => "",
             };
-            self.progress.suspend(|| errln!("phalanx: {error}{hint}"));
+            self.progress.suspend(|| errln!("phalanx: {text}{hint}"));
             Ok(())
         };
         self.progress.transfer("saved", Box::pin(saver.save(&files, &mut on_error))).await?;

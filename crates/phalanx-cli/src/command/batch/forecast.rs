@@ -26,6 +26,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     connection.local_files.get_or_insert_with(|| Arc::new(LocalFiles::hashing(None)));
     let (id, name) = make_temporary(&connection.batches, &mut parts).await?;
+    let _marker = parts[0].marker.clone();
     let commands: Vec<_> = parts
         .iter()
         .map(|part| (part.spec.clone(), part.command.clone(), reason(definition, part, connection.is_local)))

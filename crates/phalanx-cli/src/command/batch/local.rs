@@ -12,6 +12,7 @@ use phalanx_batch::internal::{Change, Status};
 use phalanx_commands::form::BatchForm;
 use phalanx_commands::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
 use phalanx_commands::staging::content::Discard;
+use phalanx_commands::staging::in_place::Marker;
 use phalanx_commands::staging::part::Part;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
 use phalanx_operator::forms::TimeSpan;
@@ -49,7 +50,7 @@ pub(super) struct Options<'a> {
     pub(super) has_image: bool,
     /// Whether files bypass the node's store. The command must then release each result that it has read.
     pub(super) has_files: bool,
-    /// Whether the run uses the result cache in the user's cache directory. This needs `has_files`.
+    /// Whether the run uses the result cache in the user's cache directory.
     pub(super) has_cache: bool,
 }
 
@@ -129,6 +130,8 @@ pub(super) struct Local {
     /// The machines that run the items, unless this process does.
     hosts: Vec<Host>,
     workers: OnceCell<Workers>,
+    /// The marker of an in-place batch, which no cluster will delete after this one.
+    marker: OnceCell<Arc<Marker>>,
     /// Whether the command follows its batch, and so handles the first signal itself.
     pub(super) is_attached: Cell<bool>,
 }
@@ -145,10 +148,12 @@ impl Local {
             true => LocalFiles::hashing(Some(CacheDirectory::open(crate::output::warn)?)),
             false => LocalFiles::default(),
         };
+        let files = Arc::new(files);
         let cluster = Arc::new(Embedded::new(
             options.parallelism.unwrap_or(0) as usize,
             docker,
-            options.has_files.then(|| Arc::new(files)),
+            LocalCache::of(&files),
+            options.has_files.then_some(files),
         ));
         target.embed(cluster.clone());
         Ok(Self { cluster, ..Self::default() })
@@ -156,6 +161,9 @@ impl Local {
 
     /// Starts the workers of the hosts, and waits until the batch can be submitted.
     pub(super) async fn start_workers(&self, target: &Target, parts: &[Part]) -> Result<(), Failure> {
+        if let Some(marker) = parts.first().and_then(|part| part.marker.clone()) {
+            self.marker.get_or_init(|| marker);
+        }
         if self.hosts.is_empty() {
             return Ok(());
         }
@@ -251,6 +259,9 @@ impl Local {
             workers.disconnect().await;
         }
         self.cluster.stop().await;
+        if let Some(marker) = self.marker.get() {
+            marker.remove();
+        }
         result
     }
 }

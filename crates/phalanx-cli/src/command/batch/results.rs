@@ -4,8 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use phalanx_batch::internal::{BatchState, Filter, ItemResult, Status};
-use phalanx_commands::staging::directory::{Directory, Totals};
+use phalanx_batch::internal::{
+    BatchState, DirectoryReport, Filter, ItemResult, Spec, Status, Strict, TrackedOutput,
+};
+use phalanx_commands::staging::directory::{Directory, SavedTotals, open_directory};
+use phalanx_commands::staging::in_place::refuse_download;
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::batches::{BatchView, attempts, find, item_index};
 use phalanx_operator::forms::TimeSpan;
@@ -63,7 +66,8 @@ impl Wait {
         };
         let batch = BatchView::from(&status);
         self.format.done(&batch)?;
-        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, &[]))
+        let doubts = report_in_place(&status, self.format.output, self.warnings.strict);
+        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, &doubts))
     }
 }
 
@@ -151,6 +155,35 @@ pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<()
     }
 }
 
+fn print_totals(SavedTotals { files, bytes, unchanged, .. }: SavedTotals, path: &Path) {
+    let unchanged =
+        if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
+    let path = quote(path.as_os_str().as_encoded_bytes());
+    errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
+}
+
+/// Reports what the workers have saved for a finished in-place batch, and returns the warnings.
+pub(super) fn report_in_place(status: &Status, format: Format, is_strict: bool) -> Vec<String> {
+    let specs = || status.parts().iter().map(|part| &part.spec);
+    let mut reports =
+        status.parts().iter().filter_map(|part| part.totals.fields.get::<DirectoryReport>().ok()?);
+    let Some((settings, report)) = specs().find_map(Spec::in_place).zip(reports.next_back()) else {
+        return Vec::new();
+    };
+
+    let saving = Saving {
+        is_finished: true,
+        is_cached: specs().any(Spec::is_cached),
+        is_strict: is_strict || specs().any(Spec::has::<Strict>),
+    };
+    let is_tracked = specs().any(Spec::has::<TrackedOutput>);
+    let warnings = earlier_files::report_contents(&report, is_tracked, settings.path(), saving);
+    if format == Format::Table {
+        print_totals(report.totals, settings.path());
+    }
+    warnings
+}
+
 /// Reports what was saved in a directory. Given the status of a finished batch, explains why nothing was.
 pub(super) fn report_files(
     connection: &Connection,
@@ -158,11 +191,7 @@ pub(super) fn report_files(
     path: &Path,
     status: Option<&Status>,
 ) {
-    let Totals { files, bytes, unchanged, .. } = directory.totals.get();
-    let unchanged =
-        if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
-    let path = quote(path.as_os_str().as_encoded_bytes());
-    errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
+    print_totals(directory.totals.get(), path);
     let Some(status) = status.filter(|status| directory.is_unused() && status.state.is_finished()) else {
         return;
     };
@@ -310,7 +339,10 @@ impl Get {
         connection.batches.prepare_transfers();
         let status = find(&connection.cx, &self.batch).await?;
         let filter = self.item.map_or(Ok(Filter::Final), |item| item_filter(&status, item))?;
-        let directory = Directory::open(&self.directory)?.tracking_download(&status);
+        if !self.failed {
+            refuse_download(&status)?;
+        }
+        let directory = open_directory(&self.directory)?.tracking_download(&status);
         let progress = Progress::new(self.format.output);
         let mut reader =
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
@@ -329,7 +361,7 @@ impl Get {
         }
         directory.sync().await?;
 
-        let Totals { files, bytes, unchanged, replaced, .. } = directory.totals.get();
+        let SavedTotals { files, bytes, unchanged, replaced, .. } = directory.totals.get();
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let batch = BatchView::from(&status);
         let complete = is_done && errors == 0 && !self.failed && (batch.expired == 0 || self.item.is_some());

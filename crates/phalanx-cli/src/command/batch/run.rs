@@ -15,7 +15,7 @@ use phalanx_commands::form::{BatchForm, CacheSetting};
 use phalanx_commands::local_files::LocalFiles;
 use phalanx_commands::staging::definition::{Definition, LocalAccess};
 use phalanx_commands::staging::dependencies::Dependency;
-use phalanx_commands::staging::directory::{Directory, check_step_output};
+use phalanx_commands::staging::directory::{Directory, check_step_output, open_directory};
 use phalanx_commands::staging::last_run::KeyInputs;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::source::SourceOptions;
@@ -39,7 +39,7 @@ use super::login_node::use_login_context;
 use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
-use super::results::{check_downloads, report_files, summarize};
+use super::results::{check_downloads, report_files, report_in_place, summarize};
 use super::source::SourceArguments;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
@@ -111,6 +111,9 @@ pub(crate) struct Run {
     /// Save the files that items write to {out} or {outdir} in this directory
     #[arg(long, value_name = "DIR")]
     out: Option<LocalPath>,
+    /// Read the input files where they are, and let the workers write to --out; needs a shared file system
+    #[arg(long)]
+    in_place: bool,
     /// Print outputs in the order of the items, instead of the order in which they end
     #[arg(short, long, conflicts_with_all = ["detach", "every"])]
     keep_order: bool,
@@ -158,11 +161,6 @@ impl Run {
         if let Some(warning) = flag_warning::<Self>(&self.command) {
             errln!("phalanx: warning: {warning}");
         }
-        if self.schedule.every.is_some() && self.out.is_some() {
-            return Err(Failure::usage(
-                "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run",
-            ));
-        }
         let hint = program_hint(&self.command);
         let ignores_allocation = !self.has_hosts() && std::env::var_os("SLURM_JOB_ID").is_some();
         Box::pin(self.start()).await.map_err(|failure| match failure.exit() {
@@ -189,7 +187,7 @@ impl Run {
                 ("--every", self.schedule.every.is_some()),
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
-            has_files: true,
+            has_files: !form.local.in_place,
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
@@ -225,7 +223,19 @@ impl Run {
         self.warnings.strict = form.strict;
         self.schedule.fill(form);
         self.cache.take().into_iter().for_each(|flag| form.override_cache(flag));
-        if let Some(out) = &form.local.out
+        form.local.in_place |= self.in_place;
+        if form.local.in_place {
+            // The workers save the files, so this command has no output directory of its own.
+            if let Some(out) = self.out.take() {
+                form.local.out = Some(std::path::absolute(&*out)?);
+            }
+            definition.has_hosts |= self.local;
+        } else if self.schedule.every.is_some() && self.out.is_some() {
+            return Err(Failure::usage(
+                "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run, or \
+                 add --in-place if the workers share the directory",
+            ));
+        } else if let Some(out) = &form.local.out
             && self.out.is_none()
             && !self.detach
         {
@@ -249,7 +259,8 @@ impl Run {
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
         let store = PlanningStore(self.target.local_files());
-        let access = LocalAccess { out: self.out.as_deref(), store: &store };
+        let in_place = definition.out().filter(|_| form.local.in_place);
+        let access = LocalAccess { out: self.out.as_deref().or(in_place.as_deref()), store: &store };
         let mut parts = definition.prepare(&name, id, Some(access)).await?;
         if let Some(files) = &store.0 {
             for part in &parts {
@@ -258,7 +269,7 @@ impl Run {
             }
         }
         self.check_out(definition, &parts)?;
-        if self.local && self.out.is_none() && !self.dry_run {
+        if self.local && access.out.is_none() && !self.dry_run {
             earlier_steps::report_discarded(&parts);
         }
         if schedule.is_some() {
@@ -323,7 +334,7 @@ impl Run {
         let Some(out) = self.out.as_deref() else { return Ok(paths) };
 
         let open = |path: &Path| {
-            Directory::open(path).map(|it| it.with_local_files(files.map(|files| files.clone() as _)))
+            open_directory(path).map(|it| it.with_local_files(files.map(|files| files.clone() as _)))
         };
 
         let results =
@@ -349,15 +360,17 @@ impl Run {
         }
 
         let writes_files = last.any(|part| part.command.writes_files());
-        match (&self.out, self.detach) {
-            (Some(_), true) => Err(Failure::usage(
-                "the cluster keeps a detached batch's files: omit --out, and use `phalanx batch get` later",
+        let is_in_place = definition.form.local.in_place;
+        match (self.out.is_some() || is_in_place, self.detach && !is_in_place) {
+            (true, true) => Err(Failure::usage(
+                "the cluster keeps a detached batch's files: omit --out, and use `phalanx batch get` later, or add \
+                 --in-place if the workers share the directory",
             )),
-            (None, false) if writes_files && !self.dry_run => Err(Failure::usage(match self.local {
+            (false, false) if writes_files && !self.dry_run => Err(Failure::usage(match self.local {
                 true => "the items write files: add --out DIR to save them",
                 false => "the items write files: add --out DIR to save them, or --detach to get them later",
             })),
-            (Some(_), false) if !writes_files && steps.is_empty() => {
+            (true, false) if !writes_files && steps.is_empty() => {
                 let text = "--out saves only files that items write to {out} or {outdir}, or that --stdout names, and \
                             the command uses none of them";
                 self.warnings.input(text).map_err(Failure::usage)
@@ -450,6 +463,8 @@ impl Run {
             }
             (Format::Table, None) => {}
         }
+
+        doubts.extend(report_in_place(&status, format, form.strict));
 
         // The items of a failed batch may still be retried.
         if status.state == BatchState::Succeeded {

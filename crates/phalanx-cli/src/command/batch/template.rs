@@ -36,6 +36,7 @@ pub(crate) async fn apply_schedule(
     let timetable = schedule.check()?;
     check_zone(definition, &schedule.every, &timetable)?;
 
+    let is_in_place = definition.form.local.in_place;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;
@@ -63,13 +64,18 @@ pub(crate) async fn apply_schedule(
             escape::line(&timetable)
         );
     }
-    if has_local_files {
+    if has_local_files && is_in_place {
+        errln!(
+            "phalanx: the list of items and any uploads were captured now, so no run sees new files; apply the \
+             schedule again to update them"
+        );
+    } else if has_local_files {
         errln!(
             "phalanx: the local files were captured now, and every run uses these copies; apply the schedule \
              again to update them"
         );
     }
-    if out.is_some() {
+    if out.is_some() && !is_in_place {
         errln!("phalanx: a schedule ignores `out`; download the files of a run with `phalanx batch get`");
     }
     format.print(&ScheduleView::from(&status), |view| match status.next_ms.first() {

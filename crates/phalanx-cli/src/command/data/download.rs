@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use phalanx_base::sorted::{SharedSort, SortedMap};
-use phalanx_commands::staging::directory::Directory;
+use phalanx_commands::staging::directory::open_directory;
 use phalanx_data::{DataError, DataSet, Entry, ObjectDigest, ObjectInfo, Reading};
 use phalanx_operator::api::data::{DataPath, ObjectView};
 
@@ -155,7 +155,7 @@ impl Get {
 /// Refuses two objects that would replace each other in `directory`.
 fn refuse_colliding_names(objects: &[ObjectInfo], prefix: &str, directory: &Path) -> Result<(), Failure> {
     let mut parent_path = directory.to_owned();
-    let mut parent = Directory::open(directory).map_err(Failure::failed)?;
+    let mut parent = open_directory(directory).map_err(Failure::failed)?;
 
     let mut names = SortedMap::new();
     for name in objects.iter().map(|object| object.name.as_str()) {
@@ -163,7 +163,7 @@ fn refuse_colliding_names(objects: &[ObjectInfo], prefix: &str, directory: &Path
         let path = directory.join(name.strip_prefix(prefix).unwrap_or(name));
         let nearest = path.ancestors().skip(1).find(|above| above.is_dir()).unwrap_or(directory);
         if nearest != parent_path {
-            parent = Directory::open(nearest).map_err(Failure::failed)?;
+            parent = open_directory(nearest).map_err(Failure::failed)?;
             nearest.clone_into(&mut parent_path);
         }
 

@@ -17,12 +17,13 @@ use phalanx_batch::internal::{InputRoot, Spec, StepPlan, TrackedOutput, plan_pip
 use phalanx_jobs::items::{BatchId, ChunkStore, Command, Piece};
 
 use super::content::Discard;
+use super::directory::check_step_output;
 use super::part::{Part, resolve_directory};
 use super::source::{LIST, Source, SourceOptions, check_separators};
 use super::stream::ItemStream;
 use super::uploads::UploadPlan;
 use super::warnings::WarningSink;
-use super::{dependencies, environment, missing_inputs};
+use super::{dependencies, environment, in_place, missing_inputs};
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{Values, spelling_warning};
 use crate::form::{
@@ -202,7 +203,15 @@ impl Definition {
         if !self.form.steps.is_empty() {
             link_steps(name, id, &steps, &mut parts).map_err(|error| self.locate(&error))?;
         }
-        let parts = self.check_names(parts).await?;
+        let mut parts = self.check_names(parts).await?;
+        if let Some(out) = self.out().filter(|_| self.form.local.in_place) {
+            let inputs = self.step_inputs();
+            let saved = parts.iter().filter(|part| part.spec.is_saved(parts.iter().map(|other| &other.spec)));
+            saved
+                .flat_map(|part| &part.spec.step)
+                .try_for_each(|step| check_step_output(&inputs, &step.name, &out))?;
+            in_place::attach(&mut parts, &out, self.form.every.is_some())?;
+        }
 
         let specs = Vec::from_iter(parts.iter().map(|part| &part.spec));
         if let Some(text) = self.form.edition_note(&specs, self.runs_here(access)) {

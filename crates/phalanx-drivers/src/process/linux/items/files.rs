@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry, WholeFiles};
 
 use super::directory::{Directory, Owner, as_path};
 use super::site::Site;
@@ -267,12 +267,19 @@ impl Listed {
 
     /// Returns whether the files can still be stored after they have been removed from `out/`.
     pub(super) fn is_detached(&self, run: &ItemRun) -> bool {
-        let moves_to_cache = |file: &Output<Location>| run.caches_outputs && file.len > CHUNK_BYTES as u64;
-        self.outputs.files.iter().all(|file| file.location.opened.is_some() && !moves_to_cache(file))
+        // A large file needs its name to get another one, in the cache or on a shared file system.
+        let is_linked = run.caches_outputs || run.in_place.is_some();
+        let needs_name = |file: &Output<Location>| is_linked && file.len > CHUNK_BYTES as u64;
+        self.outputs.files.iter().all(|file| file.location.opened.is_some() && !needs_name(file))
     }
 
-    /// Stores the files, and moves the large ones into the cache.
-    pub(super) async fn store(self, template: &Template, run: &ItemRun) -> Result<Collected, ItemFailure> {
+    /// Keeps the files `in_place`, or else stores them, and moves the large ones into the cache.
+    pub(super) async fn store(
+        self,
+        template: &Template,
+        run: &ItemRun,
+        in_place: Option<&Arc<dyn WholeFiles>>,
+    ) -> Result<Collected, ItemFailure> {
         let Self { ref out, owner, outputs } = self;
         let source = &template.source(run, Scope::Item);
         let save = move |mut output: Output<Location>| async move {
@@ -286,6 +293,11 @@ impl Listed {
                 Some(opened) => *opened,
                 None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
             };
+            if let (Opened::Bytes(spool), Some(files)) = (&opened, in_place)
+                && let Some(content) = source.blocking(spool.keep(&(0..spool.len()), files.clone())).await?
+            {
+                return Ok(content);
+            }
             let content = match opened {
                 Opened::Kept(content) => content,
                 Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,

@@ -31,7 +31,8 @@ use futures_util::future::{BoxFuture, join_all};
 use phalanx_base::Resources;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, WarningKind,
+    BatchId, Cause, ChunkHash, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, Piece, Pool, UnixUser,
+    WarningKind,
 };
 use tokio::time::{Instant, sleep};
 
@@ -173,7 +174,7 @@ impl Batch {
         if let (Err(failure), true) = (&files, slot.has_files) {
             let site = &slot.site;
             let collect = |limit| async move {
-                files::Listed::read(site, run, limit).await?.store(&self.template, run).await
+                files::Listed::read(site, run, limit).await?.store(&self.template, run, None).await
             };
             capture.salvage(failure, collect).await;
             slot.send(&Request::Reset).await;
@@ -312,8 +313,9 @@ impl ProcessLauncher {
         add_default_variables(&mut environment, &site.inherited, &self.policy, site);
         let limits = thread_limits(run, |name| environment.contains_key(name));
         environment.extend(limits.into_iter().map(|(name, count)| (name, count.into())));
-        let is_in_place = self.policy.runs_items_in_place() && run.inheritance.directory && site.uploads == 0;
-        let is_fresh = template.command.directory.is_none() && !is_in_place;
+        let is_in_shell_directory =
+            self.policy.runs_items_in_shell_directory() && run.inheritance.directory && site.uploads == 0;
+        let is_fresh = template.command.directory.is_none() && !is_in_shell_directory;
         let directory = if is_fresh { site.path.clone() } else { permit.directory };
         Ok(Request::Start(Spawn {
             program: permit.program.into_os_string().into_vec(),
@@ -358,6 +360,7 @@ impl ProcessLauncher {
         let invocation = template.expand(run, slot.site.path.as_os_str().as_bytes())?;
         let mut capture =
             Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
+        capture.in_place.clone_from(&run.in_place);
         files::stage_input(&slot.site, template, &invocation, run).await.map_err(before_start)?;
         if run.inputs.is_some() && slot.site.inputs.is_none() {
             let staged =
@@ -583,6 +586,15 @@ impl Launcher for ProcessLauncher {
             return Ok(());
         }
         self.permit(&template, &template.sample(), Path::new("")).map(drop).map_err(|error| error.to_string())
+    }
+
+    fn check_output_directory(&self, directory: &Path) -> Result<Option<UnixUser>, String> {
+        self.policy.check_output_directory(directory)?;
+        Ok(self.policy.user.map(|(user, group)| UnixUser {
+            user,
+            group,
+            groups: self.policy.user_groups.clone(),
+        }))
     }
 
     fn takes_secrets(&self) -> bool {

@@ -64,7 +64,7 @@ impl Success<'_> {
             let remainder = self.remainder(&slot.site, listed.bytes(), DEPTH_STORING);
             self.reset(slot).await?;
             self.pass_on(remainder);
-            return listed.store(&self.batch.template, self.run).await;
+            return listed.store(&self.batch.template, self.run, self.run.in_place.as_ref()).await;
         }
 
         // The next item would need a further slot, which must cost less than waiting for this one.
@@ -72,7 +72,7 @@ impl Success<'_> {
         if upload_bytes <= listed.bytes() && slot.site.share.is_none() && self.run.inputs.is_none() {
             self.pass_on(self.remainder(&slot.site, listed.bytes(), DEPTH_WITH_SLOT));
         }
-        let stored = listed.store(&self.batch.template, self.run).await;
+        let stored = listed.store(&self.batch.template, self.run, self.run.in_place.as_ref()).await;
         self.reset(slot).await.and(stored)
     }
 
@@ -95,7 +95,8 @@ impl Success<'_> {
         }
 
         let has_transfers = bytes > INLINE_BYTES_MAX as u64 && self.run.store.whole_files().is_none();
-        has_transfers.then_some(Remainder { bytes, depth_max })
+        let has_syncs = bytes > 0 && self.run.in_place.is_some();
+        (has_transfers || has_syncs).then_some(Remainder { bytes, depth_max })
     }
 
     fn pass_on(&self, remainder: Option<Remainder>) {

@@ -196,8 +196,8 @@ impl Policy {
         self
     }
 
-    /// Allows this directory and its subdirectories as working directories. Programs can still open files
-    /// elsewhere.
+    /// Allows this directory and its subdirectories as working directories, and for the results of in-place batches.
+    /// Programs can still open files elsewhere.
     #[must_use]
     pub fn allow_root(mut self, directory: impl Into<PathBuf>) -> Self {
         self.roots.push(directory.into());
@@ -328,6 +328,19 @@ impl Policy {
             Ok(real) if real.starts_with(home(root, user)) || !isolation.hides(&real, &self.roots) => Ok(()),
             _ => Err(ProcessError::FolderNotAllowed(directory.to_owned())),
         }
+    }
+
+    /// Refuses a real path in which batches may not save their files. Blocks.
+    pub(super) fn check_output_directory(&self, directory: &Path) -> Result<(), String> {
+        let is_allowed = self.shell.is_some() || self.roots.iter().any(|root| directory.starts_with(root));
+        let is_hidden = self.isolation.as_ref().is_some_and(|it| it.hides(directory, &self.roots));
+        if is_allowed && !is_hidden {
+            return Ok(());
+        }
+        Err(format!(
+            "the worker's policy does not allow writing to {directory:?}: use a directory below one of its roots, or add \
+             one (`drivers.process.roots` in the agent's configuration)"
+        ))
     }
 
     /// Sets how many bytes the directory and the output of one batch item may use. Default: 64 GiB.
@@ -471,13 +484,13 @@ impl Policy {
     }
 
     /// Returns whether batch items without uploads start in the user's directory instead of a fresh one.
-    pub(super) fn runs_items_in_place(&self) -> bool {
+    pub(super) fn runs_items_in_shell_directory(&self) -> bool {
         self.shell.as_ref().is_some_and(|shell| shell.hosts_items)
     }
 
     /// Refuses an item's relative program that is not an upload, if the item starts in a fresh directory.
     pub(super) fn check_item_program(&self, run: &Run) -> Result<(), ProcessError> {
-        let (named, is_fresh) = (&run.program, run.folder.is_none() && !self.runs_items_in_place());
+        let (named, is_fresh) = (&run.program, run.folder.is_none() && !self.runs_items_in_shell_directory());
         if self.shell.is_some() && is_fresh && !is_name(named) && !is_absolute(named) {
             return Err(ProcessError::CannotStart(format!(
                 "{named:?} is not in the item's fresh directory: upload it (--upload), or name a working \

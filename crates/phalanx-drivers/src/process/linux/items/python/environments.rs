@@ -188,7 +188,7 @@ impl Environments {
                 return own.remove(&base);
             }
             // A power failure must not leave a stamp beside empty files. A local run's cache does not outlive one.
-            if !policy.runs_items_in_place() {
+            if !policy.runs_items_in_shell_directory() {
                 rustix::fs::syncfs(&base.0)?;
             }
             own.stamp(&base)
@@ -298,7 +298,7 @@ fn build_variables(
         set("UV_CACHE_DIR", bytes(downloads));
         set("UV_PYTHON_INSTALL_DIR", bytes(pythons));
     }
-    if !policy.runs_items_in_place() {
+    if !policy.runs_items_in_shell_directory() {
         set("UV_COMPILE_BYTECODE", "1".into());
     }
     if recipe.has_wheels {

@@ -256,7 +256,8 @@ impl PythonLauncher {
         }
         let program = built.as_ref().unwrap_or(&self.permit.program).as_os_str().as_bytes().to_vec();
         let runtime = slot.site.path.join(RUNTIME).as_os_str().as_bytes().to_vec();
-        let directory = if policy.runs_items_in_place() { &self.permit.directory } else { &slot.site.path };
+        let directory =
+            if policy.runs_items_in_shell_directory() { &self.permit.directory } else { &slot.site.path };
         let request = Request::Start(Spawn {
             // With `-u`, the output of C code is unbuffered too, and so is logged with the right item.
             words: vec![program.clone(), b"-u".to_vec(), runtime],

@@ -1,28 +1,37 @@
-//! One file of a local run, and the checks that it has not changed.
+//! A file that bypasses the chunk store, and the checks that it has not changed.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::staging::directory::LocalOutput;
-use futures_util::future::LocalBoxFuture;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
 const READ_ATTEMPTS: u32 = 5;
 
-/// A file of the user, or an output, which is deleted on drop.
-pub struct Entry {
-    pub(super) path: PathBuf,
-    is_output: bool,
+/// An input or output of a local run, or an output on a shared file system.
+pub struct WholeFile {
+    /// Where the file is.
+    pub path: PathBuf,
+    kind: Kind,
     /// The hash of each chunk, if the file is named by its content. Every read verifies them.
     hashes: Option<Vec<ChunkHash>>,
     version: Version,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    /// A file of the user.
+    Input,
+    /// An output of a local run, which is deleted on drop.
+    Output,
+    /// An output of an in-place batch. It is durable, so a link to it needs no further write.
+    Shared,
 }
 
 #[derive(Default, PartialEq, Eq)]
@@ -34,8 +43,8 @@ struct Version {
 }
 
 impl Version {
-    fn of(it: &Metadata, is_output: bool) -> Self {
-        let time = (!is_output).then(|| (it.mtime(), it.mtime_nsec()));
+    fn of(it: &Metadata, kind: Kind) -> Self {
+        let time = (kind == Kind::Input).then(|| (it.mtime(), it.mtime_nsec()));
         Self { inode: it.ino(), len: it.len(), time }
     }
 }
@@ -45,14 +54,26 @@ fn open(path: &Path) -> io::Result<File> {
     Ok(rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?.into())
 }
 
-pub(super) async fn blocking<T: Send + 'static>(
+/// Returns the hash of each chunk of the first `len` bytes of a file.
+pub(crate) fn chunk_hashes(file: &File, len: u64) -> impl Iterator<Item = io::Result<ChunkHash>> {
+    let mut piece = Vec::new();
+    (0..len.max(1)).step_by(CHUNK_BYTES).map(move |offset| {
+        piece.resize((len - offset).min(CHUNK_BYTES as u64) as usize, 0);
+        file.read_exact_at(&mut piece, offset)?;
+        Ok(blake3::hash(&piece).into())
+    })
+}
+
+/// Runs file operations on a thread that may block.
+pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await?
 }
 
-impl Entry {
-    pub(super) fn input(path: &Path) -> io::Result<Self> {
+impl WholeFile {
+    /// Refers to an input, without reading it.
+    pub fn input(path: &Path) -> io::Result<Self> {
         Ok(Self::open_input(path)?.0)
     }
 
@@ -65,51 +86,47 @@ impl Entry {
         Ok((
             Self {
                 path: path.to_owned(),
-                is_output: false,
+                kind: Kind::Input,
                 hashes: None,
-                version: Version::of(&metadata, false),
+                version: Version::of(&metadata, Kind::Input),
             },
             file,
         ))
     }
 
     /// Reads a file, and also returns the hash that it would have in a chunk store.
-    pub(super) fn hashed(path: &Path) -> io::Result<(Self, ChunkHash)> {
+    pub fn hashed(path: &Path) -> io::Result<(Self, ChunkHash)> {
         let (mut this, file) = Self::open_input(path)?;
-        let (mut hashes, mut piece) = (Vec::new(), Vec::new());
-        for offset in (0..this.len().max(1)).step_by(CHUNK_BYTES) {
-            piece.resize((this.len() - offset).min(CHUNK_BYTES as u64) as usize, 0);
-            file.read_exact_at(&mut piece, offset)?;
-            hashes.push(blake3::hash(&piece).into());
-        }
+        let hashes = chunk_hashes(&file, this.size()).collect::<io::Result<Vec<_>>>()?;
         this.hashes = Some(hashes.clone());
         Ok((this, Content::root_hash(hashes).unwrap_or_default()))
     }
 
     /// Creates `path` from `range` of `file`, followed by `tail`.
-    pub(super) fn output(
-        path: PathBuf,
-        file: Option<&File>,
-        range: Range<u64>,
-        tail: &[u8],
-    ) -> io::Result<Self> {
-        let mut this = Self { path, is_output: true, hashes: None, version: Version::default() };
-        let len = range.end.saturating_sub(range.start);
-        let kept = match file.filter(|_| len > 0) {
-            Some(file) => link_or_copy(file, range, &this.path)?,
-            None => File::create_new(&this.path)?,
-        };
-        kept.write_all_at(tail, len)?;
-        this.version = Version { len: len + tail.len() as u64, ..Version::of(&kept.metadata()?, true) };
+    pub fn output(path: PathBuf, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Self> {
+        let mut this = Self { path, kind: Kind::Output, hashes: None, version: Version::default() };
+        let kept = create_file(&this.path, file, range, tail)?;
+        this.version = Version::of(&kept.metadata()?, Kind::Output);
         Ok(this)
     }
 
-    pub(super) fn len(&self) -> u64 {
+    /// Refers to an output of an in-place batch.
+    pub(crate) fn shared(path: PathBuf) -> io::Result<Self> {
+        let metadata = path.symlink_metadata()?;
+        if !metadata.is_file() {
+            return Err(io::ErrorKind::NotFound.into());
+        }
+        Ok(Self { path, kind: Kind::Shared, hashes: None, version: Version::of(&metadata, Kind::Shared) })
+    }
+
+    /// Returns the size that the file had when it was first seen.
+    pub fn size(&self) -> u64 {
         self.version.len
     }
 
-    pub(super) fn is_small(&self) -> bool {
-        self.len() <= CHUNK_BYTES as u64
+    /// Returns whether the file fits into one chunk.
+    pub fn is_small(&self) -> bool {
+        self.size() <= CHUNK_BYTES as u64
     }
 
     fn open(&self) -> io::Result<File> {
@@ -121,11 +138,11 @@ impl Entry {
     /// Fails if the file has changed. Returns the change time of an input.
     fn check(&self, file: &File) -> io::Result<Option<(i64, i64)>> {
         let it = file.metadata()?;
-        if self.hashes.is_some() && it.len() == self.len() {
+        if self.hashes.is_some() && it.len() == self.size() {
             return Ok(None);
         }
-        let time = (!self.is_output).then(|| (it.ctime(), it.ctime_nsec()));
-        if Version::of(&it, self.is_output) == self.version { Ok(time) } else { Err(self.changed()) }
+        let time = (self.kind == Kind::Input).then(|| (it.ctime(), it.ctime_nsec()));
+        if Version::of(&it, self.kind) == self.version { Ok(time) } else { Err(self.changed()) }
     }
 
     fn changed(&self) -> io::Error {
@@ -149,30 +166,36 @@ impl Entry {
     }
 
     /// Returns the chunk that starts at `offset`.
-    pub(super) fn read(&self, offset: u64) -> io::Result<Vec<u8>> {
-        let mut piece = vec![0; (self.len() - offset).min(CHUNK_BYTES as u64) as usize];
+    pub fn read(&self, offset: u64) -> io::Result<Vec<u8>> {
+        let mut piece = vec![0; (self.size() - offset).min(CHUNK_BYTES as u64) as usize];
         self.read_unchanged(|file| file.read_exact_at(&mut piece, offset))?;
         let expected = self.hashes.as_ref().map(|hashes| hashes[(offset / CHUNK_BYTES as u64) as usize]);
         if expected.is_none_or(|hash| blake3::hash(&piece) == hash) { Ok(piece) } else { Err(self.changed()) }
     }
 
     /// Copies the file. Without hashes, `copy_file_range` makes a reflink where the file system has them.
-    pub(super) fn copy_to(&self, mut target: &File) -> io::Result<()> {
+    pub fn copy_to(&self, mut target: &File) -> io::Result<()> {
         if self.hashes.is_some() {
-            return (0..self.len())
+            return (0..self.size())
                 .step_by(CHUNK_BYTES)
                 .try_for_each(|at| target.write_all_at(&self.read(at)?, at));
         }
         self.read_unchanged(|file| {
             target.rewind()?;
-            io::copy(&mut file.take(self.len() + 1), &mut target)
+            io::copy(&mut file.take(self.size() + 1), &mut target)
         })?;
-        if target.metadata()?.len() == self.len() { Ok(()) } else { Err(self.changed()) }
+        if target.metadata()?.len() == self.size() { Ok(()) } else { Err(self.changed()) }
     }
 
     /// Returns whether `other`, which has the same size, has the same bytes. Never waits for a small file.
     pub async fn equals(&self, other: &File) -> io::Result<bool> {
-        for offset in (0..self.len()).step_by(CHUNK_BYTES) {
+        let identity = |it: Metadata| (it.dev(), it.ino());
+        if self.kind == Kind::Shared && identity(self.path.symlink_metadata()?) == identity(other.metadata()?)
+        {
+            return Ok(true);
+        }
+
+        for offset in (0..self.size()).step_by(CHUNK_BYTES) {
             if offset > 0 {
                 tokio::task::consume_budget().await;
             }
@@ -188,7 +211,7 @@ impl Entry {
 
     /// Fills or replaces `target`, which is the new and empty file `name` in `parent`. Never waits for a small file.
     pub async fn save(self: Arc<Self>, target: &mut File, parent: &OwnedFd, name: &str) -> io::Result<()> {
-        if self.is_small() {
+        if self.is_small() && self.kind != Kind::Shared {
             return self.copy_to(target);
         }
         let link = format!("{name}.link");
@@ -211,7 +234,9 @@ impl Entry {
         let (ours, theirs) = (file.metadata()?, model.metadata()?);
         let identity = |it: &Metadata| (it.dev(), it.uid(), it.gid());
         let has_attributes = |file| rustix::fs::flistxattr(file, &mut [0_u8; 0]).is_ok_and(|len| len > 0);
-        if !self.is_output
+        // Equal outputs of a cached batch share one file, but the saved ones must not change together.
+        if self.kind == Kind::Input
+            || (self.kind == Kind::Shared && ours.nlink() > 1)
             || identity(&ours) != identity(&theirs)
             || [&file, model].into_iter().any(has_attributes)
         {
@@ -224,11 +249,28 @@ impl Entry {
     }
 }
 
+/// Creates `path` from `range` of `file`, followed by `tail`.
+pub(crate) fn create_file(
+    path: &Path,
+    file: Option<&File>,
+    range: Range<u64>,
+    tail: &[u8],
+) -> io::Result<File> {
+    let len = range.end.saturating_sub(range.start);
+    let kept = match file.filter(|_| len > 0) {
+        Some(file) => link_or_copy(file, range, path)?,
+        None => File::create_new(path)?,
+    };
+    kept.write_all_at(tail, len)?;
+    Ok(kept)
+}
+
 /// Links a complete file that has no second name, through which it could change. Copies any other.
 fn link_or_copy(file: &File, range: Range<u64>, path: &Path) -> io::Result<File> {
     let (source, metadata) = (format!("/proc/self/fd/{}", file.as_raw_fd()), file.metadata()?);
     if range == (0..metadata.len())
         && metadata.nlink() <= 1
+        && metadata.uid() == rustix::process::geteuid().as_raw()
         && linkat(CWD, &source, CWD, path, AtFlags::SYMLINK_FOLLOW).is_ok()
     {
         if file.metadata()?.nlink() <= metadata.nlink() + 1 {
@@ -239,31 +281,28 @@ fn link_or_copy(file: &File, range: Range<u64>, path: &Path) -> io::Result<File>
     }
 
     // Other threads may copy other ranges, so this one needs its own offset.
-    let (mut source, mut copy) = (File::open(source)?, File::create_new(path)?);
+    let mut copy = File::create_new(path)?;
+    let Ok(mut source) = File::open(source) else { return copy_range(file, range, copy) };
     source.seek(SeekFrom::Start(range.start))?;
     let mut source = source.take(range.end - range.start);
     io::copy(&mut source, &mut copy)?;
     if source.limit() == 0 { Ok(copy) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
-impl LocalOutput for Entry {
-    fn has_content_of<'a>(&'a self, other: &'a File) -> LocalBoxFuture<'a, io::Result<bool>> {
-        Box::pin(self.equals(other))
+/// Copies from a file that the thread's user may not open again.
+fn copy_range(file: &File, range: Range<u64>, mut copy: File) -> io::Result<File> {
+    let mut piece = Vec::new();
+    for offset in range.clone().step_by(CHUNK_BYTES) {
+        piece.resize((range.end - offset).min(CHUNK_BYTES as u64) as usize, 0);
+        file.read_exact_at(&mut piece, offset)?;
+        copy.write_all(&piece)?;
     }
-
-    fn move_to<'a>(
-        self: Arc<Self>,
-        target: &'a mut File,
-        parent: &'a OwnedFd,
-        name: &'a str,
-    ) -> LocalBoxFuture<'a, io::Result<()>> {
-        Box::pin(self.save(target, parent, name))
-    }
+    Ok(copy)
 }
 
-impl Drop for Entry {
+impl Drop for WholeFile {
     fn drop(&mut self) {
-        if self.is_output {
+        if self.kind == Kind::Output {
             // The command removes the whole directory when it ends.
             let _ = fs::remove_file(&self.path);
         }

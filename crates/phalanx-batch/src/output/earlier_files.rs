@@ -1,26 +1,20 @@
 //! The files that an output directory had before a run: the batch's inputs, its earlier results, and all others.
 
 use std::cell::RefCell;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use phalanx_base::planted;
-use phalanx_batch::BatchError;
-use phalanx_batch::internal::{Spec, Status, TrackedOutput};
-use rustix::fs::{AtFlags, FileType, renameat, statat, unlinkat};
+use phalanx_base::sorted::SharedSort;
+use rustix::fs::{AtFlags, FileType, linkat, renameat, statat, unlinkat};
 
 use super::manifest::{Manifest, Version};
-use super::{Directory, REPLACED, Totals, enter, file_type, open_directory, split_path};
-use crate::error::storage_error;
-use crate::staging::pattern::Patterns;
-use crate::staging::uploads::as_path;
-use crate::staging::walk::{Selection, Walk};
-use crate::staging::warnings::WarningSink;
-use crate::text::escape;
-
-/// The number of other files at which counting stops, because the directory may be huge.
-const COUNTED_MAX: usize = 10_000;
+use super::{Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
+use crate::error::BatchError;
+use crate::in_place_model::{OtherFiles, SavedTotals};
+use crate::model::{Spec, Status};
+use crate::options::TrackedOutput;
 
 /// Returns a relative path and its parents, from the longest.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -41,13 +35,14 @@ impl Directory {
         self.tracking(&status.parts()[0].spec)
     }
 
-    fn with_manifest(self, output: Option<TrackedOutput>) -> Self {
+    pub(crate) fn with_manifest(self, output: Option<TrackedOutput>) -> Self {
         Self {
             manifest: output.map(|output| RefCell::new(Manifest::open(&self.root, output.identity))),
             ..self
         }
     }
 
+    /// Returns whether the directory keeps a manifest.
     pub fn is_tracked(&self) -> bool {
         self.manifest.is_some()
     }
@@ -94,8 +89,10 @@ impl Directory {
     }
 
     pub(super) fn save_manifest(&self) -> Result<(), BatchError> {
-        let Some(manifest) = &self.manifest else { return Ok(()) };
-        let saved = manifest.borrow().save(&self.root);
+        let Some(manifest) = self.manifest.as_ref().map(RefCell::borrow).filter(|it| it.has_changes()) else {
+            return Ok(());
+        };
+        let saved = self.create_temporary(&self.root, 0o666).and_then(|it| manifest.save(&self.root, &it));
         saved.map_err(|error| {
             storage_error(format!("cannot record the results in {}: {error}", self.path.display()))
         })
@@ -119,11 +116,25 @@ impl Directory {
         )?)
     }
 
+    /// Keeps a file that is about to be replaced below [`REPLACED`].
+    pub(super) fn prepare_replacement(&self, path: &[u8]) -> io::Result<()> {
+        // A worker that was frozen here may have been replaced meanwhile, and must not remove its successor's file.
+        if self.delegation.is_some() {
+            let (directory, name) = split_path(path);
+            let source = self.descend(directory, open_directory)?;
+            let target = self.create_aside(directory)?;
+            if linkat(source, name, &target, free_name(&target, name, None)?, AtFlags::empty()).is_ok() {
+                return Ok(());
+            }
+        }
+        self.set_aside(path)
+    }
+
     /// Creates and opens a directory below [`REPLACED`].
     fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
-        let mut target = enter(&self.root, REPLACED.as_bytes())?;
+        let mut target = self.enter(&self.root, REPLACED.as_bytes())?;
         for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
-            target = enter(&target, &free_name(&target, part, Some(FileType::Directory))?)?;
+            target = self.enter(&target, &free_name(&target, part, Some(FileType::Directory))?)?;
         }
         Ok(target)
     }
@@ -160,8 +171,8 @@ impl Directory {
         {
             self.retire(manifest, path).map_err(|error| {
                 storage_error(format!(
-                    "cannot move the earlier result {} to {REPLACED}: {error}",
-                    escape::bytes(path)
+                    "cannot move the earlier result {:?} to {REPLACED}: {error}",
+                    as_path(path)
                 ))
             })?;
         }
@@ -176,7 +187,7 @@ impl Directory {
                 self.create_aside(path)?;
             } else {
                 self.set_aside(path)?;
-                self.totals.update(|totals| Totals { obsolete: totals.obsolete + 1, ..totals });
+                self.totals.update(|totals| SavedTotals { obsolete: totals.obsolete + 1, ..totals });
             }
 
             for emptied in ancestors(path).filter(|path| !manifest.borrow().is_current(path)) {
@@ -189,24 +200,35 @@ impl Directory {
         Ok(())
     }
 
-    /// Counts the files that are neither hidden nor results of this run, and returns a sentence about them if there are any.
-    /// The current directory is expected to hold other files.
-    pub fn describe_other_files(&self) -> Option<String> {
-        let selection = Selection {
-            include: Patterns::default(),
-            exclude: Patterns::new(&[".*".to_owned()]).unwrap_or_default(),
-            follows_links: false,
-            output: std::env::current_dir().ok(),
-        };
-        let walk = Walk::new(self.path.clone(), selection, WarningSink::new(|_| ())).ok()?;
-        let mut others = walk.flatten().filter(|file| !self.is_result(file)).take(COUNTED_MAX);
+    /// Counts the files that are neither hidden nor results of this run. The submitter's `current` directory is expected to
+    /// hold other files, and is skipped.
+    pub fn other_files(&self, current: Option<&Path>) -> Option<OtherFiles> {
+        let root = self.path.canonicalize().ok()?;
+        let mut found: Option<OtherFiles> = None;
+        let mut stack = vec![(PathBuf::new(), true)];
 
-        let example = escape::bytes(self.path.join(others.next()?).as_os_str().as_encoded_bytes());
-        let count = others.count() + 1;
-        let bound = if count == COUNTED_MAX { "at least " } else { "" };
-        Some(format!(
-            "the output directory keeps other files that are not results of this run ({bound}{count}), such as {example}"
-        ))
+        while let Some((path, is_directory)) = stack.pop() {
+            if is_directory && current != Some(&root.join(&path)) {
+                let start = stack.len();
+                for entry in fs::read_dir(root.join(&path)).into_iter().flatten().flatten() {
+                    let Ok(kind) = entry.file_type() else { continue };
+                    if (kind.is_dir() || kind.is_file())
+                        && !entry.file_name().as_encoded_bytes().starts_with(b".")
+                    {
+                        stack.push((path.join(entry.file_name()), kind.is_dir()));
+                    }
+                }
+                stack[start..].shared_sort_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));
+            } else if !is_directory && !self.is_result(&path) {
+                let example = || self.path.join(&path).into_os_string().into_encoded_bytes().into();
+                let others = found.get_or_insert_with(|| OtherFiles { count: 0, example: example() });
+                others.count += 1;
+                if others.count == OtherFiles::COUNTED_MAX {
+                    break;
+                }
+            }
+        }
+        found
     }
 }
 

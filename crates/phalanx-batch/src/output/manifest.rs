@@ -11,7 +11,7 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{FileType, Mode, OFlags, Stat, openat, renameat};
 use serde::{Deserialize, Serialize};
 
-use super::Temporary;
+use super::temporary::Temporary;
 
 pub(super) const NAME: &str = ".phalanx-results";
 
@@ -132,12 +132,12 @@ impl Manifest {
         self.changes.insert(path.to_vec(), None);
     }
 
-    /// Merges the changes into the file, which another run may have written meanwhile.
-    pub(super) fn save(&self, root: &OwnedFd) -> io::Result<()> {
-        if self.changes.is_empty() {
-            return Ok(());
-        }
+    pub(super) fn has_changes(&self) -> bool {
+        !self.changes.is_empty()
+    }
 
+    /// Merges the changes into the file, which another run may have written meanwhile.
+    pub(super) fn save(&self, root: &OwnedFd, temporary: &Temporary<'_>) -> io::Result<()> {
         let mut records = read(root).unwrap_or_default();
         for (path, change) in &self.changes {
             match *change {
@@ -146,12 +146,11 @@ impl Manifest {
             };
         }
 
-        let temporary = Temporary::create(root, 0o666)?;
         let mut writer = BufWriter::new(&temporary.file);
         for (path, record) in records {
             writer.write_all(&encode(&path, record)?)?;
         }
         writer.flush()?;
-        Ok(renameat(root, &temporary.name, root, NAME)?)
+        Ok(renameat(temporary.parent, &temporary.name, root, NAME)?)
     }
 }

@@ -1,33 +1,37 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
 mod earlier_files;
+mod listing;
 mod manifest;
+mod temporary;
+#[cfg(test)]
+mod tests;
+mod whole_file;
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use bytes::Bytes;
-use futures_util::future::LocalBoxFuture;
-use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
-use phalanx_batch::BatchError;
-use phalanx_batch::internal::ItemResult;
-use phalanx_jobs::items::{ChunkStore, Content, ContentError, NamedFile, file_name_key};
-use phalanx_transport::SystemEntropy;
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat, unlinkat};
+use phalanx_jobs::items::{ChunkStore, Content, NamedFile, file_name_key};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
+pub use self::listing::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
-use super::content::{Discard, store_file};
-use super::uploads::as_path;
-use crate::error::{invalid, storage_error};
+use self::temporary::{Temporary, TemporaryNames};
+pub use self::whole_file::{WholeFile, blocking};
+pub(crate) use self::whole_file::{chunk_hashes, create_file};
+use crate::error::{BatchError, BatchErrorKind};
+use crate::in_place_model::SavedTotals;
 
 /// The subdirectory that keeps the files that results have replaced.
 pub const REPLACED: &str = ".replaced";
@@ -39,79 +43,27 @@ pub const STEPS: &str = ".steps";
 pub const STEPS_MARKER: &str = ".phalanx";
 
 /// Returns whether a file or directory is one that a run has kept beside its results. Inputs and uploads skip those.
-pub(super) fn is_kept_aside(path: &Path) -> bool {
+pub fn is_kept_aside(path: &Path) -> bool {
     path.ends_with(REPLACED)
+        || path.file_name().is_some_and(crate::in_place_model::is_marker)
         || path.ends_with(manifest::NAME)
         || path.ends_with(STEPS) && path.join(STEPS_MARKER).is_dir()
 }
 
-/// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
-pub fn is_same_directory(one: &Path, other: &Path) -> bool {
-    let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));
-    if key != other_key {
-        return false;
-    }
-
-    // A directory lists only one spelling of each entry.
-    let is_listed = |path: &Path| match path.parent().map(fs::read_dir) {
-        Some(Ok(entries)) => entries.flatten().any(|entry| entry.path() == path),
-        _ => true,
-    };
-    let mut levels = one.ancestors().zip(other.ancestors());
-    levels.all(|(one, other)| one.file_name() == other.file_name() || !is_listed(one) || !is_listed(other))
-}
-
-/// Refuses to save a step below `out` if its subdirectory there contains one of the pipeline's `inputs`.
-pub fn check_step_output(inputs: &[PathBuf], step: &str, out: &Path) -> Result<(), BatchError> {
-    let path = out.join(step);
-    let Ok(real) = path.canonicalize() else { return Ok(()) };
-    if inputs.iter().flat_map(|input| input.ancestors()).any(|above| is_same_directory(above, &real)) {
-        return Err(invalid(format!(
-            "the results of step {step} would replace the inputs in {}: use another output directory, or rename the step",
-            path.display()
-        )));
-    }
-    Ok(())
-}
-
-/// Refuses a URL, which would otherwise name a local directory such as `s3:`.
-pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
-    let text = path.to_string_lossy();
-    let is_scheme =
-        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
-    match text.split_once("://") {
-        // The rest of the URL may contain a password.
-        Some((scheme, _)) if is_scheme(scheme) => Err(invalid(format!(
-            "{scheme}://… is a URL, but only a local path works here: transfer the files with another tool, or \
-             write ./{scheme}:/… for a local directory of that name"
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Returns whether [`Directory::save`] has failed because another file or directory has the name.
-pub fn is_name_taken(error: &io::Error) -> bool {
+fn is_name_taken(error: &io::Error) -> bool {
     use io::ErrorKind::{AlreadyExists, IsADirectory, NotADirectory};
     matches!(error.kind(), AlreadyExists | IsADirectory | NotADirectory)
 }
 
 /// Returns whether [`Directory::save`] has failed only because of the file's name.
-pub(crate) fn has_unusable_name(error: &io::Error) -> bool {
+pub fn has_unusable_name(error: &io::Error) -> bool {
     is_name_taken(error) || error.kind() == io::ErrorKind::InvalidFilename
-}
-
-/// An item's index, and one of its outputs.
-pub type Listed = (u64, Result<Output, ContentError>);
-
-/// A path that an item has left below its `{outdir}`.
-pub enum Output {
-    File(NamedFile, FileAttributes),
-    EmptyDirectory(Bytes),
 }
 
 /// The metadata that a saved file gets.
 #[derive(Clone, Copy, Default)]
-pub struct FileAttributes {
+struct FileAttributes {
     modified: Option<SystemTime>,
     /// Whether only the owner may access the file.
     is_private: bool,
@@ -128,22 +80,10 @@ enum Written {
     },
 }
 
-/// The outputs of a local run, which are already files on this machine.
+/// The outputs that are already files on this machine.
 pub trait LocalOutputs {
-    fn find(&self, content: &Content) -> Option<Arc<dyn LocalOutput>>;
-}
-
-/// One of the [`LocalOutputs`].
-pub trait LocalOutput {
-    fn has_content_of<'a>(&'a self, other: &'a File) -> LocalBoxFuture<'a, io::Result<bool>>;
-
-    /// Fills or replaces `target`, which is the new and empty file `name` in `parent`.
-    fn move_to<'a>(
-        self: Arc<Self>,
-        target: &'a mut File,
-        parent: &'a OwnedFd,
-        name: &'a str,
-    ) -> LocalBoxFuture<'a, io::Result<()>>;
+    /// Returns the file that `content` names.
+    fn find(&self, content: &Content) -> Option<Arc<WholeFile>>;
 }
 
 /// An output directory, and the totals of the files that were saved in it. Call [`sync`](Self::sync) before reporting
@@ -161,7 +101,18 @@ pub struct Directory {
     inputs: SortedSet<[u8; 16]>,
     /// The record of the saved results, if the batch keeps one.
     manifest: Option<RefCell<Manifest>>,
-    pub totals: Cell<Totals>,
+    names: TemporaryNames,
+    /// Set if a worker saves the files on behalf of the batch's submitter.
+    delegation: Option<Delegation>,
+    /// The totals so far.
+    pub totals: Cell<SavedTotals>,
+}
+
+/// The terms on which a worker writes to the directory.
+pub(crate) struct Delegation {
+    /// The place of incomplete files. A worker that takes over deletes it, so that this one can save no further file.
+    pub(crate) scratch: OwnedFd,
+    pub(crate) umask: u32,
 }
 
 /// The ways in which file systems such as APFS and exFAT differ from a worker's.
@@ -172,9 +123,9 @@ struct FileSystem {
 }
 
 impl FileSystem {
-    fn probe(directory: &OwnedFd) -> io::Result<Self> {
-        let plain = Temporary::create(directory, 0o666)?;
-        let executable = Temporary::create(directory, 0o777)?;
+    fn probe(directory: &OwnedFd, names: &TemporaryNames) -> io::Result<Self> {
+        let plain = names.create(directory, 0o666)?;
+        let executable = names.create(directory, 0o777)?;
 
         Ok(Self {
             ignores_case: file_type(directory, plain.name.to_uppercase().as_bytes())?.is_some(),
@@ -190,34 +141,26 @@ struct Owner {
     spelling: [u8; 8],
 }
 
-/// The numbers of saved files.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// The files that are now in the directory.
-    pub files: u64,
-    /// Their size.
-    pub bytes: u64,
-    /// The files among them that were already there.
-    pub unchanged: u64,
-    /// The different files that were moved to [`REPLACED`].
-    pub replaced: u64,
-    /// The replaced files that were unchanged results of earlier runs.
-    pub superseded: u64,
-    /// The results of earlier runs that this one does not have, and that were moved to [`REPLACED`] too.
-    pub obsolete: u64,
-}
-
 impl Directory {
     /// Creates the directory if necessary, and checks that it is writable.
-    pub fn open(path: &Path) -> Result<Self, BatchError> {
-        refuse_url(path)?;
+    pub fn open(path: &Path, entropy: &dyn Entropy) -> Result<Self, BatchError> {
+        Self::open_with(path, entropy, None)
+    }
+
+    pub(crate) fn open_with(
+        path: &Path,
+        entropy: &dyn Entropy,
+        delegation: Option<Delegation>,
+    ) -> Result<Self, BatchError> {
+        let names = TemporaryNames::new(entropy);
         let open = || -> io::Result<(OwnedFd, FileSystem)> {
             fs::create_dir_all(path)?;
             let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-            let file_system = FileSystem::probe(&root)?;
+            let file_system = FileSystem::probe(delegation.as_ref().map_or(&root, |it| &it.scratch), &names)?;
             Ok((root, file_system))
         };
-        let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", path.display()));
+        let unusable =
+            |error| BatchError::invalid(format!("cannot write to the directory {}: {error}", path.display()));
         let (root, file_system) = open().map_err(unusable)?;
 
         Ok(Self {
@@ -229,11 +172,13 @@ impl Directory {
             unsynced: RefCell::default(),
             inputs: SortedSet::new(),
             manifest: None,
+            names,
+            delegation,
             totals: Cell::default(),
         })
     }
 
-    /// Moves the outputs of a local run into the directory, instead of streaming them.
+    /// Moves outputs into the directory, instead of streaming them.
     pub fn with_local_files(self, local_files: Option<Arc<dyn LocalOutputs>>) -> Self {
         Self { local_files, ..self }
     }
@@ -280,50 +225,57 @@ impl Directory {
 
     /// Returns the current time of the directory's file system.
     fn now(&self) -> io::Result<SystemTime> {
-        Temporary::create(&self.root, 0o666)?.file.metadata()?.modified()
+        self.create_temporary(&self.root, 0o666)?.file.metadata()?.modified()
     }
 
-    /// Lists the files of some results. Several files of one item keep the order of their modification times.
-    pub fn list<'a>(
-        &'a self,
-        results: &'a [ItemResult],
-        store: &'a dyn ChunkStore,
-    ) -> impl Stream<Item = Listed> + 'a {
-        let now = OnceCell::new();
-        stream::iter(results).flat_map(move |ItemResult { index, end, .. }| {
-            let is_timed = end.files.len() > 1 || end.tree().is_some();
-            let now = is_timed.then(|| *now.get_or_init(|| self.now().ok())).flatten();
-            let time = move |age: u32| now?.checked_sub(Duration::from_millis(age.into()));
+    /// Creates a file that can be renamed into `parent`.
+    fn create_temporary<'a>(&'a self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
+        let Some(Delegation { scratch, umask }) = &self.delegation else {
+            return self.names.create(parent, mode);
+        };
 
-            let outputs = end.read_attributes(store).map(move |attributes| {
-                // If the attributes are lost, that is reported, and the files are still saved. Any of them may be private.
-                let (private_files, rest) = match attributes {
-                    Ok(it) => (
-                        Some(it.private_files),
-                        it.empty_directories.into_iter().map(Output::EmptyDirectory).map(Ok).collect(),
-                    ),
-                    Err(error) => (None, vec![Err(error)]),
-                };
-                let files = end.read_files(store).map_ok(move |(file, age)| {
-                    let is_private = private_files.as_ref().is_none_or(|paths| paths.contains(&file.path));
-                    Output::File(file, FileAttributes { modified: time(age), is_private })
-                });
-                files.chain(stream::iter(rest))
-            });
-            outputs.flatten_stream().map(|output| (*index, output)).boxed_local()
-        })
+        let is_same_device = rustix::fs::fstat(scratch)?.st_dev == rustix::fs::fstat(parent)?.st_dev;
+        let temporary = self.names.create(if is_same_device { scratch } else { parent }, mode)?;
+        // Some file systems have no modes.
+        let _ = rustix::fs::fchmod(&temporary.file, Mode::from_raw_mode(mode & !*umask as RawMode));
+        Ok(temporary)
+    }
+
+    /// Opens a subdirectory, which is created if necessary and must not be a link.
+    fn enter(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
+        match open_directory(parent, name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            opened => return opened,
+        }
+        match mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
+            Ok(()) | Err(Errno::EXIST) => {}
+            Err(error) => return Err(error.into()),
+        }
+
+        let directory = open_directory(parent, name)?;
+        if let Some(Delegation { umask, .. }) = &self.delegation {
+            let inherited = rustix::fs::fstat(&directory)?.st_mode & Mode::SGID.bits();
+            let _ =
+                rustix::fs::fchmod(&directory, Mode::from_raw_mode(inherited | (0o777 & !*umask as RawMode)));
+        }
+        Ok(directory)
+    }
+
+    /// Creates and opens a subdirectory. Its path may be empty.
+    pub(crate) fn create_path(&self, path: &[u8]) -> io::Result<OwnedFd> {
+        self.descend(path, |parent, name| self.enter(parent, name))
     }
 
     /// Creates an empty directory of a result. Several items may have the same one.
-    pub fn save_directory(&self, path: &[u8]) -> io::Result<()> {
+    fn save_directory(&self, path: &[u8]) -> io::Result<()> {
         check_path(path)?;
         self.clear_way(path, FileType::Directory)?;
-        self.note_device(self.descend(path, enter)?.into())?;
+        self.note_device(self.create_path(path)?.into())?;
         self.record(path, false)
     }
 
     /// Saves a file, and returns whether it was already there. The file appears only once it is complete and verified.
-    pub async fn save(
+    async fn save(
         &self,
         index: u64,
         file: &NamedFile,
@@ -348,7 +300,7 @@ impl Directory {
     }
 
     /// Saves a file whose name is taken below [`REPLACED`] instead, and returns its path.
-    pub async fn save_aside(
+    async fn save_aside(
         &self,
         index: u64,
         file: &NamedFile,
@@ -369,7 +321,7 @@ impl Directory {
         store: &dyn ChunkStore,
     ) -> io::Result<Written> {
         let (directory, name) = split_path(&file.path);
-        let parent = || self.descend(directory, enter);
+        let parent = || self.create_path(directory);
 
         // A file that is already there needs the sync too, because a killed run may have written it.
         self.note_device(parent()?.into())?;
@@ -393,9 +345,9 @@ impl Directory {
         let parent = parent()?;
         let mode = if file.is_executable { 0o777 } else { 0o666 };
         let mut temporary =
-            Temporary::create(&parent, if attributes.is_private { mode & 0o700 } else { mode })?;
+            self.create_temporary(&parent, if attributes.is_private { mode & 0o700 } else { mode })?;
         if let Some(local) = local {
-            local.move_to(&mut temporary.file, &parent, &temporary.name).await?;
+            local.save(&mut temporary.file, temporary.parent, &temporary.name).await?;
         }
 
         let wrong_size = || io::Error::other("the stored content does not have its recorded size");
@@ -412,14 +364,18 @@ impl Directory {
         let mut written = Written::Created;
         if file_type(&parent, name)?.is_some_and(|kind| kind != FileType::Directory) {
             written = Written::Replaced { was_result: self.is_unchanged_result(&file.path) };
-            self.set_aside(&file.path)?;
+            self.prepare_replacement(&file.path)?;
         }
-        renameat(&parent, &temporary.name, &parent, name)?;
+        renameat(temporary.parent, &temporary.name, &parent, name)?;
         Ok(written)
     }
 
     /// Opens a subdirectory by applying `open` to each component of its path, which may be empty.
-    fn descend(&self, path: &[u8], open: fn(&OwnedFd, &[u8]) -> io::Result<OwnedFd>) -> io::Result<OwnedFd> {
+    fn descend(
+        &self,
+        path: &[u8],
+        open: impl Fn(&OwnedFd, &[u8]) -> io::Result<OwnedFd>,
+    ) -> io::Result<OwnedFd> {
         let mut names = path.split(|byte| *byte == b'/').filter(|name| !name.is_empty());
         names.try_fold(self.root.try_clone()?, |parent, name| open(&parent, name))
     }
@@ -448,9 +404,20 @@ impl Directory {
     }
 }
 
-fn check_path(path: &[u8]) -> io::Result<()> {
+pub(crate) fn as_path(bytes: &[u8]) -> &Path {
+    std::ffi::OsStr::from_bytes(bytes).as_ref()
+}
+
+fn storage_error(message: String) -> BatchError {
+    BatchError::new(BatchErrorKind::Storage, message)
+}
+
+pub(crate) fn check_path(path: &[u8]) -> io::Result<()> {
     if path.contains(&0) || path.split(|byte| *byte == b'/').any(|name| matches!(name, b"" | b"." | b"..")) {
-        return Err(io::Error::other("the name is not a path below the output directory"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the name is not a path below the output directory",
+        ));
     }
     if path == manifest::NAME.as_bytes() {
         return Err(io::Error::new(
@@ -492,15 +459,6 @@ fn file_type(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<FileType>> {
     }
 }
 
-/// Opens a subdirectory, which is created if necessary and must not be a link.
-fn enter(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
-    match mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
-        Ok(()) | Err(Errno::EXIST) => {}
-        Err(error) => return Err(error.into()),
-    }
-    open_directory(parent, name)
-}
-
 /// Opens a subdirectory, which must not be a link.
 fn open_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
     let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -524,7 +482,7 @@ async fn is_present(
     parent: &OwnedFd,
     name: &[u8],
     expected: &NamedFile,
-    local: Option<&dyn LocalOutput>,
+    local: Option<&WholeFile>,
     attributes: FileAttributes,
 ) -> io::Result<bool> {
     // Without NONBLOCK, opening a FIFO would wait for a writer.
@@ -543,10 +501,18 @@ async fn is_present(
         file.read_to_end(&mut bytes)?;
         *expected == bytes
     } else if let Some(local) = local {
-        local.has_content_of(&file).await?
+        local.equals(&file).await?
     } else {
-        let content = store_file(&Discard, file.try_clone()?, metadata.len()).await?;
-        content.spill(&Discard).await.is_ok_and(|content| content == expected.content)
+        let mut hashes = Vec::new();
+        for hash in chunk_hashes(&file, metadata.len()) {
+            if !hashes.is_empty() {
+                // Hashing a large file would otherwise keep Ctrl-C from being handled.
+                tokio::task::consume_budget().await;
+            }
+            hashes.push(hash?);
+        }
+        Content::root_hash(hashes)
+            .is_some_and(|hash| expected.content == Content::Stored { len: metadata.len(), hash })
     };
 
     if is_equal {
@@ -556,129 +522,4 @@ async fn is_present(
         }
     }
     Ok(is_equal)
-}
-
-/// A file that is deleted on drop, unless it has been renamed.
-struct Temporary<'a> {
-    parent: &'a OwnedFd,
-    name: String,
-    file: File,
-}
-
-impl<'a> Temporary<'a> {
-    fn create(parent: &'a OwnedFd, mode: RawMode) -> io::Result<Self> {
-        let name = format!(".phalanx-{:016x}.part", SystemEntropy::new().bits64());
-        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file = openat(parent, &name, flags, Mode::from_raw_mode(mode))?;
-        Ok(Self { parent, name, file: file.into() })
-    }
-}
-
-impl Drop for Temporary<'_> {
-    fn drop(&mut self) {
-        let _ = unlinkat(self.parent, &self.name, AtFlags::empty());
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::os::unix::fs::symlink;
-
-    use bytes::Bytes;
-    use futures_util::future::{BoxFuture, ready};
-    use phalanx_jobs::items::ChunkHash;
-
-    use super::*;
-
-    /// Returns the same chunk for every hash.
-    struct OneChunk(&'static [u8]);
-
-    impl ChunkStore for OneChunk {
-        fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-            Discard.put(chunk)
-        }
-
-        fn get(&self, _: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
-            Box::pin(ready(Ok(Bytes::from_static(self.0))))
-        }
-    }
-
-    fn named(path: &str, content: Content) -> NamedFile {
-        NamedFile { path: path.to_owned().into(), is_executable: false, content }
-    }
-
-    async fn save(directory: &Directory, index: u64, path: &str, text: &'static str) -> Result<(), String> {
-        let file = named(path, Content::Inline(text.into()));
-        directory
-            .save(index, &file, FileAttributes::default(), &Discard)
-            .await
-            .map(drop)
-            .map_err(|error| error.to_string())
-    }
-
-    #[tokio::test]
-    async fn nothing_is_written_outside_the_directory() {
-        let root = tempfile::tempdir().unwrap();
-        let (out, outside) = (root.path().join("out"), root.path().join("outside"));
-        let directory = Directory::open(&out).unwrap();
-        fs::write(&outside, "kept").unwrap();
-        for path in
-            ["", "../outside", outside.to_str().unwrap(), "a/../../outside", "a//b", "./a", "a/", "a\0"]
-        {
-            assert!(
-                save(&directory, 0, path, "x").await.unwrap_err().contains("not a path below"),
-                "{path:?}"
-            );
-        }
-        symlink("..", out.join("up")).unwrap();
-        assert!(save(&directory, 0, "up/outside", "x").await.unwrap_err().contains("symbolic link"));
-        symlink(&outside, out.join("link")).unwrap();
-        save(&directory, 0, "link", "new").await.unwrap();
-        assert_eq!(fs::read_to_string(out.join("link")).unwrap(), "new");
-        assert_eq!(fs::read_to_string(&outside).unwrap(), "kept");
-        assert!(Directory::open(&outside).is_err());
-    }
-
-    #[tokio::test]
-    async fn items_cannot_overwrite_each_other() {
-        let root = tempfile::tempdir().unwrap();
-        let directory = Directory::open(root.path()).unwrap();
-        save(&directory, 0, "a/b", "first").await.unwrap();
-        assert!(save(&directory, 1, "a/b", "second").await.unwrap_err().contains("item 1 has a file"));
-        assert!(save(&directory, 2, "a", "third").await.is_err());
-        assert_eq!(fs::read_to_string(root.path().join("a/b")).unwrap(), "first");
-    }
-
-    #[tokio::test]
-    async fn every_replaced_file_is_kept() {
-        let root = tempfile::tempdir().unwrap();
-        for text in ["first", "second", "second", "third"] {
-            save(&Directory::open(root.path()).unwrap(), 0, "a/b", text).await.unwrap();
-        }
-        let read = |path| fs::read_to_string(root.path().join(path)).unwrap_or_default();
-        let paths = [".replaced/a/b", ".replaced/a/b.~2~", ".replaced/a/b.~3~", "a/b"];
-        assert_eq!(paths.map(read), ["first", "second", "", "third"]);
-    }
-
-    #[tokio::test]
-    async fn only_verified_files_appear_and_are_not_downloaded_twice() {
-        const BYTES: &[u8] = &[7; 2_000];
-        let root = tempfile::tempdir().unwrap();
-        let directory = Directory::open(root.path()).unwrap();
-        let stored = |len| named("a", Content::Stored { len, hash: *blake3::hash(BYTES).as_bytes() });
-        for (len, chunk) in [(2_000, &[8; 2_000][..]), (1_999, BYTES), (2_001, BYTES)] {
-            assert!(
-                directory.save(0, &stored(len), FileAttributes::default(), &OneChunk(chunk)).await.is_err()
-            );
-            assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
-        }
-        fs::write(root.path().join("a"), [9; 2_000]).unwrap();
-        directory.save(0, &stored(2_000), FileAttributes::default(), &OneChunk(BYTES)).await.unwrap();
-        directory.save(0, &stored(2_000), FileAttributes::default(), &Discard).await.unwrap();
-        assert_eq!(fs::read(root.path().join("a")).unwrap(), BYTES);
-        assert_eq!(
-            directory.totals.get(),
-            Totals { files: 2, bytes: 4_000, unchanged: 1, replaced: 1, ..Totals::default() }
-        );
-    }
 }

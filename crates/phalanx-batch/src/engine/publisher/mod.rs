@@ -1,0 +1,111 @@
+//! Has workers save the recorded files of in-place batches.
+//!
+//! The control node that owns the name of a batch or pipeline sends its results to one worker, and records a
+//! [`Publication`](crate::entry::Publication) once their files are durable. Only then does the batch end. There is no cursor:
+//! after any failure, a new session starts with the first result, and finds the earlier files in place.
+
+mod hits;
+mod run;
+mod worker;
+
+use std::sync::Arc;
+
+use futures_util::StreamExt;
+use futures_util::future::{AbortHandle, BoxFuture, FutureExt, abortable};
+use futures_util::stream::FuturesUnordered;
+use phalanx_base::Entropy;
+use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_jobs::ControlService;
+use phalanx_jobs::items::BatchId;
+use phalanx_node::internal::{ControlContext, Owned, hashed_key};
+
+pub(super) use self::hits::verify_hits;
+use self::run::Run;
+use self::worker::clean;
+use crate::catalog::{Catalog, Group};
+use crate::error::BatchErrorKind;
+use crate::files::{BatchIndex, Files};
+use crate::model::BatchState;
+
+#[derive(Clone)]
+struct Publisher {
+    catalog: Catalog,
+    files: Files,
+    service: ControlService,
+    entropy: Arc<dyn Entropy>,
+}
+
+pub(super) fn start(cx: &ControlContext, catalog: Catalog, files: Files) {
+    let service = cx.control.service.clone();
+    let publisher = Publisher { catalog, files, service, entropy: cx.node.environment.entropy.clone() };
+    cx.spawn(publisher.run(cx.owned(|name: &String| hashed_key(name))));
+}
+
+impl Publisher {
+    async fn run(self, mut owned: Owned<String>) {
+        let mut entries = self.catalog.entries();
+        // The batches and pipelines that may have hidden files, and those that this node publishes.
+        let mut known = SortedMap::<BatchId, Group>::new();
+        let mut runs = SortedMap::<BatchId, AbortHandle>::new();
+        let mut work = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+
+        loop {
+            let mut present = SortedSet::new();
+            let mut publishing = SortedSet::new();
+            for (id, entry) in entries.borrow_and_update().iter().filter(|(_, it)| it.publication.is_some()) {
+                let spec = &entry.header.spec;
+                if entry.state() != BatchState::Succeeded {
+                    present.insert(spec.group_id(*id));
+                }
+                if entry.is_publishing() && owned.owns(&spec.group_name().to_owned()) {
+                    publishing.insert(spec.group_id(*id));
+                }
+            }
+
+            for id in Vec::from_iter(known.keys().filter(|id| !present.contains(id)).copied()) {
+                if let Some(group) = known.remove(&id).filter(|group| owned.owns(&group.name().to_owned())) {
+                    work.push(self.clone().clean_removed(group).boxed());
+                }
+            }
+            for id in present {
+                if !known.contains_key(&id)
+                    && let Ok(group) = self.catalog.group(id)
+                {
+                    known.insert(id, group);
+                }
+            }
+
+            runs.retain(|id, run| {
+                publishing.contains(id) || {
+                    run.abort();
+                    false
+                }
+            });
+            for id in publishing {
+                runs.entry(id).or_insert_with(|| {
+                    let (run, handle) = abortable(Run::new(self.clone(), id).run());
+                    work.push(run.map(drop).boxed());
+                    handle
+                });
+            }
+
+            tokio::select! {
+                biased;
+                Some(()) = work.next() => {}
+                Some(_) = owned.changed(), if !known.is_empty() => {}
+                changed = entries.changed() => if changed.is_err() {
+                    return;
+                },
+            }
+        }
+    }
+
+    /// Deletes the hidden files of a batch or pipeline if it was removed, and a worker sees them.
+    async fn clean_removed(self, group: Group) {
+        let is_absent =
+            || self.catalog.group(group.id).is_err_and(|error| error.kind() == BatchErrorKind::NotFound);
+        if is_absent() && self.catalog.confirm_complete().await && is_absent() {
+            clean(&self.service, &group, None).await;
+        }
+    }
+}

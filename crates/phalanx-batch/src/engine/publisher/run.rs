@@ -1,0 +1,290 @@
+//! Publishes the files of one batch or pipeline, with as many sessions as it takes.
+
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedMap;
+use phalanx_jobs::items::BatchId;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::Publisher;
+use super::worker::{CALL_BYTES, Worker, clean};
+use crate::backend::Filter;
+use crate::catalog::{Group, Stored};
+use crate::entry::{Entry, Phase, Publication};
+use crate::error::BatchError;
+use crate::in_place::{Request, Response, SavedOutput, SessionRequest, Synced};
+use crate::model::{BatchState, encoded_len};
+use crate::output::{Destination, Output, list_outputs};
+
+/// The delay after the first failure, and the limit up to which it doubles.
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(5);
+
+/// The interval of the requests that keep an idle session open.
+const KEEP_ALIVE: Duration = Duration::from_secs(120);
+
+struct Session {
+    worker: Worker,
+    id: u64,
+}
+
+pub(super) struct Run {
+    publisher: Publisher,
+    id: BatchId,
+    session: Option<Session>,
+    /// The number of each member's pages of results that the session has saved.
+    cursors: SortedMap<BatchId, u64>,
+    /// The workers whose sessions have failed since the last success.
+    failed: Vec<NodeId>,
+    backoff: Duration,
+    keep_alive_at: Instant,
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
+fn text(error: BatchError) -> String {
+    error.to_string()
+}
+
+fn publication(entry: &Entry) -> Publication {
+    entry.publication.as_deref().cloned().unwrap_or_default()
+}
+
+impl Run {
+    pub(super) fn new(publisher: Publisher, id: BatchId) -> Self {
+        Self {
+            publisher,
+            id,
+            session: None,
+            cursors: SortedMap::new(),
+            failed: Vec::new(),
+            backoff: BACKOFF_MIN,
+            keep_alive_at: Instant::now(),
+        }
+    }
+
+    /// Runs until it is dropped.
+    pub(super) async fn run(mut self) {
+        let mut entries = self.publisher.catalog.entries();
+        loop {
+            entries.borrow_and_update();
+            let group = self.publisher.catalog.group(self.id).ok().filter(|group| !group.lacks_steps());
+            if let Some(group) = group
+                && let Err(problem) = Box::pin(self.advance(&group)).await
+            {
+                self.fail(&group, problem).await;
+                continue;
+            }
+
+            let deadline =
+                if self.session.is_some() { self.keep_alive_at } else { Instant::now() + KEEP_ALIVE };
+            if let Ok(Err(_)) = timeout_at(deadline, entries.changed()).await {
+                return;
+            }
+        }
+    }
+
+    /// Abandons the session, and waits. A single failure is not shown, because another worker usually takes over.
+    async fn fail(&mut self, group: &Group, problem: String) {
+        tracing::debug!(batch = group.name(), problem, "cannot save the files of a batch; retrying");
+        self.failed.extend(self.session.take().map(|session| session.worker.name));
+        self.cursors.clear();
+
+        if self.backoff > BACKOFF_MIN {
+            let has_files = |entry: &Entry| entry.ending().is_some() || entry.succeeded() > 0;
+            let shown = group.members.iter().find(|(_, it)| it.entry.is_publishing() && has_files(&it.entry));
+            let _ = self.set_obstacle(group, shown.map(|(id, _)| (*id, problem))).await;
+        }
+        sleep(self.backoff).await;
+        self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+    }
+
+    /// Records the obstacle of one member, and clears those of the others.
+    async fn set_obstacle(&self, group: &Group, obstacle: Option<(BatchId, String)>) -> Result<(), String> {
+        let mut changes = Vec::new();
+        for (id, stored) in &group.members {
+            let recorded = publication(&stored.entry);
+            let obstacle = obstacle.clone().filter(|(member, _)| member == id).map(|(_, problem)| problem);
+            if recorded.obstacle != obstacle {
+                changes.push((*id, &**stored, Publication { obstacle, ..recorded }));
+            }
+        }
+
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
+    }
+
+    /// Saves the new results, and ends the members whose items have ended.
+    async fn advance(&mut self, group: &Group) -> Result<(), String> {
+        let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
+        if entries().any(|entry| entry.current_publication().is_some_and(|it| it.is_cleaning)) {
+            return self.clean(group).await;
+        }
+        if !entries().any(Entry::is_publishing) {
+            return Ok(());
+        }
+
+        for (id, stored) in group.members.iter().filter(|(_, it)| it.entry.header.phase != Phase::Cancelled) {
+            self.save_member(group, *id, stored).await?;
+        }
+        if self.session.is_some() && self.keep_alive_at <= Instant::now() {
+            self.save(group, group.id, &Destination::Top, Vec::new()).await?;
+        }
+
+        if entries().any(|entry| entry.is_publishing() && entry.ending().is_some()) {
+            self.end_members(group).await?;
+        } else {
+            self.set_obstacle(group, None).await?;
+        }
+        self.failed.clear();
+        self.backoff = BACKOFF_MIN;
+        Ok(())
+    }
+
+    async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), String> {
+        let Entry { header, progress, .. } = &stored.entry;
+        let mut cursor = self.cursors.get(&id).copied().unwrap_or(0);
+        if cursor > progress.pages {
+            return Err("the cluster state was restored, recovered or merged".to_owned());
+        }
+        let Some(destination) = group.destination(&header.spec) else { return Ok(()) };
+
+        let catalog = self.publisher.catalog.clone();
+        let chunks = self.publisher.files.store(group.id, header.spec.data_set.as_deref());
+        while cursor < progress.pages {
+            let (results, next) = catalog.scan(id, stored, cursor, Filter::Final).await.map_err(text)?;
+            let successes = results.into_iter().filter(|result| result.end.failure.is_none());
+            let mut results = Vec::from_iter(successes.map(|result| (result.index, result.end)));
+            catalog.name_outputs(id, stored, &mut results).await.map_err(text)?;
+
+            let mut outputs = Vec::new();
+            let mut bytes = 0;
+            for (index, end) in &results {
+                let mut listed = list_outputs(*index, end, &*chunks);
+                while let Some((index, output)) = listed.next().await {
+                    let output = output
+                        .map_err(|error| format!("cannot list the files of item {}: {error}", index + 1))?;
+                    bytes += encoded_len(&output);
+                    outputs.push((index, output));
+                    if bytes >= CALL_BYTES {
+                        self.save(group, id, &destination, std::mem::take(&mut outputs)).await?;
+                        bytes = 0;
+                    }
+                }
+            }
+            if !outputs.is_empty() {
+                self.save(group, id, &destination, outputs).await?;
+            }
+
+            cursor = next;
+            self.cursors.insert(id, cursor);
+        }
+        Ok(())
+    }
+
+    async fn save(
+        &mut self,
+        group: &Group,
+        batch: BatchId,
+        destination: &Destination,
+        outputs: Vec<SavedOutput>,
+    ) -> Result<(), String> {
+        let size = |(_, output): &SavedOutput| match output {
+            Output::File { file, .. } => file.content.size(),
+            Output::EmptyDirectory(_) => 0,
+        };
+        let bytes = outputs.iter().map(size).fold(0, u64::saturating_add);
+        let request = SessionRequest::Save { batch, destination: destination.clone(), outputs };
+        self.call(group, request, bytes).await.map(drop)
+    }
+
+    /// Sends a request to the session, which is opened if necessary.
+    async fn call(
+        &mut self,
+        group: &Group,
+        request: SessionRequest,
+        file_bytes: u64,
+    ) -> Result<Response, String> {
+        let session = match self.session.take() {
+            Some(session) => session,
+            None => self.open(group).await?,
+        };
+        let Session { worker, id } = self.session.insert(session);
+        let response = worker.call(Request::Session(*id, request), file_bytes).await;
+        self.keep_alive_at = Instant::now() + KEEP_ALIVE;
+        response
+    }
+
+    async fn open(&mut self, group: &Group) -> Result<Session, String> {
+        let Publisher { service, entropy, .. } = &self.publisher;
+        let worker = match Worker::find(service, group, &self.failed).await {
+            Err(_) if !self.failed.is_empty() => {
+                self.failed.clear();
+                Worker::find(service, group, &[]).await?
+            }
+            found => found?,
+        };
+
+        let id = entropy.bits64();
+        let output = group.first().header.spec.fields.get().ok().flatten();
+        if let Err(problem) = worker.call(Request::Open { session: id, output }, 0).await {
+            self.failed.push(worker.name);
+            return Err(problem);
+        }
+        Ok(Session { worker, id })
+    }
+
+    /// Makes the saved files durable, and records that for the members whose items have ended.
+    async fn end_members(&mut self, group: &Group) -> Result<(), String> {
+        let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
+        let is_last = entries().all(|entry| entry.ending().is_some());
+        let has_succeeded = entries().all(|entry| entry.state_of_items() == BatchState::Succeeded);
+
+        // Without any file, a failure needs no worker.
+        let mut synced = Synced::default();
+        if self.session.is_some() || has_succeeded {
+            let request =
+                if is_last { SessionRequest::Finish { has_succeeded } } else { SessionRequest::Sync };
+            let Response::Synced(response) = self.call(group, request, 0).await? else {
+                return Err("the worker has sent an invalid response".to_owned());
+            };
+            synced = response;
+        }
+
+        let mut changes = Vec::new();
+        for (id, stored) in &group.members {
+            if stored.entry.is_publishing()
+                && let covers @ Some(_) = stored.entry.ending()
+            {
+                let unsaved =
+                    synced.unsaved.iter().find(|(member, _)| member == id).map(|(_, it)| it.clone());
+                let report = synced.report.clone();
+                // A retry of a failure needs the hidden files.
+                changes.push((
+                    *id,
+                    &**stored,
+                    Publication { covers, is_cleaning: has_succeeded, unsaved, report, obstacle: None },
+                ));
+            }
+        }
+
+        let is_recorded = self.publisher.catalog.record_publications(changes).await.map_err(text)?;
+        if is_last && !(is_recorded && has_succeeded) {
+            self.session = None;
+            self.cursors.clear();
+        }
+        Ok(())
+    }
+
+    async fn clean(&mut self, group: &Group) -> Result<(), String> {
+        clean(&self.publisher.service, group, self.session.take().map(|session| session.worker)).await;
+
+        let cleaning = group.members.iter().filter(|(_, it)| publication(&it.entry).is_cleaning);
+        let changes = cleaning
+            .map(|(id, it)| (*id, &**it, Publication { is_cleaning: false, ..publication(&it.entry) }));
+        self.publisher.catalog.record_publications(changes.collect()).await.map(drop).map_err(text)
+    }
+}

@@ -1,0 +1,99 @@
+//! Finds and calls a worker that sees the output directory of an in-place batch.
+
+use std::time::Duration;
+
+use phalanx_base::{NodeId, fields};
+use phalanx_jobs::items::BatchId;
+use phalanx_jobs::wire::ClassId;
+use phalanx_jobs::{CallOptions, ControlService};
+
+use crate::catalog::Group;
+use crate::engine::check::{Search, find_worker};
+use crate::engine::protocol::{self, RunnerClass, encode, shortened};
+use crate::in_place::{Call, Request, Response};
+use crate::in_place_model::InPlace;
+
+/// The time limit of a call that reads no file. A sync or a deletion may take long, and a lost worker fails a call sooner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The slowest rate at which a worker is expected to compare or copy files.
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// The number of workers that try to delete the hidden files.
+const CLEANUP_TRIES: usize = 3;
+
+/// The size at which a call takes no further file.
+pub(super) const CALL_BYTES: usize = 256 << 10;
+
+pub(super) struct Worker {
+    pub(super) name: NodeId,
+    service: ControlService,
+    group: BatchId,
+    class: ClassId,
+    settings: InPlace,
+}
+
+impl Worker {
+    /// Returns a worker that could run items of the group, other than those to `avoid`.
+    pub(super) async fn find(
+        service: &ControlService,
+        group: &Group,
+        avoid: &[NodeId],
+    ) -> Result<Self, String> {
+        let mut nodes = service.node_list().await.nodes;
+        nodes.retain(|node| !avoid.contains(&node.node));
+
+        let mut first_problem = None;
+        for (_, stored) in &group.members {
+            let spec = &stored.entry.header.spec;
+            let Some(settings) = spec.in_place() else { continue };
+            match find_worker(service, &nodes, spec).await.map_err(|error| error.to_string())? {
+                Search::Found { worker: name, .. } => {
+                    return Ok(Self {
+                        name,
+                        service: service.clone(),
+                        group: group.id,
+                        class: spec.class.clone(),
+                        settings,
+                    });
+                }
+                Search::Failed { problem, .. } => first_problem.get_or_insert(problem),
+            };
+        }
+        Err(first_problem.unwrap_or_default())
+    }
+
+    /// Sends a request once. `file_bytes` is the size of the files that it names.
+    pub(super) async fn call(&self, request: Request, file_bytes: u64) -> Result<Response, String> {
+        let call =
+            Call { group: self.group, class: self.class.clone(), settings: self.settings.clone(), request };
+        let deadline = CALL_TIMEOUT + Duration::from_secs(file_bytes / BYTES_PER_SECOND_MIN);
+        let options = CallOptions { deadline, patience: Duration::from_secs(1), idempotent: false };
+
+        let worker = self.service.worker(self.name.clone()).with(options);
+        let reply = worker.request::<RunnerClass>(encode(&protocol::Call::InPlace(Box::new(call)))).await;
+        match reply.ok().and_then(|reply| fields::decode::<Result<Response, String>>(&reply).ok()) {
+            Some(response) => response.map_err(|problem| format!("on {}, {}", self.name, shortened(problem))),
+            None => Err(format!("the worker {} does not respond", self.name)),
+        }
+    }
+}
+
+/// Deletes the hidden files of a group, as far as a worker can. No worker sees a marker that is already gone.
+pub(super) async fn clean(service: &ControlService, group: &Group, mut known: Option<Worker>) {
+    let mut failed = Vec::new();
+    while failed.len() < CLEANUP_TRIES {
+        let worker = match known.take() {
+            Some(worker) => worker,
+            None => match Worker::find(service, group, &failed).await {
+                Ok(worker) => worker,
+                Err(_) => return,
+            },
+        };
+
+        let request = Request::Clean { removes_marker: group.first().template.is_none() };
+        let Err(problem) = worker.call(request, 0).await else { return };
+        tracing::warn!(batch = group.name(), problem, "cannot delete the hidden files of a batch");
+        failed.push(worker.name);
+    }
+}

@@ -1,0 +1,256 @@
+//! Runs an attempt whose inputs and outputs are on a shared file system.
+
+use std::fs::{self, File, Metadata};
+use std::io::{self, ErrorKind, Write};
+use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use phalanx_jobs::items::{
+    CHUNK_BYTES, Cause, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Origin,
+    WholeFiles,
+};
+
+use super::store::SharedStore;
+use crate::in_place_model::ChangedInput;
+use crate::model::Spec;
+use crate::output::{as_path, blocking};
+
+/// Describes an input file at its absolute `path`. `position` is that of the value which names it.
+#[must_use]
+pub fn origin_of(position: u32, path: &Path, metadata: &Metadata) -> Origin {
+    Origin {
+        position,
+        path: Bytes::copy_from_slice(path.as_os_str().as_bytes()),
+        len: metadata.len(),
+        times: [(metadata.mtime(), metadata.mtime_nsec()), (metadata.ctime(), metadata.ctime_nsec())],
+    }
+}
+
+/// Fails if this worker lacks the batch's input directory. An empty one is probably a mount point. Blocks.
+pub(crate) fn check_inputs(store: &SharedStore) -> Result<(), String> {
+    let Some(directory) = store.settings.input_directory.as_deref().map(as_path) else { return Ok(()) };
+    let problem = match store.as_user().and_then(|_guard| fs::read_dir(directory).map(|mut it| it.next())) {
+        Ok(Some(_)) => return Ok(()),
+        Ok(None) => "it is empty".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(format!(
+        "the worker does not see the inputs in {directory:?}: {problem}; mount the same file system at that path"
+    ))
+}
+
+/// Returns an input file as it is now. Opening it makes NFS revalidate its attributes.
+fn inspect(origin: &Origin) -> io::Result<Origin> {
+    use rustix::fs::{Mode, OFlags};
+
+    let path = as_path(&origin.path);
+    let file = File::from(rustix::fs::open(path, OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?);
+    Ok(origin_of(origin.position, path, &file.metadata()?))
+}
+
+/// Checks that the worker still sees the shared file system, and has the submitter's input files. Blocks.
+fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFailure> {
+    let _guard =
+        store.as_user().map_err(|error| ItemFailure::new(Cause::NotStarted, &store.explain(&error)))?;
+    store.check_marker().map_err(|problem| ItemFailure::new(Cause::Shortage, &problem))?;
+
+    for submitted in origins {
+        let path = as_path(&submitted.path);
+        let current = inspect(submitted).map_err(|error| {
+            ItemFailure::new(Cause::NotStarted, &format!("cannot read {path:?}: {error}"))
+        })?;
+
+        // The user may correct a file. One that differs, although it has not changed since, is another file.
+        let [(modified, _), (changed, _)] = current.times;
+        let differs = (current.len, modified) != (submitted.len, submitted.times[0].0);
+        if differs && store.settings.submitted_at.is_some_and(|submission| changed < submission) {
+            let message =
+                format!("{path:?} is not the submitted file: mount the same file system at that path");
+            return Err(ItemFailure::new(Cause::NotStarted, &message));
+        }
+    }
+    Ok(())
+}
+
+fn storage_failure(store: &SharedStore, error: &io::Error) -> ItemFailure {
+    ItemFailure::new(Cause::Storage, &store.explain(error))
+}
+
+/// Runs an attempt with `launch`. The files of a success are durable in the store when this returns.
+pub(crate) async fn run_attempt(
+    store: Arc<SharedStore>,
+    spec: Arc<Spec>,
+    mut run: ItemRun,
+    launch: impl FnOnce(ItemRun) -> BoxFuture<'static, Option<ItemEnd>>,
+) -> Option<ItemEnd> {
+    let origins = Arc::new(run.item.origins());
+    let check = {
+        let (store, origins) = (store.clone(), origins.clone());
+        move || Ok(check_origins(&store, &origins))
+    };
+    if let Err(failure) = blocking(check).await.ok()? {
+        return Some(failure.into());
+    }
+
+    let chunks = run.store.clone();
+    let outputs = Arc::new(Files { store: store.clone(), keeps_outputs: true, has_added: false.into() });
+    let inputs = Arc::new(Files { store: store.clone(), keeps_outputs: false, has_added: false.into() });
+    run.in_place = (!store.settings.stores_chunks).then(|| outputs.clone() as _);
+    run.store = Arc::new(AttemptStore { chunks: chunks.clone(), inputs });
+
+    let mut end = launch(run).await?;
+    if end.failure.is_none()
+        && let Err(error) = finish(&outputs, &spec, origins, &*chunks, &mut end).await
+    {
+        return Some(ItemEnd { log: end.log, ..storage_failure(&store, &error).into() });
+    }
+    Some(end)
+}
+
+/// Makes the files of a success durable in the store, and notes whether its inputs have changed.
+async fn finish(
+    outputs: &Files,
+    spec: &Spec,
+    origins: Arc<Vec<Origin>>,
+    chunks: &dyn ChunkStore,
+    end: &mut ItemEnd,
+) -> io::Result<()> {
+    // The publisher reads no chunks.
+    if spec.passes_on_output() && end.files.is_empty() {
+        outputs.download(&end.output, chunks).await?;
+    }
+    if outputs.store.settings.stores_chunks {
+        let mut files = end.read_files(chunks);
+        while let Some((file, _)) = files.try_next().await.map_err(io::Error::other)? {
+            outputs.download(&file.content, chunks).await?;
+        }
+    }
+
+    let store = outputs.store.clone();
+    let has_added = outputs.has_added.load(Ordering::Relaxed);
+    let is_cached = spec.is_cached();
+    if !has_added && !is_cached {
+        return Ok(());
+    }
+    let has_changed = blocking(move || {
+        let _guard = store.as_user()?;
+        if has_added {
+            store.sync()?;
+        }
+        Ok(is_cached && origins.iter().any(|origin| !inspect(origin).is_ok_and(|current| current == *origin)))
+    });
+    if has_changed.await? {
+        end.fields.set(&ChangedInput).map_err(io::Error::other)?;
+    }
+    Ok(())
+}
+
+/// The store as one attempt uses it.
+struct Files {
+    store: Arc<SharedStore>,
+    /// False for the view through which the attempt reads, and stores its standard streams.
+    keeps_outputs: bool,
+    has_added: AtomicBool,
+}
+
+impl Files {
+    /// Adds a copy of content that has chunks.
+    async fn download(&self, content: &Content, chunks: &dyn ChunkStore) -> io::Result<()> {
+        let Some(target) = content.file_id() else { return Ok(()) };
+        let store = self.store.clone();
+        let (id, mut file) =
+            blocking(move || store.as_user().and_then(|_guard| store.create(None, 0..0, &[]))).await?;
+
+        let mut pieces = content.stream(chunks);
+        while let Some(piece) = pieces.try_next().await.map_err(io::Error::other)? {
+            file = blocking(move || file.write_all(&piece).map(|()| file)).await?;
+        }
+
+        let store = self.store.clone();
+        self.has_added.store(true, Ordering::Relaxed);
+        blocking(move || {
+            file.sync_data().and_then(|()| store.as_user()).and_then(|_guard| store.rename(id, target))
+        })
+        .await
+    }
+
+    fn explain(&self, error: &io::Error) -> io::Error {
+        let directory = self.store.settings.path();
+        io::Error::new(error.kind(), format!("{error}, in {directory:?}"))
+    }
+}
+
+impl WholeFiles for Files {
+    fn refer(&self, _: &Path) -> io::Result<Content> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn keep(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Option<Content>> {
+        if !self.keeps_outputs {
+            return Ok(None);
+        }
+
+        let _guard = self.store.as_user()?;
+        self.has_added.store(true, Ordering::Relaxed);
+        self.store.add(file, range, tail).map(Some).map_err(|error| self.explain(&error))
+    }
+
+    fn copy_to(&self, content: &Content, target: &File) -> io::Result<bool> {
+        if !content.is_in_place() {
+            return Ok(false);
+        }
+
+        let _guard = self.store.as_user()?;
+        self.store.copy_to(content, target).map(|()| true).map_err(|error| self.explain(&error))
+    }
+
+    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
+        if !content.is_in_place() {
+            return None;
+        }
+
+        let store = self.store.clone();
+        let content = content.clone();
+        let pieces = stream::iter((0..content.size()).step_by(CHUNK_BYTES)).then(move |offset| {
+            let (store, content) = (store.clone(), content.clone());
+            blocking(move || store.as_user().and_then(|_guard| store.get(&content)?.read(offset)))
+        });
+        Some(pieces.map_ok(Bytes::from).map_err(|error| ContentError(error.to_string())).boxed())
+    }
+}
+
+/// The batch's chunks, and the outputs of earlier steps.
+struct AttemptStore {
+    chunks: Arc<dyn ChunkStore>,
+    inputs: Arc<Files>,
+}
+
+impl ChunkStore for AttemptStore {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        self.chunks.put(chunk)
+    }
+
+    fn put_hashed(&self, hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        self.chunks.put_hashed(hash, chunk)
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        self.chunks.get(hash)
+    }
+
+    // Uploads bypass the whole files, so that the worker's cache keeps them.
+    fn common(&self) -> Option<Arc<dyn ChunkStore>> {
+        Some(self.chunks.common().unwrap_or_else(|| self.chunks.clone()))
+    }
+
+    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
+        Some(self.inputs.clone())
+    }
+}

@@ -1,0 +1,268 @@
+//! Gives recorded outputs their names in the output directory, by the same rules as a client that downloads them.
+//!
+//! A session has a thread of its own, because it blocks on the file system, and runs as the items' user.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, ready};
+use phalanx_base::sorted::SortedMap;
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, Content, ContentError};
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::Reply;
+use super::protocol::{Response, SavedOutput, SessionRequest, Synced};
+use super::store::{SharedStore, create_private, remove_tree};
+use crate::error::BatchError;
+use crate::in_place_model::{DirectoryReport, PROTECTED_INPUTS, Unsaved};
+use crate::options::TrackedOutput;
+use crate::output::{
+    Delegation, Destination, Directory, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
+    has_unusable_name,
+};
+
+/// How long a session waits for a request, before it assumes that its control node is gone.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The directory in the store that has the scratch directory of the current session.
+const SCRATCH: &str = "sessions";
+
+pub(super) const ENDED: &str = "the worker's session has ended";
+
+pub(super) struct SessionHandle {
+    pub(super) id: u64,
+    requests: mpsc::Sender<(SessionRequest, Reply)>,
+}
+
+impl SessionHandle {
+    /// Starts a session, and sends `reply` once it is open.
+    pub(super) fn start(
+        id: u64,
+        output: Option<TrackedOutput>,
+        open_store: impl FnOnce() -> Result<SharedStore, String> + Send + 'static,
+        reply: Reply,
+    ) -> Self {
+        // The control node waits for each response.
+        let (requests, queue) = mpsc::channel(1);
+        let run = move || {
+            let start = || {
+                let store = Arc::new(open_store()?);
+                let explain = |error| store.explain(&error);
+                let guard = store.as_user().map_err(explain)?;
+                let runtime =
+                    tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(explain)?;
+                Ok((Session::open(store.clone(), id, output)?, runtime, guard))
+            };
+            match start() {
+                Ok((session, runtime, _guard)) => {
+                    reply.send(&Ok(Response::Done));
+                    runtime.block_on(session.run(queue));
+                }
+                Err(problem) => reply.send(&Err(problem)),
+            }
+        };
+
+        if let Err(error) = std::thread::Builder::new().name("phalanx-publish".into()).spawn(run) {
+            tracing::warn!(%error, "cannot start a thread to save the files of a batch");
+        }
+        Self { id, requests }
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.requests.is_closed()
+    }
+
+    pub(super) fn send(&self, request: SessionRequest, reply: Reply) {
+        if let Err(refused) = self.requests.try_send((request, reply)) {
+            refused.into_inner().1.send(&Err(ENDED.to_owned()));
+        }
+    }
+}
+
+/// The chunk store of a session, which needs none.
+struct NoChunks;
+
+impl ChunkStore for NoChunks {
+    fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        Box::pin(ready(Err(ContentError(ENDED.to_owned()))))
+    }
+
+    fn get(&self, _: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(ready(Err(ContentError("the hidden copy of the file has vanished".to_owned()))))
+    }
+}
+
+struct Session {
+    store: Arc<SharedStore>,
+    scratch: PathBuf,
+    results: Directory,
+    /// The directory of the steps that are neither results nor temporary, once one has a file.
+    earlier_steps: Option<Directory>,
+    unsaved: SortedMap<BatchId, Unsaved>,
+    /// The last item, whose files may continue in the next request, and their time.
+    last_item: Option<(BatchId, u64)>,
+    time: SaveTime,
+}
+
+fn open_directory(store: &Arc<SharedStore>, scratch: &Path, below: &str) -> Result<Directory, String> {
+    let scratch = File::open(scratch).map_err(|error| store.explain(&error))?.into();
+    let delegation = Delegation { scratch, umask: store.settings.umask };
+    let path = store.settings.path().join(below).components().collect::<PathBuf>();
+    let directory =
+        Directory::open_with(&path, &*store.entropy, Some(delegation)).map_err(|error| error.to_string())?;
+    Ok(directory.with_local_files(Some(store.clone())))
+}
+
+impl Session {
+    fn open(store: Arc<SharedStore>, id: u64, output: Option<TrackedOutput>) -> Result<Self, String> {
+        let sessions = store.path.join(SCRATCH);
+        let scratch = sessions.join(format!("{id:016x}"));
+        let prepare = || {
+            create_private(&store.path)?;
+            create_private(&sessions)?;
+            // An earlier session can rename no further file once its scratch directory is gone. NFS may keep that directory
+            // while one of its files is open.
+            for entry in fs::read_dir(&sessions)? {
+                let _ = remove_tree(&entry?.path());
+            }
+            create_private(&scratch)?;
+
+            match fs::read(store.settings.marker_path().join(PROTECTED_INPUTS)) {
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+                read => read,
+            }
+        };
+        let inputs = prepare().map_err(|error| store.explain(&error))?;
+        let inputs = inputs.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        let inputs = Vec::from_iter(inputs.map(|path| as_path(path).to_owned()));
+
+        Ok(Self {
+            results: open_directory(&store, &scratch, "")?.with_manifest(output).protecting(&inputs),
+            earlier_steps: None,
+            unsaved: SortedMap::new(),
+            last_item: None,
+            time: SaveTime::default(),
+            store,
+            scratch,
+        })
+    }
+
+    async fn run(mut self, mut requests: mpsc::Receiver<(SessionRequest, Reply)>) {
+        while let Ok(Some((request, reply))) = timeout(IDLE_TIMEOUT, requests.recv()).await {
+            let is_last = matches!(request, SessionRequest::Finish { .. });
+            let response = match request {
+                SessionRequest::Save { batch, destination, outputs } => {
+                    self.save(batch, &destination, outputs).await.map(|()| Response::Done)
+                }
+                SessionRequest::Sync => {
+                    self.sync().await.map(Response::Synced).map_err(|error| error.to_string())
+                }
+                SessionRequest::Finish { has_succeeded } => {
+                    self.finish(has_succeeded).await.map(Response::Synced).map_err(|error| error.to_string())
+                }
+            };
+
+            reply.send(&response);
+            if is_last || response.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn save(
+        &mut self,
+        batch: BatchId,
+        destination: &Destination,
+        outputs: Vec<SavedOutput>,
+    ) -> Result<(), String> {
+        if matches!(destination, Destination::EarlierStep(_)) && self.earlier_steps.is_none() {
+            let created = self.results.create_path(format!("{STEPS}/{STEPS_MARKER}").as_bytes());
+            created.map_err(|error| self.store.explain(&error))?;
+            self.earlier_steps = Some(open_directory(&self.store, &self.scratch, STEPS)?);
+        }
+        if self.last_item != outputs.first().map(|(index, _)| (batch, *index)) && !outputs.is_empty() {
+            self.time = SaveTime::default();
+        }
+
+        for (index, output) in outputs {
+            self.last_item = Some((batch, index));
+            let Err(error) = self.save_one(destination, index, output).await? else { continue };
+
+            let SaveError { item, path, cause, kept_as } = error;
+            let kept = kept_as.map(|path| format!("; the file is kept as {path:?}")).unwrap_or_default();
+            let message = || {
+                format!(
+                    "cannot save {:?} of item {item}: {cause}{kept}",
+                    as_path(&path[..path.len().min(512)])
+                )
+            };
+            self.unsaved.entry(batch).or_insert_with(|| Unsaved { count: 0, first: message() }).count += 1;
+        }
+        Ok(())
+    }
+
+    /// Saves an output. The inner error is permanent, whereas a new session may overcome the outer one.
+    async fn save_one(
+        &self,
+        destination: &Destination,
+        index: u64,
+        output: Output,
+    ) -> Result<Result<(), SaveError>, String> {
+        if let Output::File { file, .. } = &output
+            && let Content::Stored { .. } = file.content
+            && let Err(error) = self.store.get(&file.content)
+        {
+            self.store.check_marker()?;
+            if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
+                return Err(self.store.explain(&error));
+            }
+            let cause = io::Error::other("its hidden copy was changed or deleted; submit the item again");
+            return Ok(Err(SaveError {
+                item: index + 1,
+                path: destination.path_of(&file.path),
+                cause,
+                kept_as: None,
+            }));
+        }
+
+        let directory = match (destination, &self.earlier_steps) {
+            (Destination::EarlierStep(_), Some(directory)) => directory,
+            _ => &self.results,
+        };
+        match directory.save_output(destination, (index, Ok(output)), &self.time, &NoChunks).await {
+            Ok(_) => Ok(Ok(())),
+            Err(error)
+                if has_unusable_name(&error.cause) || error.cause.kind() == ErrorKind::InvalidInput =>
+            {
+                Ok(Err(error))
+            }
+            Err(SaveError { path, cause, .. }) => Err(format!(
+                "the worker cannot write {:?}: {cause}",
+                self.store.settings.path().join(as_path(&path))
+            )),
+        }
+    }
+
+    async fn sync(&self) -> Result<Synced, BatchError> {
+        for directory in [&self.results].into_iter().chain(&self.earlier_steps) {
+            directory.sync().await?;
+        }
+        let unsaved = self.unsaved.iter().map(|(batch, unsaved)| (*batch, unsaved.clone()));
+        Ok(Synced { unsaved: unsaved.collect(), report: None })
+    }
+
+    async fn finish(&self, has_succeeded: bool) -> Result<Synced, BatchError> {
+        if has_succeeded && self.unsaved.is_empty() {
+            self.results.retire_obsolete()?;
+        }
+        let synced = self.sync().await?;
+
+        let others = self.results.other_files(self.store.settings.current_directory.as_deref().map(as_path));
+        Ok(Synced { report: Some(DirectoryReport { totals: self.results.totals.get(), others }), ..synced })
+    }
+}

@@ -1,0 +1,230 @@
+//! The hidden directory in which the outputs of an in-place batch wait for their names, and for later steps.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind};
+use std::ops::Range;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use phalanx_base::Entropy;
+use phalanx_jobs::items::{BatchId, Content, FileId, Launcher, UnixUser};
+use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat};
+
+use super::user::UserGuard;
+use crate::in_place_model::InPlace;
+use crate::output::{LocalOutputs, WholeFile, as_path, check_path, chunk_hashes, create_file};
+
+/// The store of one batch or pipeline. All methods block.
+pub(crate) struct SharedStore {
+    pub(super) settings: InPlace,
+    pub(super) path: PathBuf,
+    pub(super) entropy: Arc<dyn Entropy>,
+    user: Option<UnixUser>,
+    /// Whether the names of the store and the marker are known to be durable.
+    is_durable: AtomicBool,
+}
+
+/// Returns the ID that a file with these bytes has in a hashed store.
+fn hash_of(file: &File, len: u64) -> io::Result<FileId> {
+    let hash = Content::root_hash(chunk_hashes(file, len).collect::<io::Result<_>>()?).unwrap_or_default();
+    Ok(std::array::from_fn(|at| hash[at]))
+}
+
+pub(super) fn create_private(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
+}
+
+pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+impl SharedStore {
+    /// Fails with the reason why this worker cannot use the batch's output directory.
+    pub(crate) fn open(
+        settings: InPlace,
+        group: BatchId,
+        launcher: &dyn Launcher,
+        entropy: Arc<dyn Entropy>,
+    ) -> Result<Self, String> {
+        let user = launcher.check_output_directory(settings.path())?;
+        let path = settings.marker_path().join(group.to_string());
+        let store = Self { settings, path, entropy, user, is_durable: false.into() };
+        let _guard = store.as_user().map_err(|error| store.explain(&error))?;
+
+        // The policy applies to the real path, and a link may lead somewhere else on this machine.
+        if let Ok(real) = store.settings.path().canonicalize() {
+            launcher.check_output_directory(&real)?;
+        }
+        store.check_marker()?;
+        Ok(store)
+    }
+
+    pub(super) fn as_user(&self) -> io::Result<UserGuard> {
+        UserGuard::enter(self.user.as_ref())
+    }
+
+    pub(super) fn explain(&self, error: &io::Error) -> String {
+        format!("the worker cannot write to {:?}: {error}", self.settings.path())
+    }
+
+    /// Checks that the worker sees the submitter's directory, and can write to it.
+    pub(super) fn check_marker(&self) -> Result<(), String> {
+        let marker = self.settings.marker_path();
+        match marker.symlink_metadata() {
+            Ok(metadata) if metadata.is_dir() => accessat(CWD, &marker, Access::WRITE_OK, AtFlags::EACCESS)
+                .map_err(|error| {
+                    format!("{}; give the workers' user write access", self.explain(&error.into()))
+                }),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(self.explain(&error)),
+            _ => Err(format!(
+                "the worker does not see {marker:?}, which the submitter has created: mount the same file system at \
+                 that path, or submit the batch again if the directory was deleted"
+            )),
+        }
+    }
+
+    fn path_of(&self, id: FileId) -> PathBuf {
+        self.path.join(String::from_iter(id.iter().map(|byte| format!("{byte:02x}"))))
+    }
+
+    fn random_id(&self) -> FileId {
+        let words = [(); 3].map(|()| self.entropy.bits64().to_le_bytes());
+        std::array::from_fn(|at| words[at / 8][at % 8])
+    }
+
+    /// Creates a file under a new random name, and the store if necessary.
+    pub(super) fn create(
+        &self,
+        file: Option<&File>,
+        range: Range<u64>,
+        tail: &[u8],
+    ) -> io::Result<(FileId, File)> {
+        let id = self.random_id();
+        let create = || create_file(&self.path_of(id), file, range.clone(), tail);
+        let created = match create() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                create_private(&self.path).and_then(|()| create())
+            }
+            created => created,
+        };
+        // A partial file must not keep a full disk full.
+        created.map(|file| (id, file)).inspect_err(|_| _ = fs::remove_file(self.path_of(id)))
+    }
+
+    /// Renames a synced file to the ID of its content. An equal file stays, because it may be in use.
+    pub(super) fn rename(&self, from: FileId, to: FileId) -> io::Result<()> {
+        let [from, to] = [from, to].map(|id| self.path_of(id));
+        match fs::hard_link(&from, &to) {
+            Err(_) if !to.exists() => fs::rename(from, to),
+            _ => fs::remove_file(from),
+        }
+    }
+
+    /// Adds an output, and returns its handle. It is durable after the next [`sync`](Self::sync).
+    pub(super) fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Content> {
+        let len = range.end.saturating_sub(range.start) + tail.len() as u64;
+        let (id, file) = self.create(file, range, tail)?;
+        file.sync_data()?;
+        if !self.settings.is_hashed {
+            return Ok(Content::in_place(len, id));
+        }
+
+        let hash = hash_of(&File::open(self.path_of(id))?, len)?;
+        self.rename(id, hash)?;
+        Ok(Content::in_place(len, hash))
+    }
+
+    /// Makes the names of the added files durable.
+    pub(super) fn sync(&self) -> io::Result<()> {
+        let levels = if self.is_durable.load(Ordering::Relaxed) { 1 } else { 3 };
+        for directory in self.path.ancestors().take(levels) {
+            match File::open(directory)?.sync_all() {
+                // Some network file systems cannot sync a directory, and do not need to.
+                Err(error) if error.kind() == ErrorKind::InvalidInput => {}
+                synced => synced?,
+            }
+        }
+        self.is_durable.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns the file with `content`.
+    pub(super) fn get(&self, content: &Content) -> io::Result<WholeFile> {
+        let file = WholeFile::shared(self.path_of(content.file_id().ok_or(ErrorKind::NotFound)?))?;
+        if file.size() == content.size() { Ok(file) } else { Err(changed()) }
+    }
+
+    /// Copies a file into the empty `target`.
+    pub(super) fn copy_to(&self, content: &Content, target: &File) -> io::Result<()> {
+        self.get(content)?.copy_to(target)?;
+
+        // The file has a second name in the output directory, under which the user may have edited it.
+        if self.settings.is_hashed && Some(hash_of(target, content.size())?) != content.file_id() {
+            return Err(changed());
+        }
+        Ok(())
+    }
+
+    /// Adds the files at these paths in the output directory. Returns for each whether it has the given content.
+    pub(super) fn adopt(&self, files: &[(Bytes, Content)]) -> Result<Vec<bool>, String> {
+        let _guard = self.as_user().map_err(|error| self.explain(&error))?;
+        let adopted =
+            Vec::from_iter(files.iter().map(|(path, content)| self.adopt_one(path, content).is_ok()));
+
+        if adopted.contains(&true) {
+            self.sync().map_err(|error| self.explain(&error))?;
+        }
+        Ok(adopted)
+    }
+
+    fn adopt_one(&self, path: &[u8], content: &Content) -> io::Result<()> {
+        check_path(path)?;
+        let path = self.settings.path().join(as_path(path));
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = File::from(rustix::fs::open(&path, flags, Mode::empty())?);
+
+        let metadata = file.metadata()?;
+        let len = content.size();
+        let expected = content.file_id().ok_or(ErrorKind::InvalidInput)?;
+        if !metadata.is_file() || metadata.len() != len || hash_of(&file, len)? != expected {
+            return Err(changed());
+        }
+
+        create_private(&self.path)?;
+        if self.get(content).is_ok() || fs::hard_link(&path, self.path_of(expected)).is_ok() {
+            return Ok(());
+        }
+        let (id, copy) = self.create(Some(&file), 0..len, &[])?;
+        copy.sync_data()?;
+        self.rename(id, expected)
+    }
+
+    /// Deletes the store, and then the marker if `removes_marker` is set.
+    pub(super) fn remove(&self, removes_marker: bool) -> Result<(), String> {
+        let remove = || {
+            let _guard = self.as_user()?;
+            remove_tree(&self.path)?;
+            if removes_marker { remove_tree(&self.settings.marker_path()) } else { Ok(()) }
+        };
+        remove().map_err(|error| self.explain(&error))
+    }
+}
+
+fn changed() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "the file was changed in the output directory")
+}
+
+impl LocalOutputs for SharedStore {
+    fn find(&self, content: &Content) -> Option<Arc<WholeFile>> {
+        self.get(content).ok().map(Arc::new)
+    }
+}

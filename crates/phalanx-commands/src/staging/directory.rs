@@ -1,0 +1,77 @@
+//! Opens and checks the output directory of a client, and describes what it holds.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::OtherFiles;
+pub use phalanx_batch::internal::{Directory, REPLACED, STEPS, STEPS_MARKER, SavedTotals};
+use phalanx_jobs::items::file_name_key;
+use phalanx_transport::SystemEntropy;
+
+use crate::error::invalid;
+use crate::text::escape;
+
+/// Creates an output directory if necessary, and checks that it is writable.
+pub fn open_directory(path: &Path) -> Result<Directory, BatchError> {
+    refuse_url(path)?;
+    Directory::open(path, &SystemEntropy::new())
+}
+
+/// Returns the files in a directory that are neither hidden nor results of this run, if there are any.
+pub fn other_files(directory: &Directory) -> Option<OtherFiles> {
+    directory.other_files(std::env::current_dir().ok().as_deref())
+}
+
+/// Returns a sentence about the files that are not results.
+pub fn describe_other_files(OtherFiles { count, example }: &OtherFiles) -> String {
+    let bound = if *count == OtherFiles::COUNTED_MAX { "at least " } else { "" };
+    let example = escape::bytes(example);
+    format!(
+        "the output directory keeps other files that are not results of this run ({bound}{count}), such as {example}"
+    )
+}
+
+/// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
+pub fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));
+    if key != other_key {
+        return false;
+    }
+
+    // A directory lists only one spelling of each entry.
+    let is_listed = |path: &Path| match path.parent().map(fs::read_dir) {
+        Some(Ok(entries)) => entries.flatten().any(|entry| entry.path() == path),
+        _ => true,
+    };
+    let mut levels = one.ancestors().zip(other.ancestors());
+    levels.all(|(one, other)| one.file_name() == other.file_name() || !is_listed(one) || !is_listed(other))
+}
+
+/// Refuses to save a step below `out` if its subdirectory there contains one of the pipeline's `inputs`.
+pub fn check_step_output(inputs: &[PathBuf], step: &str, out: &Path) -> Result<(), BatchError> {
+    let path = out.join(step);
+    let Ok(real) = path.canonicalize() else { return Ok(()) };
+    if inputs.iter().flat_map(|input| input.ancestors()).any(|above| is_same_directory(above, &real)) {
+        return Err(invalid(format!(
+            "the results of step {step} would replace the inputs in {}: use another output directory, or rename the step",
+            path.display()
+        )));
+    }
+    Ok(())
+}
+
+/// Refuses a URL, which would otherwise name a local directory such as `s3:`.
+pub fn refuse_url(path: &Path) -> Result<(), BatchError> {
+    let text = path.to_string_lossy();
+    let is_scheme =
+        |name: &str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    match text.split_once("://") {
+        // The rest of the URL may contain a password.
+        Some((scheme, _)) if is_scheme(scheme) => Err(invalid(format!(
+            "{scheme}://… is a URL, but only a local path works here: transfer the files with another tool, or \
+             write ./{scheme}:/… for a local directory of that name"
+        ))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,150 @@
+//! Prepares a batch that reads and writes its files on a shared file system.
+
+use std::fs;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use phalanx_base::Entropy;
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::{InPlace, PROTECTED_INPUTS, Status};
+use phalanx_jobs::items::Feed;
+use phalanx_transport::SystemEntropy;
+
+use super::directory::refuse_url;
+use super::part::Part;
+use crate::error::invalid;
+use crate::text::escape;
+
+/// The hidden directory by which workers recognize the output directory. It is deleted on drop, unless the cluster has
+/// accepted its batch.
+pub struct Marker {
+    path: PathBuf,
+    /// The output directory and those of its parents that did not exist, from the innermost.
+    created: Vec<PathBuf>,
+    is_submitted: AtomicBool,
+}
+
+impl Marker {
+    /// Creates the marker in `out`. Returns it with the settings that all steps share.
+    fn create(out: &Path) -> io::Result<(Self, InPlace)> {
+        let out = std::path::absolute(out)?;
+        let created = out.ancestors().take_while(|path| !path.exists()).map(Path::to_owned).collect();
+        fs::create_dir_all(&out)?;
+        let out = out.canonicalize()?;
+
+        let mut settings =
+            InPlace { directory: bytes(&out), marker: SystemEntropy::new().bits64(), ..InPlace::default() };
+        let marker = Self { path: settings.marker_path(), created, is_submitted: false.into() };
+        fs::create_dir(&marker.path)?;
+
+        let metadata = marker.path.metadata()?;
+        settings.umask = !metadata.mode() & 0o777;
+        settings.submitted_at = Some(metadata.mtime());
+        let current = std::env::current_dir().ok().filter(|current| current.starts_with(&out));
+        settings.current_directory = current.as_deref().map(bytes);
+
+        // Whoever can write to the output directory must be able to write here. Some file systems have no modes.
+        let _ = fs::set_permissions(
+            &marker.path,
+            fs::Permissions::from_mode(out.metadata()?.mode() & 0o2777 | 0o700),
+        );
+        Ok((marker, settings))
+    }
+
+    /// Leaves the marker to the cluster.
+    pub(super) fn hand_over(&self) {
+        self.is_submitted.store(true, Ordering::Relaxed);
+    }
+
+    /// Deletes the marker and the hidden files in it. Call this once a cluster that ends with the command has stopped.
+    pub fn remove(&self) {
+        let _ = fs::remove_dir_all(&self.path);
+    }
+}
+
+impl Drop for Marker {
+    fn drop(&mut self) {
+        if !*self.is_submitted.get_mut() {
+            self.remove();
+            // This fails unless a directory is empty.
+            let _ = self.created.iter().try_for_each(fs::remove_dir);
+        }
+    }
+}
+
+fn bytes(path: &Path) -> Bytes {
+    Bytes::copy_from_slice(path.as_os_str().as_bytes())
+}
+
+/// Writes the list of the inputs that a result could replace.
+fn list_inputs(marker: &Marker, out: &Path, parts: &[Part]) -> io::Result<()> {
+    let is_inside = |path: Option<&Path>| {
+        path.and_then(|it| it.canonicalize().ok()).is_some_and(|it| it.starts_with(out))
+    };
+
+    let mut list = Vec::new();
+    for input in parts.iter().flat_map(|part| &part.inputs) {
+        let input = std::path::absolute(input)?;
+        if is_inside(Some(&input)) || is_inside(input.parent()) {
+            list.extend_from_slice(input.as_os_str().as_bytes());
+            list.push(0);
+        }
+    }
+    if list.is_empty() {
+        return Ok(());
+    }
+
+    let path = marker.path.join(PROTECTED_INPUTS);
+    fs::write(&path, list)?;
+    let _ = fs::set_permissions(&path, fs::Permissions::from_mode(0o644));
+    Ok(())
+}
+
+/// Makes a batch or the steps of a pipeline write to `out`.
+pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Result<(), BatchError> {
+    refuse_url(out)?;
+    let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", out.display()));
+    let (marker, mut settings) = Marker::create(out).map_err(unusable)?;
+    list_inputs(&marker, settings.path(), parts).map_err(unusable)?;
+    let marker = Arc::new(marker);
+
+    settings.is_hashed = parts.iter().any(|part| part.spec.is_cached());
+    if is_schedule {
+        settings.submitted_at = None;
+    }
+    let splitters = parts.iter().filter(|part| part.spec.layout().feed == Feed::Line);
+    let split = Vec::from_iter(splitters.filter_map(|part| part.spec.step.as_ref()?.each.clone()));
+
+    for part in parts {
+        let has_files = part.source.root.is_some() || part.source.file_columns.is_some();
+        if is_schedule && has_files && part.spec.is_cached() {
+            return Err(invalid(
+                "a schedule cannot hash its input files again at each tick: turn the cache off, or remove --in-place",
+            ));
+        }
+
+        let own = InPlace {
+            input_directory: part.source.root.as_deref().map(bytes),
+            stores_chunks: part.spec.step.as_ref().is_some_and(|step| split.contains(&step.name)),
+            ..settings.clone()
+        };
+        part.spec.fields.set(&own).map_err(invalid)?;
+        part.marker = Some(marker.clone());
+    }
+    Ok(())
+}
+
+/// Refuses to download the results of an in-place batch.
+pub fn refuse_download(status: &Status) -> Result<(), BatchError> {
+    let Some(settings) = status.parts()[0].spec.in_place() else { return Ok(()) };
+    Err(invalid(format!(
+        "batch {} writes its files to {}, and the cluster has no copies: wait for the batch, and read them there",
+        status.spec.name,
+        escape::bytes(&settings.directory)
+    )))
+}
