@@ -2,8 +2,8 @@
 
 use phalanx::prelude::*;
 use phalanx::{
-    BatchErrorKind, Copies, DataPolicy, DataServer, ReplicaStoreConfig, SetName, StateMode, SystemWallClock,
-    WallClock,
+    BatchErrorKind, Copies, DataPolicy, DataServer, MetricValue, ReplicaStoreConfig, SetName, StateMode,
+    SystemWallClock, WallClock,
 };
 use tests::{CLUSTER_NAME, Cluster, soon, until};
 
@@ -59,5 +59,45 @@ async fn data_set_holds_the_chunks_until_the_batch_is_removed() {
     assert!(has_objects().await);
     batch.remove().await.unwrap();
     until("the objects are deleted", async || !has_objects().await).await;
+    cluster.shutdown().await;
+}
+
+/// Returns the number of calls that the control nodes have made to transfer chunks.
+async fn transfer_calls(cluster: &Cluster, controls: &[&str]) -> u64 {
+    let mut calls = 0;
+    for name in controls {
+        let families = cluster.control(name).metrics().read().await;
+        let family = families.iter().find(|family| family.name == "phalanx_calls_total").unwrap();
+        for series in &family.series {
+            if let MetricValue::Number(count) = series.value
+                && ["phalanx.batch-courier", "phalanx.batch-chunks"].contains(&series.labels[0].as_str())
+            {
+                calls += count as u64;
+            }
+        }
+    }
+    calls
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_need_no_calls_once_the_pipes_are_open() {
+    const CHUNKS: u64 = 64;
+    let sizes = Vec::from_iter((0..CHUNKS as usize / 4).map(|number| 1_000_000 + number));
+    let controls = ["a", "b", "c"];
+    let mut cluster = Cluster::start(&controls, &[]).await;
+    let directory = tempfile::tempdir().unwrap();
+    add_worker(&mut cluster, directory.path()).await;
+
+    // Without pipes, each chunk takes one call to the worker and one to each other replica.
+    until("a batch takes fewer calls than it has chunks", async || {
+        let before = transfer_calls(&cluster, &controls).await;
+        let batch = cluster.control("a").batch::<Noise>(sizes.clone()).submit().await.unwrap();
+        let outputs = soon("the batch ends", batch.outputs()).await.unwrap();
+        assert!(outputs.into_iter().eq(sizes.iter().copied().map(noise)));
+
+        let after = transfer_calls(&cluster, &controls).await;
+        (1..CHUNKS).contains(&(after - before))
+    })
+    .await;
     cluster.shutdown().await;
 }

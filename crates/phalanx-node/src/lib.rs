@@ -49,6 +49,7 @@ pub mod internal {
     pub use crate::link::carrier::{Trust, stream};
     pub use crate::link::links::{SharedLinks, is_implausible};
     pub use crate::link::news::EventSink;
+    pub use crate::link::service_streams::open_service_stream;
     pub use crate::metrics::{Definition, ExportedBy, Families};
     pub use crate::peering::node::{ControlSide, Node, Running};
     pub use crate::runtime::spawn::NodeSpawn;

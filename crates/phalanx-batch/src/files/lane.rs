@@ -49,7 +49,7 @@ impl Lane {
             groups_from: Instant::now(),
             next_reply: sender,
         };
-        spawn.spawn(Box::pin(driver.run(node, network, queue)));
+        spawn.spawn_bulk(Box::pin(driver.run(node, network, queue)));
         Self { calls, next_reply }
     }
 

@@ -45,7 +45,6 @@ mod direct;
 mod director;
 mod disk;
 mod evacuation;
-mod exchange;
 mod holder;
 mod holds;
 mod input_requests;
@@ -53,7 +52,6 @@ mod lane;
 mod links;
 mod maintenance;
 mod objects;
-mod pacer;
 mod pack;
 mod placement;
 mod policy;
@@ -64,6 +62,7 @@ mod salvage;
 mod server;
 mod shares;
 mod stragglers;
+mod streams;
 mod sweep;
 #[cfg(test)]
 mod tests;
@@ -86,7 +85,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
 use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
-    ControlContext, Definition, Families, Records, Service, StopPhase, metric_definitions,
+    ControlContext, Definition, Families, Node, Records, Service, StopPhase, metric_definitions,
 };
 use phalanx_node::{Store, WallClock};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -108,8 +107,9 @@ use self::policy::Member;
 use self::replicas::Replicas;
 use self::server::{ChunksClass, Network, NoReply, Server};
 use self::shares::{Shares, Summary};
+use self::streams::{Pipes, StreamServer};
 pub(crate) use self::sweep::Verdict;
-use self::transfer::{Transfer, TransferStore, check_size};
+use self::transfer::{Direction, Transfer, TransferStore, check_size};
 pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
 use crate::backup_model::{Audit, AuditCursor};
@@ -124,11 +124,12 @@ use crate::reuse::ResultStore;
 use crate::storage_model::{FileFindings, StorageState, StoredFiles};
 
 /// The messages about files, for fuzzing.
-pub(crate) const CODECS: [&[Codec]; 4] = [
+pub(crate) const CODECS: [&[Codec]; 5] = [
     &[recode::<coordination::Call>, recode::<coordination::Findings>],
     courier::CODECS,
     direct::CODECS,
     server::CODECS,
+    streams::CODECS,
 ];
 
 /// The number of chunks that a node transfers at once for workers.
@@ -205,6 +206,7 @@ pub(crate) struct Files {
     pub(crate) input_requests: InputRequests,
     features: FeatureGate,
     replicas: Arc<Replicas>,
+    pipes: Arc<Pipes>,
     service: ControlService,
     data: Arc<dyn phalanx_data::Cluster>,
     worker_permits: Arc<Semaphore>,
@@ -235,8 +237,14 @@ impl Files {
         let may_upgrade = move || Feature::CHUNKS_2.is_in(committed_release(&state));
         let server = Server::start(&mut cx.node, None, Box::new(may_upgrade));
         let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
-        let network =
-            Arc::new(ControlNodes { view, state, records: records.clone(), service: service.clone() });
+        let pipes = Arc::new(Pipes::new(cx.node.spawn.clone()));
+        let network = Arc::new(ControlNodes {
+            view,
+            state,
+            records: records.clone(),
+            service: service.clone(),
+            pipes: pipes.clone(),
+        });
         let replicas =
             Arc::new(Replicas::new(cx.node.boot.node.clone(), server, network, cx.node.spawn.clone()));
         let peers = coordination::Peers { replicas: replicas.clone(), service: service.clone() };
@@ -251,6 +259,7 @@ impl Files {
             director,
             state: cx.control.state.clone(),
             replicas,
+            pipes,
             service,
             data,
             worker_permits: Arc::new(Semaphore::new(WORKER_TRANSFERS_MAX)),
@@ -263,6 +272,7 @@ impl Files {
             warned: watch::Sender::new(None),
         };
         cx.add(files.clone());
+        StreamServer::start(cx, files.clone());
         files
     }
 
@@ -478,7 +488,7 @@ impl Files {
             }
             result
         };
-        self.detach(|spawn, task| spawn.spawn(task), TRANSFER_TIMEOUT, work.boxed())
+        self.detach(|spawn, task| spawn.spawn_bulk(task), TRANSFER_TIMEOUT, work.boxed())
     }
 
     /// Stores a chunk for `batch`, or returns one of `batch` or its template.
@@ -590,6 +600,10 @@ impl Files {
 }
 
 impl Service for Files {
+    fn attach(&self, node: &Node) {
+        self.pipes.attach(node);
+    }
+
     fn metrics(&self) -> &'static [Definition] {
         DEFINITIONS
     }
@@ -707,6 +721,7 @@ struct ControlNodes {
     view: watch::Receiver<Arc<ClusterView>>,
     state: Consensus,
     service: ControlService,
+    pipes: Arc<Pipes>,
 }
 
 impl Network for ControlNodes {
@@ -735,6 +750,22 @@ impl Network for ControlNodes {
             CallOptions { deadline: MESSAGE_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
         let node = self.service.worker(node.clone()).with(options);
         Box::pin(async move { node.request::<ChunksClass>(request).await.map_err(NoReply::from) })
+    }
+
+    fn transfer(
+        &self,
+        node: &NodeId,
+        direction: Direction,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, NoReply>> {
+        let call = self.call(node, request.clone());
+        let Some(pipe) = self.pipes.get(node, direction) else { return call };
+        Box::pin(async move {
+            match pipe.call(request).await {
+                Ok(response) if !response.is_empty() => Ok(response),
+                _ => call.await,
+            }
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use super::disk::{Concern, Disk, DiskHandle, Failure, Inventory, MayUpgrade, Sig
 use super::holder::{Record, Usage};
 use super::placement::Listed;
 use super::policy::Member;
-use super::transfer::encode;
+use super::transfer::{Direction, encode};
 
 /// The messages of chunk servers, for fuzzing.
 pub(super) const CODECS: &[Codec] = &[recode::<Request>, recode::<Response>];
@@ -148,6 +148,15 @@ pub(super) trait Network: Send + Sync {
     fn refresh(&self) -> BoxFuture<'_, bool>;
     /// Sends a request of [`ChunksClass`]. The caller limits the time.
     fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, NoReply>>;
+    /// Like [`call`](Self::call), for a request or reply that carries chunks.
+    fn transfer(
+        &self,
+        node: &NodeId,
+        _: Direction,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Bytes, NoReply>> {
+        self.call(node, request)
+    }
 }
 
 pub(super) fn send(
@@ -158,7 +167,14 @@ pub(super) fn send(
     let decode = |reply: Result<Bytes, NoReply>| {
         postcard::from_bytes(&reply?).map_err(|it| NoReply::Failed(it.to_string()))
     };
-    network.call(node, encode(request)).map(decode).boxed()
+    let reply = match request {
+        Request::Put(..) | Request::PutUnsynced(..) | Request::Puts(_) => {
+            network.transfer(node, Direction::Put, encode(request))
+        }
+        Request::Get(..) | Request::Gets(_) => network.transfer(node, Direction::Get, encode(request)),
+        _ => network.call(node, encode(request)),
+    };
+    reply.map(decode).boxed()
 }
 
 /// The handler of requests for this node's own chunks.

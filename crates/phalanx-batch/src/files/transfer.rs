@@ -13,6 +13,13 @@ pub(super) enum Transfer {
     Input(InputRequest),
 }
 
+/// The kind of requests that a pipe carries. Each kind has its own, so that no get waits behind large puts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Direction {
+    Get,
+    Put,
+}
+
 /// The reply to a request for an input whose client is absent. An error would make a worker of 0.1.13 fail the item.
 pub(super) const CLIENT_ABSENT: &[u8] = &[1];
 

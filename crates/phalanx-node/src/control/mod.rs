@@ -167,6 +167,7 @@ impl ControlContext {
             judge: Judge::default(),
             forgotten: broadcast::Sender::new(FORGOTTEN_MAX),
             worker_streams: Vec::new(),
+            service_streams: Vec::new(),
             signals: ShutdownSignals::default(),
         };
         let ownership = OwnershipTasks { forming, expected_controls, formation_sender, owners_sender };
@@ -221,6 +222,16 @@ impl ControlContext {
         serve: impl Fn(&Link, Stream) -> BoxFuture<'static, ()> + Send + Sync + 'static,
     ) {
         self.control.worker_streams.push((opening, Box::new(serve)));
+    }
+
+    /// Passes each stream that a worker or a control node opens to the service `name` to `serve`, which must spawn
+    /// its work.
+    pub fn service_stream(
+        &mut self,
+        name: &'static str,
+        serve: impl Fn(&Link, Stream) + Send + Sync + 'static,
+    ) {
+        self.control.service_streams.push((name, Box::new(serve)));
     }
 
     /// Returns a tracker of the keys that this node owns. See [`ControlSide::owned`].

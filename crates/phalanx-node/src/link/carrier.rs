@@ -21,10 +21,16 @@ pub(crate) const ANCHOR_FRAME: u8 = 121;
 /// The size limit of such a frame, enough for sixteen addresses with the longest host names.
 const ANCHOR_BYTES_MAX: u32 = 8 << 10;
 
+/// The kind of the frame that names the service to which a stream leads, and the size limit of a name.
+pub(crate) const SERVICE_FRAME: u8 = 122;
+const SERVICE_BYTES_MAX: u32 = 64;
+
 /// The size limit of each frame kind in the job protocol, in the transport's format.
 static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
-    let own =
-        FrameCaps::new().with(STATE_FRAME, MESSAGE_BYTES_MAX as u32).with(ANCHOR_FRAME, ANCHOR_BYTES_MAX);
+    let own = FrameCaps::new()
+        .with(STATE_FRAME, MESSAGE_BYTES_MAX as u32)
+        .with(ANCHOR_FRAME, ANCHOR_BYTES_MAX)
+        .with(SERVICE_FRAME, SERVICE_BYTES_MAX);
     FRAME_RULES.iter().fold(own, |caps, rule| {
         let bytes_max = u32::try_from(rule.bytes_max).expect("frame size limits are far below 4 GiB");
         caps.with(rule.kind as u8, bytes_max)

@@ -12,3 +12,4 @@ pub(crate) mod links;
 pub(crate) mod metrics_handler;
 pub(crate) mod name_conflicts;
 pub(crate) mod news;
+pub(crate) mod service_streams;

@@ -25,11 +25,14 @@ use super::judge::Judge;
 use super::operator::{OperatorListener, Operators};
 use super::operator_counts::OperatorCounts;
 use super::secrets::SECRET_RETIRED;
-use crate::link::carrier::{ANCHOR_FRAME, STATE_FRAME, Trust, carrier, link_id, stream, unread};
+use crate::link::carrier::{
+    ANCHOR_FRAME, SERVICE_FRAME, STATE_FRAME, Trust, carrier, link_id, stream, unread,
+};
 use crate::link::gossip::Gossip;
 use crate::link::links::SharedLinks;
 use crate::link::name_conflicts::NameConflicts;
 use crate::link::news::News;
+use crate::link::service_streams;
 use crate::runtime::environment::Environment;
 use crate::runtime::notice::NoticeRegistry;
 use crate::runtime::shutdown::ShutdownStage;
@@ -94,6 +97,7 @@ pub struct ControlSide {
     pub(crate) listener: OperatorListener,
     pub(crate) forgotten: broadcast::Sender<NodeId>,
     pub(crate) worker_streams: Vec<(Opening, StreamHandler)>,
+    pub(crate) service_streams: Vec<(&'static str, service_streams::Handler)>,
     pub(crate) signals: ShutdownSignals,
 }
 
@@ -329,8 +333,8 @@ impl Node {
         mut stream: Stream,
     ) {
         let control = self.control.as_ref();
-        if let Some(control) = control.filter(|_| link.peer().role == Role::Worker && lane == Lane::Event) {
-            return serve_worker_stream(link, control, stream).await;
+        if let (Some(control), Role::Worker, Lane::Event | Lane::Bulk) = (control, link.peer().role, lane) {
+            return serve_worker_stream(link, control, lane, stream).await;
         }
         if let Some(control) = control.filter(|_| state::accepts(link, lane)) {
             // A request that is cancelled early leaves a stream without a frame.
@@ -340,6 +344,12 @@ impl Node {
             }
             if first.kind == ANCHOR_FRAME {
                 Box::pin(self.send_reports(link, unread(first, stream), watch::Sender::default())).await;
+                return;
+            }
+            if first.kind == SERVICE_FRAME {
+                if trust.decided().await && trust.holds() {
+                    service_streams::dispatch(&control.service_streams, link, &first.body, stream);
+                }
                 return;
             }
             stream = unread(first, stream);
@@ -459,13 +469,24 @@ impl Node {
 }
 
 /// Passes a worker's stream to the service that has registered its opening. Closes the link if none has.
-async fn serve_worker_stream(link: &Link, control: &ControlSide, mut stream: Stream) {
-    if let Ok(Ok(Some(frame))) = timeout(OPENING_TIMEOUT, stream.source.next()).await
-        && let Ok(opening) = Opening::from_frame(&frame)
-        && let Some((_, serve)) = control.worker_streams.iter().find(|(known, _)| *known == opening)
-    {
-        return serve(link, stream).await;
+async fn serve_worker_stream(link: &Link, control: &ControlSide, lane: Lane, mut stream: Stream) {
+    let first = timeout(OPENING_TIMEOUT, stream.source.next()).await;
+    match (first, lane) {
+        (Ok(Ok(Some(frame))), Lane::Bulk) if frame.kind == SERVICE_FRAME => {
+            return service_streams::dispatch(&control.service_streams, link, &frame.body, stream);
+        }
+        // A bulk connection can stall or end while its link is healthy.
+        (Err(_) | Ok(Err(_) | Ok(None)), Lane::Bulk) => return,
+        (Ok(Ok(Some(frame))), Lane::Event) => {
+            if let Ok(opening) = Opening::from_frame(&frame)
+                && let Some((_, serve)) = control.worker_streams.iter().find(|(known, _)| *known == opening)
+            {
+                return serve(link, stream).await;
+            }
+        }
+        _ => {}
     }
+
     tracing::warn!(peer = %link.peer().boot, "closing a link whose worker opened a stream that its role does not allow");
     link.close(CloseReason::Violation);
 }

@@ -48,7 +48,7 @@ type Key = (Host, Access, bool);
 
 pub(super) struct Connections {
     dialler: LazyLock<Option<TicketDialler>, MakeDialler>,
-    spawn: Arc<dyn Spawn>,
+    pub(super) spawn: Arc<dyn Spawn>,
     pub(super) stragglers: Stragglers,
     open: Mutex<SortedMap<Key, (Instant, watch::Receiver<Status>)>>,
     /// Whether each worker was reachable, and when.

@@ -19,6 +19,7 @@ use super::protocol::{
 };
 use crate::entry::Entry;
 use crate::files::Files;
+use crate::files::streams::Pass;
 use crate::files::transfer::encode;
 use crate::model::Spec;
 
@@ -108,7 +109,7 @@ impl Files {
         Some(encode(&listing.issue(&Peer::Operator(operator.to_owned()), Access::Input(id, token))))
     }
 
-    /// Sends a route to a worker that holds a grant, and then keeps the route fresh while `relay` runs.
+    /// Sends a pass to a worker that holds a grant, and a route if the batch has one. Renews both while `relay` runs.
     pub(in crate::files) fn with_route(
         &self,
         worker: NodeId,
@@ -120,12 +121,14 @@ impl Files {
         let has_chains =
             spec.uploads().is_some_and(|it| it.totals.1.max(it.shared_totals.1) >= CHAIN_BYTES_MIN);
         let holder = self.direct_holder(batch, spec);
-        if holder.is_none() && !has_chains {
-            return relay;
-        }
-        let (files, mut relay) = (self.clone(), relay);
+        let pass = Pass::issue(batch, &entry.header.key, &worker);
+        let files = self.clone();
+
         Box::pin(async move {
-            let send = || async {
+            let send_route = || async {
+                if holder.is_none() && !has_chains {
+                    return;
+                }
                 let mut route = files.worker_route(&worker, holder, template).await.unwrap_or_default();
                 // The reads of storage workers are already spread over as many sources as there are readers.
                 if has_chains && !route.storage.contains_key(&worker) {
@@ -133,13 +136,20 @@ impl Files {
                 }
                 files.call_peer(&worker, Call::Route(Purpose::Items(batch), route)).await;
             };
-            send().await;
-            loop {
-                tokio::select! {
-                    biased;
-                    () = &mut relay => break,
-                    () = sleep(RETRY_INTERVAL).then(|()| send()) => {}
+            let renew = async {
+                loop {
+                    files.call_peer(&worker, Call::Pass(batch, pass)).await;
+                    sleep(RETRY_INTERVAL).await;
+                    send_route().await;
                 }
+            };
+
+            // The route comes first, so that no chunk is relayed that could bypass the control nodes.
+            send_route().await;
+            tokio::select! {
+                biased;
+                () = relay => {}
+                () = renew => {}
             }
         })
     }

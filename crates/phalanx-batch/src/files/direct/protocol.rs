@@ -9,6 +9,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::internal::{Ticket, builtin_class};
 use serde::{Deserialize, Serialize};
 
+use crate::files::streams::Pass;
 use crate::files::transfer::encode;
 
 /// How long a ticket is valid. A worker closes a connection when its ticket expires.
@@ -32,6 +33,8 @@ pub(super) enum Call {
     Describe,
     /// Replaces one of the worker's routes.
     Route(Purpose, Route),
+    /// Lets the worker transfer the chunks of a batch through its owner. Version 0.1.14 refuses this.
+    Pass(BatchId, Pass),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

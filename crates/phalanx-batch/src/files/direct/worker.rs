@@ -26,6 +26,7 @@ use super::protocol::{CONNECTION_LIFETIME, Call, Listing, PeersClass, Purpose, R
 use super::recent::Recent;
 use super::storage::Storage;
 use crate::files::FileServer;
+use crate::files::streams::Owner;
 use crate::files::transfer::encode;
 
 #[derive(Default)]
@@ -41,6 +42,7 @@ pub(crate) struct Peers {
     pub(super) storage: Storage,
     pub(super) recent: Recent,
     pub(super) inputs: Inputs,
+    owner: Arc<Owner>,
     /// The routes, each after its expiry.
     routes: watch::Sender<SortedMap<Purpose, (Instant, Arc<HeldRoute>)>>,
 }
@@ -68,6 +70,7 @@ impl Peers {
     pub(super) fn new(storage: Storage) -> Arc<Self> {
         Arc::new(Self {
             started: Instant::now(),
+            owner: Owner::new(storage.connections.spawn.clone()),
             storage,
             recent: Recent::default(),
             inputs: Inputs::default(),
@@ -75,8 +78,13 @@ impl Peers {
         })
     }
 
-    /// Returns the store for the items of a batch, which falls back to `relay`.
-    pub(crate) fn store(self: &Arc<Self>, batch: BatchId, relay: Arc<dyn ChunkStore>) -> Arc<dyn ChunkStore> {
+    /// Returns the store for the items of a batch, which falls back to the worker's owner, and then to `courier`.
+    pub(crate) fn store(
+        self: &Arc<Self>,
+        batch: BatchId,
+        courier: Arc<dyn ChunkStore>,
+    ) -> Arc<dyn ChunkStore> {
+        let relay = self.owner.store(batch, courier);
         Arc::new(ItemStore { peers: self.clone(), batch, relay, is_common: false })
     }
 
@@ -123,6 +131,7 @@ impl Handler {
 impl Service for Handler {
     fn attach(&self, node: &Node) {
         self.links.get_or_init(|| node.links.clone());
+        self.peers.owner.attach(node);
     }
 }
 
@@ -132,6 +141,11 @@ impl JobHandler<PeersClass> for Handler {
             Ok(Call::Describe) => Ok(encode(&self.describe())),
             Ok(Call::Route(purpose, route)) => {
                 self.peers.set_route(purpose, route);
+                Ok(Bytes::new())
+            }
+            Ok(Call::Pass(batch, pass)) => {
+                // A pass must not outlast a route, which the worker gets again only by using the courier.
+                self.peers.owner.set_pass(batch, pass, ROUTE_LIFETIME);
                 Ok(Bytes::new())
             }
             Err(_) => cx.refuse().await,

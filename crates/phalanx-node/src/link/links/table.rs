@@ -109,8 +109,14 @@ impl LinkTable {
         self.links.values()
     }
 
+    /// Returns the link to `peer`, if it is open.
+    #[must_use]
+    pub fn get(&self, peer: &NodeId) -> Option<&Link> {
+        self.links.get(peer).filter(|link| !link.is_closed())
+    }
+
     pub(crate) fn has(&self, peer: &NodeId) -> bool {
-        self.links.get(peer).is_some_and(|link| !link.is_closed())
+        self.get(peer).is_some()
     }
 
     /// Returns the address of `peer` if it is a worker that is linked over QUIC.

@@ -1,4 +1,6 @@
-//! Both ends of the channel through which the items on a worker put and get chunks.
+//! Both ends of the channel through which the items on a worker reach their scheduler.
+//!
+//! The channel carries the requests for inputs and artifacts, and the chunks that no [pipe](super::streams) has carried.
 //!
 //! The scheduler polls the worker for requests, and names the ones that it is already serving. The worker keeps no
 //! state about schedulers, so a new one receives every unanswered request. A request carries only a small chunk: the
@@ -7,6 +9,10 @@
 //! Version 0.1.13 ignores the bytes after a message. An [`Exchange`] therefore follows an empty poll, and its reply
 //! follows an empty list of requests. An old worker answers just the poll, and is then served one chunk at a time.
 
+mod compat;
+mod exchange;
+mod pacer;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,7 +20,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
-use futures_util::stream::{FuturesUnordered, StreamExt};
 use phalanx_base::fields::{Codec, recode};
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, InputRequest};
@@ -22,28 +27,26 @@ use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_node::internal::{NodeContext, builtin_class};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, Semaphore, oneshot};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
+#[cfg(test)]
+pub(super) use self::compat::WINDOW;
 use super::transfer::{Transfer, TransferStore, encode};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::error::BatchError;
 
 /// The messages of couriers, for fuzzing.
 pub(super) const CODECS: &[Codec] =
     &[recode::<Message>, recode::<Requests>, recode::<Exchange>, recode::<Exchanged>];
 
-/// The number of an old worker's requests for one batch that are served concurrently.
-pub(super) const WINDOW: usize = 16;
-
-/// The same for a worker that supports exchanges.
+/// The number of a worker's requests for one batch that are served concurrently.
 pub(super) const OFFERS_MAX: usize = 1 << 10;
 
 /// The size up to which chunks share a message, and the size of an entry without its chunk.
 pub(super) const SMALL_BYTES: usize = 64 << 10;
 pub(super) const ENTRY_BYTES: usize = 48;
 
-/// How long a poll waits at the worker for a request, and how long the scheduler waits for the poll's reply.
+/// How long a poll waits at the worker for a request.
 const POLL_WAIT: Duration = Duration::from_secs(1);
-const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a request rests after a temporary failure.
 pub(super) const BACKOFF: Duration = Duration::from_millis(500);
@@ -254,25 +257,6 @@ impl Courier {
         self.0.requested.notified().await;
     }
 
-    /// Returns as many requests as fit into the window beside those that are `served`.
-    fn hand_out(&self, batch: BatchId, served: &BTreeSet<u64>) -> Requests {
-        let mut queue = self.queue();
-        let (held, mut waiting): (Vec<_>, Vec<_>) =
-            queue.pending.range_mut(keys(batch)).partition(|((_, id), _)| served.contains(id));
-        waiting.shared_sort_by_key(|(_, pending)| pending.tries);
-        let chosen = waiting.into_iter().take(WINDOW.saturating_sub(held.len()));
-        let requests = chosen.map(|((_, id), pending)| {
-            pending.tries = pending.tries.saturating_add(1);
-            let summary = match pending.transfer {
-                Transfer::Put(_) => Summary::Put,
-                Transfer::Get(hash) => Summary::Get(hash),
-                Transfer::Input(request) => Summary::Input(request),
-            };
-            (*id, summary)
-        });
-        requests.collect()
-    }
-
     fn offer(&self, batch: BatchId, Poll { served, bytes_max, is_full }: &Poll) -> Vec<(u64, Offer)> {
         let is_served =
             |id: u64| served.get(served.partition_point(|it| it.end <= id)).is_some_and(|it| it.start <= id);
@@ -401,68 +385,6 @@ impl Relay {
         let reply = (self.worker)(encode(&(self.batch, Message::Poll(BTreeSet::new()), exchange))).await;
         let reply = postcard::from_bytes::<(Requests, _)>(&reply.map_err(|_| NoExchange::Unreachable)?);
         reply.map(|(_, reply)| reply).map_err(|_| NoExchange::OldWorker)
-    }
-
-    /// Like [`run`](Self::run), with the messages of 0.1.13.
-    pub(super) async fn run_for_old_worker(&self) {
-        let (mut served, mut transfers) = (BTreeSet::new(), FuturesUnordered::new());
-        loop {
-            // A worker's window excludes the requests whose answers it has, and the worker may ignore the window.
-            while served.len() > WINDOW
-                && let Some(id) = transfers.next().await
-            {
-                served.remove(&id);
-            }
-            let was_idle = served.is_empty();
-            let mut poll = std::pin::pin!(timeout(POLL_TIMEOUT, self.send(Message::Poll(served.clone()))));
-            let reply = loop {
-                tokio::select! {
-                    biased;
-                    Some(id) = transfers.next() => served.remove(&id),
-                    reply = &mut poll => break reply,
-                };
-            };
-            let Some(requests) =
-                reply.ok().flatten().and_then(|it| postcard::from_bytes::<Requests>(&it).ok())
-            else {
-                return;
-            };
-            if was_idle && requests.is_empty() {
-                return;
-            }
-            for (id, summary) in requests.into_iter().take(WINDOW) {
-                if served.insert(id) {
-                    transfers.push(self.serve(id, summary));
-                }
-            }
-        }
-    }
-
-    async fn send(&self, message: Message) -> Option<Bytes> {
-        (self.worker)(encode(&(self.batch, message))).await.ok()
-    }
-
-    /// Serves a request once, and returns its ID. The worker hands it out again unless it was answered.
-    async fn serve(&self, id: u64, summary: Summary) -> u64 {
-        if self.answer(id, summary).await.is_none() {
-            sleep(BACKOFF).await;
-        }
-        id
-    }
-
-    async fn answer(&self, id: u64, summary: Summary) -> Option<Bytes> {
-        let _permit = self.permits.acquire().await;
-        let transfer = match summary {
-            Summary::Get(hash) => Transfer::Get(hash),
-            Summary::Input(request) => Transfer::Input(request),
-            Summary::Put => {
-                Transfer::Put(postcard::from_bytes::<Option<_>>(&self.send(Message::Fetch(id)).await?).ok()??)
-            }
-        };
-        match (self.storage)(transfer).await {
-            Err(error) if error.kind() == BatchErrorKind::Unavailable => None,
-            result => self.send(Message::Answer(id, result.map_err(|it| ContentError(it.to_string())))).await,
-        }
     }
 }
 

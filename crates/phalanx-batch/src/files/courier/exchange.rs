@@ -13,14 +13,14 @@ use phalanx_jobs::items::{CHUNK_BYTES, ContentError};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::courier::{
+use super::pacer::{Pacer, Reservation};
+use super::{
     Answer, BACKOFF, ENTRY_BYTES, Exchange, Exchanged, NoExchange, OFFERS_MAX, Offer, Piece, Poll, Relay,
     SMALL_BYTES,
 };
-use super::pacer::{Pacer, Reservation};
-use super::transfer::Transfer;
 use crate::compat;
 use crate::error::BatchErrorKind;
+use crate::files::transfer::Transfer;
 
 /// How long a poll waits for the answers to the previous one, so that one call carries both.
 const LINGER: Duration = Duration::from_millis(2);
@@ -36,7 +36,7 @@ const CALLS_MAX: usize = 8;
 
 impl Relay {
     /// Serves requests until the worker has had none for a moment, or is unreachable.
-    pub(super) async fn run(self) {
+    pub(in crate::files) async fn run(self) {
         let session = Session {
             relay: &self,
             up: Pacer::new(),
@@ -261,7 +261,7 @@ mod tests {
     use futures_util::future::{join_all, ready};
     use phalanx_jobs::items::{BatchId, Content};
 
-    use super::super::courier::Courier;
+    use super::super::Courier;
     use super::*;
 
     #[derive(Default, Debug, Clone, Copy)]
