@@ -49,8 +49,8 @@ _UNFIT = 0xFFFFFFFF
 _INITIALIZER = 0xFFFFFFFD
 """The position that stands for the initializer, so that the agent reports its crash like that of a call."""
 
-_LISTING_SECONDS = 0.001
-"""The shortest time between two searches for discarded files, so that short calls share one."""
+_CLOCK_TICK_NS = 20_000_000
+"""An upper bound on the resolution of a directory's modification time."""
 
 _REQUEST = struct.Struct(">IQI")
 _RESPONSE = struct.Struct(">IQB")
@@ -201,7 +201,9 @@ class _Scratch:
     """The working directory that is removed with the interpreter. Calls in the user's directory have none."""
 
     def __init__(self, path: str) -> None:
-        self.path, self.due = path, 0.0
+        self.path = path
+        self.modified = 0
+        self.has_warned = False
         self.expected: set[str] = set()
 
     def names(self) -> set[str]:
@@ -210,13 +212,24 @@ class _Scratch:
         except OSError:
             return set()
 
+    def has_changed(self) -> bool:
+        """Returns whether the entries may have changed since the last call. Listing them takes longer."""
+        try:
+            modified = os.stat(self.path).st_mtime_ns
+        except OSError:
+            return False
+
+        # A further change within the same tick of the kernel's clock would get the same time.
+        is_recent = time.time_ns() - modified < _CLOCK_TICK_NS
+        earlier, self.modified = self.modified, 0 if is_recent else modified
+        return modified != earlier
+
     def report(self) -> None:
         """Warns once of files that calls have left. The text names none, so the client can drop repeats."""
-        if (now := time.monotonic()) < self.due:
+        if self.has_warned or not self.has_changed():
             return
-        self.due = now + _LISTING_SECONDS
         if self.names() - self.expected:
-            self.due = float("inf")
+            self.has_warned = True
             os.write(
                 2,
                 b"phalanx: warning: calls wrote files that are discarded with their working directory: "
