@@ -5,6 +5,6 @@
 cd $HOME && cp -r "$REPOSITORY/tests/routes" .
 printf 'echo Welcome\nexport SEED=0\n' > .bashrc
 
-as_tester /usr/bin/python3 -B routes/compare.py phalanx 2 '--ssh h1,h2' || fail "over SSH"
+as_tester /usr/bin/python3 -B routes/compare.py phalanx 2 '--ssh h1,h2' '--ssh h1,h2 --in-place' || fail "over SSH"
 ln -s $HOME/job $TOP/job.log
 as_tester sbatch --wait -N 2 -n 4 -o job --wrap '/usr/bin/python3 -B routes/compare.py phalanx 3 --slurm' || fail "in Slurm"

@@ -3,7 +3,7 @@
 Usage: compare.py PROGRAM SEED ROUTE...
 
 A route is the flags that say where a batch runs, such as `--local` or `--ssh h1,h2`. Its workers must allow bash, and
-see the current directory.
+see the current directory. With `--in-place`, they must also be allowed to write there.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ class Route:
 
     def batch(self, line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
         verb, *words = shlex.split(line)
-        command = [PROGRAM, "batch", verb, *shlex.split(self.flags), *words]
+        flags = [flag for flag in shlex.split(self.flags) if flag != "--in-place" or "--out" in words]
+        command = [PROGRAM, "batch", verb, *flags, *words]
         run = subprocess.run(
             command, cwd=self.directory, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
         )
@@ -66,6 +67,9 @@ def pipeline_equals_the_loop(route: Route) -> None:
             )
             assert "warning" not in run.stderr, run.stderr
 
+    # In place, the results of a temporary step are gone, so it always runs again.
+    if "--in-place" in route.flags:
+        return
     forecast = route.batch(f"run -f pipeline.toml --cache={route.directory.name} --dry-run").stdout
     assert forecast.count(": 0 items would run") == len(project.steps), forecast
 
@@ -94,6 +98,21 @@ def nothing_is_destroyed(route: Route) -> None:
     ]
 
 
+def linked_input_is_not_replaced(route: Route) -> None:
+    write(route.directory / "out/sample", "mine\n")
+    (route.directory / "links").mkdir()
+    (route.directory / "links/sample").symlink_to("../out/sample")
+    route.batch("""run --each links --follow-links --out out --script 'wc < "$in" > "$out"'""", code=1)
+    assert (route.directory / "out/sample").read_text() == "mine\n"
+
+
+def strict_run_notices_a_deleted_result(route: Route) -> None:
+    first = route.directory / "out/a"
+    script = f'echo > "$out"; [ "$item" = a ] || until rm {first} 2> /dev/null; do sleep 0.05; done'
+    run = route.batch(f"run --edition 2027 --strict --out out --script '{script}' ::: a b", code=1)
+    assert "deleted or changed" in run.stderr, run.stderr
+
+
 def strict_runs_refuse_doubtful_results(route: Route) -> None:
     write(route.directory / "out/notes", "mine\n")
     route.batch("""run --edition 2027 --strict --out out --script 'echo > "$out"' ::: a""", code=1)
@@ -102,7 +121,7 @@ def strict_runs_refuse_doubtful_results(route: Route) -> None:
         f"run --edition 2027 --strict --cache=v1 --script 'dd if={route.directory}/out/notes' ::: a", code=2
     )
 
-    if "--socket" in route.flags:
+    if "--socket" in route.flags and "--in-place" not in route.flags:
         name = route.directory.name
         route.batch(
             f"""run --name {name} --out part --script 'echo > "$out"; $item' ::: true false""", code=1
@@ -112,9 +131,10 @@ def strict_runs_refuse_doubtful_results(route: Route) -> None:
 
 
 def items_get_the_search_paths_and_no_trace_of_the_launcher(route: Route) -> None:
-    if route.flags in ("--local", "--slurm"):
+    flags = shlex.split(route.flags)
+    if "--local" in flags or "--slurm" in flags:
         assert route.batch("run --cache -- printenv ::: PERL5LIB").stdout == "/modules\n"
-    if route.flags != "--local":
+    if "--local" not in flags:
         assert route.batch("run --script 'echo ${SSH_CLIENT-}${SLURM_STEP_ID-}' ::: 1").stdout == "\n"
 
 
@@ -125,6 +145,8 @@ def main() -> None:
     os.umask(0o002)
     checks = [
         nothing_is_destroyed,
+        linked_input_is_not_replaced,
+        strict_run_notices_a_deleted_result,
         strict_runs_refuse_doubtful_results,
         replicates_keep_their_results_until_a_refresh,
         items_get_the_search_paths_and_no_trace_of_the_launcher,

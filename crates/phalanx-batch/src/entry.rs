@@ -184,7 +184,7 @@ impl Entry {
 
         let Unsaved { count, first } = self.current_publication()?.unsaved.as_ref()?;
         let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
-        Some((Cause::Storage, format!("{first}{others}")))
+        Some((Cause::Storage, format!("{first}{others}. Remove the cause, and submit the batch again")))
     }
 
     fn failure_of_items(&self) -> Option<(Cause, &'static str)> {

@@ -28,7 +28,7 @@ pub struct InPlace {
     pub input_directory: Option<Bytes>,
     /// The submitter's current directory, if it is in the output directory.
     pub current_directory: Option<Bytes>,
-    /// Whether outputs are named by their hashes, because the batch or a step of its pipeline is cached.
+    /// Whether outputs are named by their hashes, because the batch is cached or has steps.
     pub is_hashed: bool,
     /// Whether the cluster stores the outputs too, because a control node must split them into lines.
     pub stores_chunks: bool,
@@ -88,7 +88,7 @@ pub struct SavedTotals {
     pub obsolete: u64,
 }
 
-/// The files in an output directory that are neither hidden nor results.
+/// Files in an output directory that deserve the user's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFiles {
     /// Their number, up to [`COUNTED_MAX`](Self::COUNTED_MAX).
@@ -109,6 +109,8 @@ pub struct DirectoryReport {
     pub totals: SavedTotals,
     /// The remaining files.
     pub others: Option<OtherFiles>,
+    /// The results that were deleted or resized after they had been saved.
+    pub changed: Option<OtherFiles>,
 }
 
 impl Extension for DirectoryReport {

@@ -1,8 +1,10 @@
 //! Checks before a batch is accepted that some worker could run its items.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{NodeId, NodeStatus, Resources};
 use phalanx_jobs::internal::ListedNode;
 use phalanx_jobs::{ControlService, WorkerInfo};
@@ -21,6 +23,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of workers that are asked at once. The first that accepts the batch ends the check.
 const CONCURRENCY: usize = 16;
+
+/// The number of different refusals that an error names.
+const REASONS_MAX: usize = 2;
 
 pub(super) async fn check(
     service: &ControlService,
@@ -144,7 +149,7 @@ fn missing_class(spec: &Spec, nodes: &[ListedNode]) -> String {
     }
 }
 
-/// Returns the first worker that accepts the batch. Otherwise returns the first refusal, and whether any worker was
+/// Returns the first worker that accepts the batch. Otherwise describes the refusals, and returns whether any worker was
 /// silent.
 async fn ask(
     service: &ControlService,
@@ -152,7 +157,8 @@ async fn ask(
     spec: &Spec,
 ) -> Result<NodeId, (Option<String>, bool)> {
     let (request, deadline) = (encode(&Call::Check(Box::new(spec.clone()))), Instant::now() + CHECK_TIMEOUT);
-    let (mut unanswered, mut refusal) = (workers.len(), None);
+    let mut unanswered = workers.len();
+    let mut refusals = SortedMap::<String, Vec<NodeId>>::new();
     let calls = stream::iter(workers).map(|worker| {
         let (service, request) = (service.clone(), request.clone());
         async move {
@@ -164,12 +170,22 @@ async fn ask(
     while let Ok(Some((response, worker))) = timeout_at(deadline, responses.next()).await {
         let Some(response) = response else { continue };
         let Some(why) = response else { return Ok(worker) };
-        refusal.get_or_insert_with(|| {
-            format!("no worker accepts the batch; {worker} refuses it: {}", shortened(why))
-        });
+        refusals.entry(shortened(why)).or_default().push(worker);
         unanswered -= 1;
     }
-    Err((refusal, unanswered > 0))
+    Err((describe_refusals(refusals), unanswered > 0))
+}
+
+/// Names the most common reasons first, because a single worker may have a fault of its own.
+fn describe_refusals(refusals: SortedMap<String, Vec<NodeId>>) -> Option<String> {
+    let mut refusals = Vec::from_iter(refusals);
+    refusals.shared_sort_by_key(|(_, workers)| Reverse(workers.len()));
+
+    let mut text = String::new();
+    for (why, workers) in refusals.iter().take(REASONS_MAX) {
+        text += &format!("; {} refuses it: {why}", workers.iter().min()?);
+    }
+    (!text.is_empty()).then(|| format!("no worker accepts the batch{text}"))
 }
 
 #[cfg(test)]
@@ -177,6 +193,16 @@ mod tests {
     use phalanx_jobs::wire::ClassId;
 
     use super::*;
+
+    #[test]
+    fn most_common_refusal_comes_first() {
+        let workers = |names: &[&str]| Vec::from_iter(names.iter().map(|name| NodeId::new(name).unwrap()));
+        let refusals = [("a".to_owned(), workers(&["w4"])), ("b".to_owned(), workers(&["w2", "w1"]))];
+        assert_eq!(
+            describe_refusals(SortedMap::from_iter(refusals)).unwrap(),
+            "no worker accepts the batch; w1 refuses it: b; w4 refuses it: a"
+        );
+    }
 
     #[test]
     fn missing_python_driver_names_its_flag() {

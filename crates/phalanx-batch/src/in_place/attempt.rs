@@ -59,7 +59,7 @@ fn inspect(origin: &Origin) -> io::Result<Origin> {
 fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFailure> {
     let _guard =
         store.as_user().map_err(|error| ItemFailure::new(Cause::NotStarted, &store.explain(&error)))?;
-    store.check_marker().map_err(|problem| ItemFailure::new(Cause::Shortage, &problem))?;
+    store.check().map_err(|problem| ItemFailure::new(Cause::Shortage, &problem))?;
 
     for submitted in origins {
         let path = as_path(&submitted.path);
@@ -92,7 +92,8 @@ pub(crate) async fn run_attempt(
 ) -> Option<ItemEnd> {
     let origins = Arc::new(run.item.origins());
     let check = {
-        let (store, origins) = (store.clone(), origins.clone());
+        let store = store.clone();
+        let origins = origins.clone();
         move || Ok(check_origins(&store, &origins))
     };
     if let Err(failure) = blocking(check).await.ok()? {
@@ -219,8 +220,9 @@ impl WholeFiles for Files {
         let store = self.store.clone();
         let content = content.clone();
         let pieces = stream::iter((0..content.size()).step_by(CHUNK_BYTES)).then(move |offset| {
-            let (store, content) = (store.clone(), content.clone());
-            blocking(move || store.as_user().and_then(|_guard| store.get(&content)?.read(offset)))
+            let store = store.clone();
+            let content = content.clone();
+            blocking(move || store.as_user().and_then(|_guard| store.read(&content, offset)))
         });
         Some(pieces.map_ok(Bytes::from).map_err(|error| ContentError(error.to_string())).boxed())
     }

@@ -100,6 +100,8 @@ impl ChunkStore for NoChunks {
 struct Session {
     store: Arc<SharedStore>,
     scratch: PathBuf,
+    /// Whether an earlier session may have saved files.
+    is_repetition: bool,
     results: Directory,
     /// The directory of the steps that are neither results nor temporary, once one has a file.
     earlier_steps: Option<Directory>,
@@ -122,6 +124,7 @@ impl Session {
     fn open(store: Arc<SharedStore>, id: u64, output: Option<TrackedOutput>) -> Result<Self, String> {
         let sessions = store.path.join(SCRATCH);
         let scratch = sessions.join(format!("{id:016x}"));
+        let is_repetition = sessions.exists();
         let prepare = || {
             create_private(&store.path)?;
             create_private(&sessions)?;
@@ -149,6 +152,7 @@ impl Session {
             time: SaveTime::default(),
             store,
             scratch,
+            is_repetition,
         })
     }
 
@@ -263,6 +267,14 @@ impl Session {
         let synced = self.sync().await?;
 
         let others = self.results.other_files(self.store.settings.current_directory.as_deref().map(as_path));
-        Ok(Synced { report: Some(DirectoryReport { totals: self.results.totals.get(), others }), ..synced })
+        let mut totals = self.results.totals.get();
+        if self.is_repetition {
+            // The batch's own files cannot be told from those that preceded it.
+            totals.unchanged = 0;
+        }
+        Ok(Synced {
+            report: Some(DirectoryReport { totals, others, changed: self.results.changed_results() }),
+            ..synced
+        })
     }
 }

@@ -33,6 +33,10 @@ fn hash_of(file: &File, len: u64) -> io::Result<FileId> {
     Ok(std::array::from_fn(|at| hash[at]))
 }
 
+fn check_writable(path: &Path) -> io::Result<()> {
+    Ok(accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?)
+}
+
 pub(super) fn create_private(path: &Path) -> io::Result<()> {
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
@@ -65,6 +69,11 @@ impl SharedStore {
             launcher.check_output_directory(&real)?;
         }
         store.check_marker()?;
+
+        let entries = fs::read_dir(store.settings.marker_path()).map_err(|error| store.explain(&error))?;
+        for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir())) {
+            store.check_owner(&entry.path())?;
+        }
         Ok(store)
     }
 
@@ -80,15 +89,36 @@ impl SharedStore {
     pub(super) fn check_marker(&self) -> Result<(), String> {
         let marker = self.settings.marker_path();
         match marker.symlink_metadata() {
-            Ok(metadata) if metadata.is_dir() => accessat(CWD, &marker, Access::WRITE_OK, AtFlags::EACCESS)
-                .map_err(|error| {
-                    format!("{}; give the workers' user write access", self.explain(&error.into()))
-                }),
+            Ok(metadata) if metadata.is_dir() => check_writable(&marker)
+                .map_err(|error| format!("{}; give the workers' user write access", self.explain(&error))),
             Err(error) if error.kind() != ErrorKind::NotFound => Err(self.explain(&error)),
             _ => Err(format!(
                 "the worker does not see {marker:?}, which the submitter has created: mount the same file system at \
                  that path, or submit the batch again if the directory was deleted"
             )),
+        }
+    }
+
+    /// Checks that the worker can still write to the store, and creates it if necessary.
+    pub(super) fn check(&self) -> Result<(), String> {
+        if check_writable(&self.path).is_ok() {
+            return Ok(());
+        }
+
+        self.check_marker()?;
+        create_private(&self.path).map_err(|error| self.explain(&error))?;
+        self.check_owner(&self.path)
+    }
+
+    /// Checks that no worker with another user ID has created the private directory `store`.
+    fn check_owner(&self, store: &Path) -> Result<(), String> {
+        match check_writable(store) {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(format!(
+                "the batch's files in {:?} belong to another Unix user: run the programs of all workers with the same \
+                 user ID",
+                self.settings.path()
+            )),
+            _ => Ok(()),
         }
     }
 
@@ -167,8 +197,22 @@ impl SharedStore {
     pub(super) fn copy_to(&self, content: &Content, target: &File) -> io::Result<()> {
         self.get(content)?.copy_to(target)?;
 
-        // The file has a second name in the output directory, under which the user may have edited it.
-        if self.settings.is_hashed && Some(hash_of(target, content.size())?) != content.file_id() {
+        self.verify(content, target)
+    }
+
+    /// Returns the chunk of a file at `offset`. The last one is returned only if the whole file is unchanged.
+    pub(super) fn read(&self, content: &Content, offset: u64) -> io::Result<Vec<u8>> {
+        let file = self.get(content)?;
+        let chunk = file.read(offset)?;
+        if offset + chunk.len() as u64 == content.size() {
+            self.verify(content, &File::open(&file.path)?)?;
+        }
+        Ok(chunk)
+    }
+
+    /// Checks the bytes of a file. It has a second name in the output directory, under which the user may have edited it.
+    fn verify(&self, content: &Content, file: &File) -> io::Result<()> {
+        if self.settings.is_hashed && Some(hash_of(file, content.size())?) != content.file_id() {
             return Err(changed());
         }
         Ok(())
@@ -220,7 +264,10 @@ impl SharedStore {
 }
 
 fn changed() -> io::Error {
-    io::Error::new(ErrorKind::InvalidData, "the file was changed in the output directory")
+    io::Error::new(
+        ErrorKind::InvalidData,
+        "a saved file of an earlier step was edited, so only a new submission can succeed",
+    )
 }
 
 impl LocalOutputs for SharedStore {

@@ -200,6 +200,17 @@ impl Directory {
         Ok(())
     }
 
+    /// Counts the results that were deleted or resized after this run had saved them, if the directory has a manifest.
+    pub fn changed_results(&self) -> Option<OtherFiles> {
+        let manifest = self.manifest.as_ref()?.borrow();
+        let is_intact = |path: &[u8], saved: i128| matches!(self.version(path), Ok(Some(Version::File { len, .. })) if len == saved);
+        let mut changed = manifest.current_files().filter(|(path, len)| !is_intact(path, *len));
+
+        let (first, _) = changed.next()?;
+        let example = self.path.join(as_path(first)).into_os_string().into_encoded_bytes().into();
+        Some(OtherFiles { count: 1 + changed.count() as u64, example })
+    }
+
     /// Counts the files that are neither hidden nor results of this run. The submitter's `current` directory is expected to
     /// hold other files, and is skipped.
     pub fn other_files(&self, current: Option<&Path>) -> Option<OtherFiles> {

@@ -88,6 +88,14 @@ impl Manifest {
         matches!(self.changes.get(path), Some(Some(_)))
     }
 
+    /// Returns the files that this run has saved, with their sizes.
+    pub(super) fn current_files(&self) -> impl Iterator<Item = (&[u8], i128)> {
+        self.changes.iter().filter_map(|(path, version)| match version {
+            Some(Version::File { len, .. }) => Some((&path[..], *len)),
+            _ => None,
+        })
+    }
+
     /// Returns whether an earlier run of any batch has saved a path, and this run has not so far.
     pub(super) fn is_left_over(&self, path: &[u8]) -> bool {
         self.earlier.contains_key(path) && !self.changes.contains_key(path)

@@ -51,6 +51,8 @@ mod hints;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod http;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod in_place;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod invitations;
 mod job_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

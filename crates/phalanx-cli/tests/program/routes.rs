@@ -27,3 +27,11 @@ fn run_on_a_cluster_equals_a_sequential_loop() {
     let route = format!("--socket {}", env.path("control-1.sock").display());
     compare(env, &route);
 }
+
+#[test]
+fn run_in_place_equals_a_sequential_loop() {
+    let env = TestEnv::new();
+    let _cluster = Cluster::start_with_bash(&env);
+    let route = format!("--in-place --socket {}", env.path("control-1.sock").display());
+    compare(env, &route);
+}

@@ -41,8 +41,10 @@ impl Cluster {
         Self::with_drivers(env, DRIVERS)
     }
 
+    /// Starts a worker that allows bash, and may write anywhere in the test's directory.
     pub(crate) fn start_with_bash(env: &TestEnv) -> Self {
-        Self::with_drivers(env, &DRIVERS.replace("\"sh\"", "\"bash\", \"sed\""))
+        let drivers = DRIVERS.replace("\"sh\"", "\"bash\", \"sed\"");
+        Self::with_drivers(env, &drivers.replace("\"PLACE/work\"", "\"PLACE/work\", \"PLACE\""))
     }
 
     fn with_drivers(env: &TestEnv, drivers: &str) -> Self {

@@ -7,7 +7,7 @@ use phalanx_batch::{BatchError, BatchState, Batches};
 
 use crate::error::storage_error;
 use crate::results::{Destination, STEP_CONCURRENCY, SaveError, Saver, describe_save_error};
-use crate::staging::directory::{Directory, describe_other_files, other_files};
+use crate::staging::directory::{Directory, describe_changed_results, describe_other_files, other_files};
 use crate::staging::uplink::Uplink;
 
 /// The download of one batch or step.
@@ -82,6 +82,12 @@ pub(super) async fn save_all(
         && let Some(text) = other_files(directory).as_ref().map(describe_other_files)
     {
         return Err(storage_error(format!("{text}: a strict batch needs a directory of its own")));
+    }
+    if is_complete
+        && is_strict
+        && let Some(text) = directory.changed_results().as_ref().map(describe_changed_results)
+    {
+        return Err(storage_error(format!("{text}: save the files again")));
     }
     skipped.map_or(Ok(last.state), Err)
 }

@@ -131,8 +131,8 @@ impl<'a> Inputs<'a> {
 
         let mut id = FileId::default();
         if is_hashed {
-            let content = send_file(&Discard, path).await?.0.spill(&Discard).await.map_err(storage_error)?;
-            id = content.file_id().unwrap_or_default();
+            let hash = send_file(&Discard, path).await?.0.hash();
+            id = std::array::from_fn(|at| hash[at]);
         }
         tokio::task::consume_budget().await;
         let is_executable = metadata.mode() & 0o100 != 0;

@@ -32,6 +32,12 @@ pub fn describe_other_files(OtherFiles { count, example }: &OtherFiles) -> Strin
     )
 }
 
+/// Returns a sentence about the results that are no longer as they were saved.
+pub fn describe_changed_results(OtherFiles { count, example }: &OtherFiles) -> String {
+    let example = escape::bytes(example);
+    format!("results were deleted or changed after they had been saved ({count}), such as {example}")
+}
+
 /// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
 pub fn is_same_directory(one: &Path, other: &Path) -> bool {
     let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));

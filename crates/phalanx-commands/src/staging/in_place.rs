@@ -34,6 +34,9 @@ impl Marker {
     fn create(out: &Path) -> io::Result<(Self, InPlace)> {
         let out = std::path::absolute(out)?;
         let created = out.ancestors().take_while(|path| !path.exists()).map(Path::to_owned).collect();
+        if out.is_file() {
+            return Err(io::ErrorKind::NotADirectory.into());
+        }
         fs::create_dir_all(&out)?;
         let out = out.canonicalize()?;
 
@@ -113,7 +116,8 @@ pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Resul
     list_inputs(&marker, settings.path(), parts).map_err(unusable)?;
     let marker = Arc::new(marker);
 
-    settings.is_hashed = parts.iter().any(|part| part.spec.is_cached());
+    // A later step must notice if the user has edited a saved file, which shares its inode with the hidden one.
+    settings.is_hashed = parts.len() > 1 || parts[0].spec.is_cached();
     if is_schedule {
         settings.submitted_at = None;
     }

@@ -269,6 +269,29 @@ impl SourceOptions {
         self.open_text()
     }
 
+    fn selection(&self) -> Result<Selection, String> {
+        Ok(Selection {
+            include: Patterns::new(&self.include)?,
+            exclude: Patterns::new(&self.exclude)?,
+            follows_links: self.follow_links,
+            output: self.output.as_ref().and_then(|path| fs::canonicalize(path).ok()),
+        })
+    }
+
+    /// Returns the files in the output directory to which the links of `--each` lead.
+    pub(super) fn linked_inputs(&self) -> Vec<PathBuf> {
+        // The walk that lists the items reports all errors and warnings.
+        let (Some(root), true, Ok(selection)) = (&self.each, self.follow_links, self.selection()) else {
+            return Vec::new();
+        };
+        let Some(output) = selection.output.clone() else { return Vec::new() };
+
+        let paths =
+            Walk::new(root.clone(), selection, WarningSink::new(|_| ())).into_iter().flatten().flatten();
+        let real_paths = paths.filter_map(|path| root.join(path).canonicalize().ok());
+        real_paths.filter(|real| real.starts_with(&output)).collect()
+    }
+
     fn files(&self, root: PathBuf) -> Result<ItemIterator, String> {
         if root.is_file() || (!root.exists() && root.to_string_lossy().contains('*')) {
             let remedy = "select files with a pattern, as in --each DIR --include '*.txt'";
@@ -286,13 +309,7 @@ impl SourceOptions {
                 ))?;
             }
         }
-        let selection = Selection {
-            include: Patterns::new(&self.include)?,
-            exclude: Patterns::new(&self.exclude)?,
-            follows_links: self.follow_links,
-            output: self.output.as_ref().and_then(|path| fs::canonicalize(path).ok()),
-        };
-        let walk = Walk::new(root.clone(), selection, self.warnings.clone())?;
+        let walk = Walk::new(root.clone(), self.selection()?, self.warnings.clone())?;
         let Self { no_copy, keeps_times, .. } = *self;
         Ok(Box::new(walk.map(move |path| {
             let path = path?;

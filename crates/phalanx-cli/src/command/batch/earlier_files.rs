@@ -4,7 +4,7 @@ use std::path::Path;
 
 use phalanx_batch::internal::DirectoryReport;
 use phalanx_commands::staging::directory::{
-    Directory, REPLACED, SavedTotals, describe_other_files, other_files,
+    Directory, REPLACED, SavedTotals, describe_changed_results, describe_other_files, other_files,
 };
 
 use super::views::quote;
@@ -23,8 +23,9 @@ pub(super) struct Saving {
 /// Prints the notes about the earlier files in the `directory` at `path`, and returns the warnings.
 pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<String> {
     let others = if saving.is_finished { other_files(directory) } else { None };
+    let changed = if saving.is_strict { directory.changed_results() } else { None };
     report_contents(
-        &DirectoryReport { totals: directory.totals.get(), others },
+        &DirectoryReport { totals: directory.totals.get(), others, changed },
         directory.is_tracked(),
         path,
         saving,
@@ -56,6 +57,11 @@ pub(super) fn report_contents(
         }
     }
 
+    if saving.is_strict
+        && let Some(text) = contents.changed.as_ref().map(describe_changed_results)
+    {
+        warnings.push(format!("{text}: run the command again, and leave the directory alone until it ends"));
+    }
     if let Some(text) = contents.others.as_ref().map(describe_other_files) {
         if saving.is_strict && is_tracked && !phalanx_base::planted!("strict-accepts-other-files") {
             warnings.push(format!("{text}: remove them, or use another directory"));

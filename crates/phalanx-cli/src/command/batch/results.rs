@@ -156,8 +156,11 @@ pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<()
 }
 
 fn print_totals(SavedTotals { files, bytes, unchanged, .. }: SavedTotals, path: &Path) {
-    let unchanged =
-        if unchanged > 0 { format!(", of which {unchanged} were already there") } else { String::new() };
+    let unchanged = match unchanged {
+        0 => String::new(),
+        1 => ", of which 1 was already there".to_owned(),
+        _ => format!(", of which {unchanged} were already there"),
+    };
     let path = quote(path.as_os_str().as_encoded_bytes());
     errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
 }

@@ -259,7 +259,7 @@ impl Run {
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
         let store = PlanningStore(self.target.local_files());
-        let in_place = definition.out().filter(|_| form.local.in_place);
+        let in_place = if form.local.in_place { definition.out() } else { None };
         let access = LocalAccess { out: self.out.as_deref().or(in_place.as_deref()), store: &store };
         let mut parts = definition.prepare(&name, id, Some(access)).await?;
         if let Some(files) = &store.0 {

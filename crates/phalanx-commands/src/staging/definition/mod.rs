@@ -204,7 +204,9 @@ impl Definition {
             link_steps(name, id, &steps, &mut parts).map_err(|error| self.locate(&error))?;
         }
         let mut parts = self.check_names(parts).await?;
-        if let Some(out) = self.out().filter(|_| self.form.local.in_place) {
+        if self.form.local.in_place
+            && let Some(out) = self.out()
+        {
             let inputs = self.step_inputs();
             let saved = parts.iter().filter(|part| part.spec.is_saved(parts.iter().map(|other| &other.spec)));
             saved
@@ -337,6 +339,7 @@ impl Definition {
         let named = [&form.local.upload, &form.local.share, &form.local.depends];
         inputs.extend(named.into_iter().flatten().map(|path| self.directory.join(path)));
         inputs.extend(options.each.iter().chain(options.text_file()).cloned());
+        inputs.extend(options.linked_inputs());
 
         if let Some(columns) = options.file_columns(spec, &self.directory) {
             let pages = source.read_ahead().await;

@@ -1,0 +1,235 @@
+//! Tests of `phalanx batch run --in-place`. The comparison of routes covers pipelines, and the lab covers faults.
+
+use std::fs;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
+
+use crate::agents::{CommandOutput, TestEnv, eventually};
+use crate::workers::Cluster;
+
+const LARGE_BYTES: usize = 600_000;
+
+struct Site {
+    cluster: Cluster,
+    env: TestEnv,
+}
+
+/// Creates inputs that are empty, inline and several chunks long.
+fn inputs() -> TestEnv {
+    let env = TestEnv::new();
+    fs::create_dir_all(env.path("in/sub")).unwrap();
+    for (name, text) in [("empty", ""), ("a b", "small"), ("sub/large", &"x".repeat(LARGE_BYTES))] {
+        env.write(&format!("in/{name}"), text).unwrap();
+    }
+    env
+}
+
+fn arguments<'a>(flags: &'a str, script: &'a str) -> Vec<&'a str> {
+    ["batch", "run", "--in-place", "--script", script].into_iter().chain(flags.split(' ')).collect()
+}
+
+/// Returns the sorted names in a directory, including all hidden ones but the edition's record of the results.
+fn names(env: &TestEnv, directory: &str) -> Vec<String> {
+    let entries = fs::read_dir(env.path(directory)).unwrap();
+    let mut names = Vec::from_iter(entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()));
+    names.retain(|name| name != ".phalanx-results");
+    names.sort();
+    names
+}
+
+impl Site {
+    fn new() -> Self {
+        let env = inputs();
+        Self { cluster: Cluster::start_with_bash(&env), env }
+    }
+
+    fn run(&self, flags: &str, script: &str) -> CommandOutput {
+        self.env.run(&arguments(&format!("--socket control-1.sock {flags}"), script))
+    }
+
+    fn cli(&self, line: &str) -> CommandOutput {
+        self.cluster.cli(&Vec::from_iter(line.split(' ')))
+    }
+
+    fn read(&self, path: &str) -> String {
+        fs::read_to_string(self.env.path(path)).unwrap()
+    }
+
+    fn visible(&self, directory: &str) -> Vec<String> {
+        names(&self.env, directory).into_iter().filter(|name| !name.starts_with('.')).collect()
+    }
+}
+
+#[test]
+fn detached_batch_reads_the_real_files_and_stores_none_in_the_cluster() {
+    let site = Site::new();
+    let script = r#"stat -Lc %i "$in" > "$out"; cat "$in" >> "$out""#;
+    site.run("--name copy --each in --out out --detach", script).exits_with(0);
+    assert!(site.cli("batch wait copy").exits_with(0).err.contains("saved 3 files"));
+
+    assert_eq!(names(&site.env, "out"), ["a b", "empty", "sub"]);
+    for name in ["a b", "empty", "sub/large"] {
+        let inode = site.env.path("in").join(name).metadata().unwrap().ino();
+        let expected = format!("{inode}\n{}", site.read(&format!("in/{name}")));
+        assert!(site.read(&format!("out/{name}")) == expected, "{name}");
+    }
+
+    assert!(site.cli("batch get copy elsewhere").exits_with(2).err.contains("the cluster has no copies"));
+    let packs = fs::read_dir(site.env.path("control-1/packs")).into_iter().flatten();
+    assert!(packs.map(|pack| pack.unwrap().metadata().unwrap().len()).sum::<u64>() < LARGE_BYTES as u64);
+}
+
+#[test]
+fn failed_attempt_publishes_nothing_and_a_retry_completes_the_directory() {
+    let site = Site::new();
+    let gate = site.env.path("gate");
+    let script = format!(r#"echo "$item" > "$out"; [ "$item" = good ] || [ -e {gate:?} ]"#);
+    site.run("--edition 2027 --name part --out out ::: good bad", &script).exits_with(1);
+    assert_eq!(site.visible("out"), ["good"]);
+
+    fs::write(gate, "").unwrap();
+    site.cli("batch retry part").exits_with(0);
+    site.cli("batch wait part").exits_with(0);
+    assert_eq!(names(&site.env, "out"), ["bad", "good"]);
+    assert_eq!(site.read("out/bad"), "bad\n");
+}
+
+#[test]
+fn removing_a_failed_batch_deletes_its_hidden_files() {
+    let site = Site::new();
+    site.run("--edition 2027 --name part --out out ::: true false", r#"echo > "$out"; $item"#).exits_with(1);
+    site.cli("batch rm part").exits_with(0);
+    eventually("the hidden files are gone", || (names(&site.env, "out") == ["true"]).then_some(()));
+}
+
+#[test]
+fn cache_hit_needs_the_unchanged_input_and_the_unchanged_output() {
+    let site = Site::new();
+    let runs = site.env.path("runs");
+    let script = format!(r#"echo "$item" >> {runs:?}; wc -c < "$in" > "$out""#);
+    let executed = || {
+        fs::write(&runs, "").unwrap();
+        site.run("--each in --out out --cache=v1", &script).exits_with(0);
+        assert_eq!(site.read("out/sub/large"), format!("{LARGE_BYTES}\n"));
+
+        let mut items = Vec::from_iter(site.read("runs").lines().map(str::to_owned));
+        items.sort();
+        items
+    };
+
+    assert_eq!(executed().len(), 3);
+    assert_eq!(executed(), [""; 0]);
+
+    site.env.write("in/a b", "SMALL").unwrap();
+    site.env.write("out/sub/large", "999999\n").unwrap();
+    fs::remove_file(site.env.path("out/empty")).unwrap();
+    assert_eq!(executed().len(), 3);
+    assert_eq!([site.read("out/a b"), site.read("out/empty")], ["5\n", "0\n"]);
+}
+
+#[test]
+fn result_is_not_cached_if_its_input_changes_after_the_submission() {
+    let site = Site::new();
+    let input = site.env.path("in/a b");
+    let edit = site.env.path("edit");
+    let script = format!(r#"[ ! -e {edit:?} ] || printf other > {input:?}; cat "$in" > "$out""#);
+    for name in ["empty", "sub/large"] {
+        fs::remove_file(site.env.path("in").join(name)).unwrap();
+    }
+
+    fs::write(&edit, "").unwrap();
+    site.run("--each in --out out --cache=v1", &script).exits_with(0);
+    assert_eq!(site.read("out/a b"), "other");
+
+    fs::remove_file(edit).unwrap();
+    fs::write(input, "small").unwrap();
+    site.run("--each in --out out --cache=v1", &script).exits_with(0);
+    assert_eq!(site.read("out/a b"), "small");
+}
+
+#[test]
+fn later_step_fails_instead_of_reading_an_edited_result() {
+    let site = Site::new();
+    let saved = site.env.path("out/first/1");
+    let pipeline = format!(
+        r#"edition = 2027
+        [steps]
+        first = {{ script = 'echo hello > "$out"' }}
+        edit = {{ script = 'until [ -e {saved:?} ]; do sleep 0.05; done; echo HELLO > {saved:?}' }}
+        last = {{ after = ["first", "edit"], script = 'cat "$inputs/first/1"' }}"#
+    );
+    site.env.write("p.toml", &pipeline).unwrap();
+
+    // The publisher may have had to copy the file. The edit then has no effect.
+    let run = site.cli("batch run -f p.toml --in-place --out out");
+    match run.code {
+        0 => assert_eq!(site.read("out/last/1"), "hello\n"),
+        _ => assert!(run.err.contains("an earlier step was edited"), "{run:?}"),
+    }
+}
+
+#[test]
+fn each_run_of_a_schedule_reads_the_current_input() {
+    let site = Site::new();
+    site.run("--name tick --every 1s --each in --out out", r#"cat "$in" > "$out""#).exits_with(0);
+    for text in ["first", "second"] {
+        site.env.write("in/a b", text).unwrap();
+        let is_current = || fs::read_to_string(site.env.path("out/a b")).is_ok_and(|saved| saved == text);
+        eventually("a run has saved the input", || is_current().then_some(()));
+    }
+}
+
+#[test]
+fn batch_waits_with_a_reason_while_no_worker_sees_its_directory() {
+    let site = Site::new();
+    let gate = site.env.path("gate");
+    let script = format!(r#"until [ -e {gate:?} ]; do sleep 0.05; done; echo "$item" > "$out""#);
+    site.run("--edition 2027 --name moved --out out --detach -j 1 --retries 1 ::: a b c", &script)
+        .exits_with(0);
+
+    // The path now leads to another directory, as it does after a failed mount.
+    fs::rename(site.env.path("out"), site.env.path("unmounted")).unwrap();
+    fs::create_dir(site.env.path("out")).unwrap();
+    fs::write(gate, "").unwrap();
+    let has_reason = || site.cli("batch describe moved").out.contains("mount the same file system");
+    eventually("the reason is shown", || has_reason().then_some(()));
+    assert_eq!(names(&site.env, "out"), [""; 0]);
+
+    fs::rename(site.env.path("unmounted"), site.env.path("out")).unwrap();
+    site.cli("batch wait moved").exits_with(0);
+    assert_eq!(names(&site.env, "out"), ["a", "b", "c"]);
+}
+
+#[test]
+fn directory_outside_the_workers_roots_is_refused() {
+    let env = inputs();
+    let cluster = Cluster::start(&env);
+    let line = "batch run --in-place --each in --out new/out --stdout {} -- cat {in}";
+    let refused = cluster.cli(&Vec::from_iter(line.split(' ')));
+    assert!(refused.code != 0 && refused.err.contains("drivers.process.roots"), "{refused:?}");
+    assert!(!env.path("new").exists());
+}
+
+#[test]
+fn local_run_keeps_modes_and_leaves_no_hidden_files() {
+    let env = inputs();
+    let script = r#"cat "$in" > "$out"; chmod +x "$out"; [ -s "$in" ]"#;
+    env.run(&arguments("--local --each in --out out", script)).exits_with(1);
+
+    assert_eq!(names(&env, "out"), ["a b", "sub"]);
+    assert_eq!(env.path("out/a b").metadata().unwrap().permissions().mode() & 0o700, 0o700);
+}
+
+#[test]
+fn mistakes_are_refused_without_a_cluster() {
+    let env = inputs();
+    for (flags, expected) in [
+        ("--each in", "--out"),
+        ("--open --name queue --out out", "queue"),
+        ("--each in --out out --name tick --every 1h --cache", "turn the cache off"),
+        ("--each in --out s3://bucket/out", "s3://"),
+    ] {
+        let error = env.run(&arguments(flags, r#"cat "$in" > "$out""#)).exits_with(2).err;
+        assert!(error.contains(expected), "{flags}: {error}");
+        assert!(!env.path("out").exists(), "{flags}");
+    }
+}
