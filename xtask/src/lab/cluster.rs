@@ -21,6 +21,10 @@ const CREATOR: &str = "creator";
 const STRICT: &str = "--strict-state";
 const NOT_STRICT: &str = "--no-strict-state";
 
+/// The lab's flag for a shared file system, and the directory that holds its files.
+pub(super) const SHARED_MOUNT: &str = "--shared-mount";
+const MOUNT: &str = "mnt";
+
 /// Keeps other processes from creating or removing a lab until the returned file is dropped.
 fn lock() -> Result<File, String> {
     let path = "/run/phalanx-lab.lock";
@@ -50,8 +54,12 @@ impl Lab {
     pub(super) fn machines(&self) -> impl Iterator<Item = Machine<'_>> {
         // With different users, hosts cannot signal each other's processes or reach their files through /proc.
         let hash = self.name.bytes().fold(0, |hash, byte| (hash * 31 + u32::from(byte)) % 293);
+        // A shared file system needs the same user ID everywhere.
+        let has_one_user = self.directory.join(MOUNT).exists();
+
         (1..).zip(HOSTS).map(move |(number, (name, role, limitation))| {
-            let (host, user) = (self.network.host(number), FIRST_USER + 10 * hash + u32::from(number));
+            let user = FIRST_USER + 10 * hash + if has_one_user { 0 } else { u32::from(number) };
+            let host = self.network.host(number);
             let host = if limitation == Some(Limitation::Nat) { host.behind_nat() } else { host };
             let directory = self.directory.join(name);
             Machine { name, role, limitation, user, directory, host, network: &self.network }
@@ -95,7 +103,16 @@ impl Lab {
         }
         shell(&format!("mkdir -m 700 {directory}; echo {} > {directory}/{CREATOR}", std::process::id()))?;
         self.network.create(1)?;
-        self.machines().try_for_each(|machine| machine.create())?;
+        let has_mount = init_flags.contains(&SHARED_MOUNT);
+        if has_mount {
+            shell(&format!("mkdir -m 755 {directory}/{MOUNT}"))?;
+        }
+        for machine in self.machines() {
+            machine.create()?;
+            if has_mount {
+                machine.mount_shared_directory()?;
+            }
+        }
         self.install(program, &HOSTS.map(|host| host.0))?;
         self.init_controls(init_flags)?;
         let first = self.machine(HOSTS[0].0)?;
@@ -128,7 +145,7 @@ impl Lab {
 
     fn init_controls(&self, flags: &[&str]) -> Result<(), String> {
         let (first, mut init) = (self.machine(HOSTS[0].0)?, [&["phalanx", "init"], flags].concat());
-        init.retain(|flag| ![STRICT, NOT_STRICT].contains(flag));
+        init.retain(|flag| ![STRICT, NOT_STRICT, SHARED_MOUNT].contains(flag));
         // The other nodes copy the setting. Versions before 0.1.14 do not have it.
         let is_strict = flags.contains(&STRICT)
             || (!flags.contains(&NOT_STRICT) && first.run("phalanx init --help")?.out.contains(STRICT));

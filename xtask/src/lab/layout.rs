@@ -32,3 +32,6 @@ pub(super) const HOSTS: [(&str, Role, Option<Limitation>); 9] = [
     ("laptop1", Role::Laptop("admin"), None),
     ("laptop2", Role::Laptop("run"), Some(Limitation::SlowLink { kilobits: 5_000, round_trip_ms: 50 })),
 ];
+
+/// The hosts that do not see the shared directory of a lab that has one.
+pub(super) const UNMOUNTED: [&str; 2] = ["w4", "laptop2"];

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use test_kit::{Agent, CommandOutput, Host, Launcher, Network, poll, shell};
 
-use super::layout::{Limitation, Role};
+use super::layout::{Limitation, Role, UNMOUNTED};
 
 /// How long to wait for a condition on a busy machine.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
@@ -28,6 +28,7 @@ const ENTER: &str = r#"set -e
     mount -n --bind disk/tmp /tmp
     mount -n --bind disk/tmp /var/tmp
     mount -n --bind memory/shm /dev/shm
+    [ ! -d mnt ] || mount -n --bind mnt /mnt
     [ ! -d memory/whiteouts ] || mount -n -t overlay -o lowerdir=memory/whiteouts:/usr/bin lab /usr/bin
     cd /home
     exec setpriv --reuid "$user" --regid "$user" --clear-groups env -i HOME=/home USER=lab LANG=C.UTF-8 \
@@ -77,6 +78,15 @@ impl Machine<'_> {
             }
         }
         self.script(&format!("mkdir -m 1777 disk/tmp; install -d -m 700 -o {0} -g {0} disk/home", self.user))
+    }
+
+    /// Gives the host a `/mnt`, which is the lab's shared directory unless the host is [`UNMOUNTED`].
+    pub(super) fn mount_shared_directory(&self) -> Result<(), String> {
+        if UNMOUNTED.contains(&self.name) {
+            self.script(&format!("install -d -o {0} -g {0} mnt", self.user))
+        } else {
+            self.script(&format!("chown {0}:{0} ../mnt; ln -s ../mnt mnt", self.user))
+        }
     }
 
     /// Runs a script as root in the host's directory, outside the host.

@@ -21,7 +21,8 @@ const NAME_BYTES_MAX: usize = 32;
 
 const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
 
-  up [--program PATH] [--allow-programs LIST] [--store-files SIZE] [--no-strict-state] [--shared] [FLAG]…
+  up [--program PATH] [--allow-programs LIST] [--store-files SIZE] [--no-strict-state] [--shared]
+     [--shared-mount] [FLAG]…
                               start the lab; each FLAG goes to `phalanx init` on the control nodes
   status                      list the hosts
   down                        remove the lab with all its processes and files
@@ -41,6 +42,7 @@ const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
   check [--program PATH]      test all of this on a temporary lab
   queue [--program PATH] [--seed N]
                               on a temporary lab, test that 20 random sequences of faults lose no item of a queue
+  in-place [--program PATH]   on a temporary lab, test that faults leave the right files of an in-place batch
 
 --name or LAB_NAME selects one of several labs. All commands need root. See tests/README.md.
 ";
@@ -90,6 +92,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         }
         (["check"], []) => check::run(&program(None)?)?,
         (["check", "--program", path], []) => check::run(&program(Some(path))?)?,
+        (["in-place"], []) => check::in_place(&program(None)?)?,
+        (["in-place", "--program", path], []) => check::in_place(&program(Some(path))?)?,
         (["queue", options @ ..], []) => {
             let mut options = options.to_vec();
             let path = take_option(&mut options, "--program")?;

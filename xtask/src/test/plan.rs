@@ -135,6 +135,11 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps.push(step(Foreground, "nemesis registers", registers));
     steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
     steps.push(step(Foreground, "lab queue", with_program(workspace, tools.lab_skip_reason, "lab queue")));
+    steps.push(step(
+        Foreground,
+        "lab in-place",
+        with_program(workspace, tools.lab_skip_reason, "lab in-place"),
+    ));
     steps.push(step(Foreground, "machines all", machines(workspace, "")));
     let models = MODELS.map(|name| format!("package({name})")).join(" or ");
     let [.., latest] = RELEASED;
@@ -442,6 +447,7 @@ pub(super) mod tests {
                 "nemesis",
                 "nemesis",
                 "nemesis",
+                "lab",
                 "lab",
                 "machines",
                 "ignored",
