@@ -64,12 +64,38 @@ class Cluster:
     def directory(self) -> str:
         return self.cleanup.enter_context(tempfile.TemporaryDirectory())
 
-    def start(self, role: str, *arguments: str) -> Node:
-        command = [self.executable, "--role", role, self.secret, *arguments]
+    def start(self, role: str, *arguments: str, name: str | None = None) -> Node:
+        command = [self.executable, "--role", role, *([name] if name else []), self.secret, *arguments]
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
         return Node(process)
+
+
+def direct(order: str, unit: str, figure: Callable[[Figures], float], cluster: Cluster) -> Round:
+    """Measures an order that a control node carries out with its only worker."""
+    control = cluster.start("control-elsewhere", "control-0", "", "1")
+    worker = cluster.start("worker", control.greeting, "-", name="worker")
+
+    def measure() -> Figures:
+        before = control.cpu_us() + worker.cpu_us()
+        figures = control.execute(order)
+        used = control.cpu_us() + worker.cpu_us() - before
+        return {unit: figure(figures), "CPU µs per operation": used / max(1, figures["calls"])}
+
+    return measure
+
+
+def calls_64(cluster: Cluster) -> Round:
+    return direct("calls 64 64 700", "calls/s", lambda figures: figures["calls"] / figures["seconds"], cluster)
+
+
+def calls_1(cluster: Cluster) -> Round:
+    return direct("calls 1 64 700", "µs", lambda figures: figures["p50_us"], cluster)
+
+
+def bulk(cluster: Cluster) -> Round:
+    return direct(f"bulk {256 << 20}", "MiB/s", lambda figures: 256 / figures["seconds"], cluster)
 
 
 def starts(cluster: Cluster) -> Round:
@@ -111,7 +137,7 @@ def page_10k(cluster: Cluster) -> Round:
     return lambda: {"ms per load": controls[0].execute("pages 3000")["p50_us"] / 1e3}
 
 
-ROWS = {row.__name__: row for row in (starts, records_64, page_10k)}
+ROWS = {row.__name__: row for row in (calls_64, calls_1, bulk, starts, records_64, page_10k)}
 
 
 def take_turns(builds: list[Round], rounds: int) -> list[list[Figures]]:

@@ -22,6 +22,8 @@ const DEFAULT: &[&str] = &[
     // Batches and Python
     "batch_values",
     "batch_files",
+    "batch_small",
+    "batch_gap",
     "batch_cpu/hyperqueue",
     "batch_pool/dask",
     "batch_first",

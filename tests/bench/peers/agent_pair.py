@@ -59,7 +59,7 @@ def agent_pair(program: str, host: str, worker_prefix: Sequence[str] = ()) -> It
         control = f"listen = '{host}:7000'\nsecret-file = 'secret'\nexpected-controls = 1"
         worker = (
             f"listen = '0.0.0.0:7001'\nrole = 'worker'\nworker-credential-file = 'credential'\n"
-            f"[drivers.process]\nprograms = ['true']\nroots = ['{directory}/files']\n"
+            f"[drivers.process]\nprograms = ['true', 'bash']\nroots = ['{directory}/files']\n"
             f"[drivers.files]\nread-write = ['files={directory}/files']"
         )
         for node, role, prefix in [("control", control, ()), ("worker", worker, worker_prefix)]:

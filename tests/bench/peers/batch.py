@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import os
+import statistics
 import subprocess
 import tempfile
 import time
 from itertools import pairwise
 
 import commands
+from agent_pair import SOCKET, agent_pair, seconds
+from delayed_link import NEAR, delayed_link
 from harness import (
     CONTROLS,
     SLOTS,
@@ -91,10 +95,24 @@ def million(program: str) -> None:
 
 
 def busy(program: str) -> None:
-    seconds = 15
+    duration = 15
     with cluster(program) as ours:
-        line = f"batch run --range 1..{SLOTS * seconds} -- sh -c"
-        report("batch_busy", seconds / timed(lambda: ours.run(line, "c1", "sleep 1"))[0] * 100)
+        line = f"batch run --range 1..{SLOTS * duration} -- sh -c"
+        report("batch_busy", duration / timed(lambda: ours.run(line, "c1", "sleep 1"))[0] * 100)
+
+
+def gap(program: str) -> None:
+    """Measures how long one slot idles between items with files, on a worker at a round trip of 50 ms."""
+    script = 'start=$EPOCHREALTIME; sleep 0.2; echo | cat - "$in" > "$out"; echo "$start $EPOCHREALTIME" > "$out.times"'
+    with delayed_link(0.05) as prefix, agent_pair(program, NEAR, prefix) as directory:
+        (directory / "in").mkdir()
+        for number in range(20):
+            (directory / "in" / str(number)).write_bytes(os.urandom(100_000))
+
+        flags = ["--each", "in", "--out", "out", "--cores", str(len(os.sched_getaffinity(0))), "--script", script]
+        seconds([program, "batch", "run", *SOCKET, *flags], directory)
+        times = sorted(tuple(map(float, path.read_text().split())) for path in directory.glob("out/*.times"))
+    report("batch_gap", statistics.median(start - end for (_, end), (start, _) in pairwise(times)) * 1e3)
 
 
 def failover(program: str) -> None:
@@ -115,7 +133,7 @@ def failover(program: str) -> None:
 
 
 if __name__ == "__main__":
-    groups = {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, million, busy, failover]}
+    groups = {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, million, busy, gap, failover]}
     main(
         {**commands.GROUPS, **groups},
         {**commands.BASELINES, "hyperqueue": lambda: [hyperqueue_cpu()], "dask": lambda: [dask_seconds()]},

@@ -124,9 +124,10 @@ def cpu_small(program: str, rounds: int) -> None:
 def cpu_large(program: str, rounds: int) -> None:
     if not (released := os.environ.get("BENCH_RELEASED")):
         raise Skipped("name the executable of version 0.1.13 with --released")
-    ours = list(cpu_per_item(program, rounds, 10, 10 * MB, storing=3))
-    for pair in zip(ours, list(cpu_per_item(released, rounds, 10, 10 * MB)), strict=False):
-        report("files_cpu/large", *pair)
+    theirs = list(cpu_per_item(released, rounds, 10, 10 * MB))
+    for row, storing in [("files_cpu/large", 3), ("files_cpu/large_relayed", 0)]:
+        for pair in zip(cpu_per_item(program, rounds, 10, 10 * MB, storing), theirs, strict=True):
+            report(row, *pair)
 
 
 def local(row: str, count: int, size: int, program: str, rounds: int) -> None:

@@ -61,6 +61,7 @@ class Cluster:
     def start(self) -> None:
         (self.directory / "secret").write_text(self.run("secret generate"))
         (self.directory / "credential").write_text(self.run("secret generate --worker secret"))
+        (self.directory / "out").mkdir()
         addresses = {node: f"127.0.0.1:{free_port()}" for node in self.controls + WORKERS}
         for node, address in addresses.items():
             (self.directory / node).mkdir()
@@ -69,7 +70,7 @@ class Cluster:
                 if node in self.controls
                 else f"role = 'worker'\nworker-credential-file = 'credential'\npeer-transfers = true\n"
                 f"resources = {{ cores = {SLOTS // len(WORKERS)} }}\n[drivers.process]\n"
-                f"programs = ['true', 'cat', 'echo', 'gzip', 'sleep', 'sh']\nroots = ['{self.directory / node}']\n"
+                f"programs = ['true', 'cat', 'echo', 'gzip', 'sleep', 'sh']\nroots = ['{self.directory / node}', '{self.directory}/out']\n"
                 f"[drivers.python]\ninterpreter = '{sys.executable}'"
             )
             (self.directory / f"{node}.toml").write_text(
@@ -116,6 +117,10 @@ class Cluster:
 
     def query(self, line: str) -> Any:
         return json.loads(self.run(f"{line} -o json"))
+
+    def written_bytes(self, node: str) -> int:
+        counts = Path(f"/proc/{self.agents[node].pid}/io").read_text()
+        return int(counts.partition("\nwrite_bytes:")[2].split()[0])
 
     def peak_mebibytes(self, node: str) -> float:
         status = Path(f"/proc/{self.agents[node].pid}/status").read_text()

@@ -12,7 +12,7 @@ use crate::report::{Bar, Row, Unit};
 /// A client, three control nodes and fifteen workers.
 const HOSTS: usize = 19;
 
-const ROWS: [Target; 13] = [
+const ROWS: [Target; 14] = [
     ("files_far/upload", "rsync", Unit::Milliseconds, Bar::RatioMax(1.5)),
     ("files_far/download", "rsync", Unit::Milliseconds, Bar::RatioMax(1.5)),
     ("files_cpu/small", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(4.0)),
@@ -24,6 +24,7 @@ const ROWS: [Target; 13] = [
     ("files_repeat", "", Unit::TimesTheInput, Bar::ValueMax(0.01)),
     ("files_resume", "", Unit::TimesTheInput, Bar::ValueMax(1.1)),
     ("files_cpu/large", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.3)),
+    ("files_cpu/large_relayed", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.33)),
     ("files_fanout", "3 workers", Unit::Milliseconds, Bar::RatioMax(2.0)),
     ("files_scale", "3 workers", Unit::MebibytesPerSecond, Bar::RatioMin(2.0)),
 ];
