@@ -56,7 +56,7 @@ fn is_name_taken(error: &io::Error) -> bool {
     matches!(error.kind(), AlreadyExists | IsADirectory | NotADirectory)
 }
 
-/// Returns whether [`Directory::save`] has failed only because of the file's name.
+/// Returns whether saving a file has failed only because of its name.
 pub fn has_unusable_name(error: &io::Error) -> bool {
     is_name_taken(error) || error.kind() == io::ErrorKind::InvalidFilename
 }

@@ -131,7 +131,7 @@ impl<'a> Inputs<'a> {
 
         let mut id = FileId::default();
         if is_hashed {
-            let hash = send_file(&Discard, path).await?.0.hash();
+            let hash = send_file(&Discard, path).await?.0.digest();
             id = std::array::from_fn(|at| hash[at]);
         }
         tokio::task::consume_budget().await;

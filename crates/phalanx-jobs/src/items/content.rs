@@ -134,13 +134,13 @@ impl Content {
     /// Returns the first half of the content's hash.
     #[must_use]
     pub fn token(&self) -> u128 {
-        let hash = self.hash();
+        let hash = self.digest();
         u128::from_le_bytes(std::array::from_fn(|at| hash[at]))
     }
 
     /// Returns the hash that the content has, or would have if it were stored.
     #[must_use]
-    pub fn hash(&self) -> ChunkHash {
+    pub fn digest(&self) -> ChunkHash {
         match self {
             Self::Inline(bytes) => blake3::hash(bytes).into(),
             Self::Stored { hash, .. } => *hash,
