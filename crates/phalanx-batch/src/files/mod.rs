@@ -39,6 +39,7 @@ mod cache_holders;
 mod cache_store;
 mod cache_table;
 mod census;
+mod control_nodes;
 mod coordination;
 mod courier;
 mod direct;
@@ -79,11 +80,10 @@ use futures_util::future::{BoxFuture, FutureExt, TryFutureExt, ready, select};
 use futures_util::stream::{self, StreamExt};
 use phalanx_base::fields::{Codec, recode};
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
-use phalanx_base::{NodeId, RosterState, Spawn};
+use phalanx_base::{NodeId, Spawn};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
-use phalanx_membership::ClusterView;
 use phalanx_node::internal::{
     ControlContext, Definition, Families, Node, Records, Service, StopPhase, metric_definitions,
 };
@@ -93,6 +93,7 @@ use tokio::time::{Instant, timeout};
 
 use self::audit::Auditor;
 use self::cache_holders::{CacheHolders, storage_ids};
+use self::control_nodes::ControlNodes;
 pub(crate) use self::courier::Courier;
 use self::courier::{CourierClass, Relay};
 use self::direct::Issuer;
@@ -103,13 +104,12 @@ use self::disk::{Concern, Disk};
 use self::holder::Record;
 pub(crate) use self::input_requests::InputRequests;
 use self::input_requests::not_an_item;
-use self::policy::Member;
 use self::replicas::Replicas;
-use self::server::{ChunksClass, Network, NoReply, Server};
+use self::server::Server;
 use self::shares::{Shares, Summary};
 use self::streams::{Pipes, StreamServer};
 pub(crate) use self::sweep::Verdict;
-use self::transfer::{Direction, Transfer, TransferStore, check_size};
+use self::transfer::{Transfer, TransferStore, check_size};
 pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
 use crate::backup_model::{Audit, AuditCursor};
@@ -140,9 +140,6 @@ const OBJECT_TRANSFERS_MAX: usize = 96;
 
 /// The last resort for a transfer, which normally fails as soon as it makes no progress.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3_600);
-
-/// The same for one message to a replica. The replica keeps its reply for this long, in case of a retry.
-const MESSAGE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The time limit of a client's query, and of each step of a worker's transfer.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -682,27 +679,6 @@ fn siblings(entries: &SortedMap<BatchId, Entry>, holder: BatchId) -> Vec<BatchId
     link_sources(entries, |entry| own.is_some_and(|(_, own)| own.header.owner == entry.header.owner))
 }
 
-fn members(view: &ClusterView) -> Vec<Member> {
-    let entries = view.roster.entries().iter().filter(|entry| entry.state != RosterState::Gone);
-    let members = entries.map(|entry| Member {
-        node: entry.node.clone(),
-        is_alive: view.is_alive(&entry.node),
-        is_leaving: entry.state == RosterState::Draining,
-    });
-    let mut members: Vec<_> = members.collect();
-    if members.iter().all(|member| member.node != view.local.node) {
-        members.push(Member { node: view.local.node.clone(), is_alive: true, is_leaving: false });
-    }
-    members
-}
-
-/// Returns the nodes that are gone. The roster also has the removed ones, which are no longer members.
-fn absent(view: &ClusterView) -> Vec<NodeId> {
-    let gone = view.roster.entries().iter().filter(|entry| entry.state == RosterState::Gone);
-    let nodes = gone.map(|entry| entry.node.clone());
-    nodes.filter(|node| *node != view.local.node && view.member(node).is_some()).collect()
-}
-
 /// Yields when an artifact or a holder of the result cache is created or deleted.
 fn artifact_changes(records: Records) -> impl stream::Stream<Item = ()> {
     stream::unfold((records.changes(), records, Vec::new()), |(mut changes, records, last)| async move {
@@ -714,59 +690,6 @@ fn artifact_changes(records: Records) -> impl stream::Stream<Item = ()> {
             }
         }
     })
-}
-
-struct ControlNodes {
-    records: Records,
-    view: watch::Receiver<Arc<ClusterView>>,
-    state: Consensus,
-    service: ControlService,
-    pipes: Arc<Pipes>,
-}
-
-impl Network for ControlNodes {
-    fn members(&self) -> Vec<Member> {
-        members(&self.view.borrow())
-    }
-
-    fn absent(&self) -> Vec<NodeId> {
-        absent(&self.view.borrow())
-    }
-
-    fn group(&self) -> Option<u64> {
-        self.state.group()
-    }
-
-    fn workers(&self) -> Vec<placement::Listed> {
-        placement::listed(&self.records)
-    }
-
-    fn refresh(&self) -> BoxFuture<'_, bool> {
-        self.records.refresh().boxed()
-    }
-
-    fn call(&self, node: &NodeId, request: Bytes) -> BoxFuture<'static, Result<Bytes, NoReply>> {
-        let options =
-            CallOptions { deadline: MESSAGE_TIMEOUT, patience: Duration::from_secs(1), idempotent: true };
-        let node = self.service.worker(node.clone()).with(options);
-        Box::pin(async move { node.request::<ChunksClass>(request).await.map_err(NoReply::from) })
-    }
-
-    fn transfer(
-        &self,
-        node: &NodeId,
-        direction: Direction,
-        request: Bytes,
-    ) -> BoxFuture<'static, Result<Bytes, NoReply>> {
-        let call = self.call(node, request.clone());
-        let Some(pipe) = self.pipes.get(node, direction) else { return call };
-        Box::pin(async move {
-            match pipe.call(request).await {
-                Ok(response) if !response.is_empty() => Ok(response),
-                _ => call.await,
-            }
-        })
-    }
 }
 
 struct NodeState {
