@@ -137,9 +137,8 @@ async fn sweep(
     let entry = |id: BatchId| entries.borrow().get(&id).cloned();
     let ended = batches.into_iter().filter_map(|(id, epoch)| match entry(id) {
         // A retry that this replica has not seen yet has a later epoch than this claim.
-        Some(entry) => {
-            entry.claim.as_ref().filter(|_| entry.ending().is_some()).map(|(claim, _)| (id, *claim))
-        }
+        Some(entry) if entry.ending().is_some() => entry.claim.as_ref().map(|(claim, _)| (id, *claim)),
+        Some(_) => None,
         None => (has_missing && is_current && is_gone(id)).then_some((id, epoch)),
     });
     let ended: Vec<_> = ended.collect();

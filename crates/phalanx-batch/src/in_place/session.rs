@@ -225,7 +225,8 @@ impl Session {
             if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
                 return Err(self.store.explain(&error));
             }
-            let cause = io::Error::other("its hidden copy was changed or deleted; submit the item again");
+            let cause =
+                io::Error::other("its staged file in the .phalanx-run-* directory was changed or deleted");
             return Ok(Err(SaveError {
                 item: index + 1,
                 path: destination.path_of(&file.path),
@@ -269,7 +270,7 @@ impl Session {
         let others = self.results.other_files(self.store.settings.current_directory.as_deref().map(as_path));
         let mut totals = self.results.totals.get();
         if self.is_repetition {
-            // The batch's own files cannot be told from those that preceded it.
+            // The files that an earlier session has saved would count as files that existed before the batch.
             totals.unchanged = 0;
         }
         Ok(Synced {

@@ -1,7 +1,7 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
+mod destination;
 mod earlier_files;
-mod listing;
 mod manifest;
 mod temporary;
 #[cfg(test)]
@@ -25,7 +25,7 @@ use phalanx_jobs::items::{ChunkStore, Content, NamedFile, file_name_key};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
-pub use self::listing::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
+pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::whole_file::{WholeFile, blocking};

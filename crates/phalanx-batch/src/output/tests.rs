@@ -42,7 +42,8 @@ async fn save(directory: &Directory, index: u64, path: &str, text: &'static str)
 #[tokio::test]
 async fn nothing_is_written_outside_the_directory() {
     let root = tempfile::tempdir().unwrap();
-    let (out, outside) = (root.path().join("out"), root.path().join("outside"));
+    let out = root.path().join("out");
+    let outside = root.path().join("outside");
     let directory = open(&out).unwrap();
     fs::write(&outside, "kept").unwrap();
     for path in ["", "../outside", outside.to_str().unwrap(), "a/../../outside", "a//b", "./a", "a/", "a\0"] {

@@ -257,9 +257,9 @@ pub(crate) fn create_file(
     tail: &[u8],
 ) -> io::Result<File> {
     let len = range.end.saturating_sub(range.start);
-    let kept = match file.filter(|_| len > 0) {
-        Some(file) => link_or_copy(file, range, path)?,
-        None => File::create_new(path)?,
+    let kept = match file {
+        Some(file) if len > 0 => link_or_copy(file, range, path)?,
+        _ => File::create_new(path)?,
     };
     kept.write_all_at(tail, len)?;
     Ok(kept)

@@ -86,8 +86,8 @@ impl Session {
             let _ = totals.fields.set(&header.expired);
         }
         totals.failures.extend(halt_failure(&stored.entry));
-        if let Some(publication) =
-            stored.entry.current_publication().filter(|_| self.may_read_output(&header.spec).is_ok())
+        if let Some(publication) = stored.entry.current_publication()
+            && self.may_read_output(&header.spec).is_ok()
             && let Some(report) = &publication.report
         {
             // Without the field, a client only lacks its summary.

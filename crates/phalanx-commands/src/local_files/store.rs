@@ -91,7 +91,8 @@ impl LocalFiles {
     }
 
     fn insert(&self, number: u64, entry: WholeFile) -> Content {
-        let (len, mut hash) = (entry.size(), [0; 32]);
+        let len = entry.size();
+        let mut hash = [0; 32];
         hash.copy_from_slice(&[&HANDLE_PREFIX[..], &number.to_le_bytes()].concat());
         lock(&self.table).insert(number, Arc::new(entry));
         Content::Stored { len, hash }

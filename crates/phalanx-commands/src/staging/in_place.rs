@@ -51,7 +51,8 @@ impl Marker {
         let current = std::env::current_dir().ok().filter(|current| current.starts_with(&out));
         settings.current_directory = current.as_deref().map(bytes);
 
-        // Whoever can write to the output directory must be able to write here. Some file systems have no modes.
+        // The marker gets the mode of the output directory, so that the workers' user can write to it too. The error is
+        // ignored, because some file systems have no modes.
         let _ = fs::set_permissions(
             &marker.path,
             fs::Permissions::from_mode(out.metadata()?.mode() & 0o2777 | 0o700),

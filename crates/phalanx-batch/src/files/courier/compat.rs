@@ -43,7 +43,8 @@ impl Courier {
 impl Relay {
     /// Like [`run`](Self::run), with the messages of 0.1.13.
     pub(super) async fn run_for_old_worker(&self) {
-        let (mut served, mut transfers) = (BTreeSet::new(), FuturesUnordered::new());
+        let mut served = BTreeSet::new();
+        let mut transfers = FuturesUnordered::new();
         loop {
             // A worker's window excludes the requests whose answers it has, and the worker may ignore the window.
             while served.len() > WINDOW
