@@ -28,7 +28,7 @@ pub struct InPlace {
     pub input_directory: Option<Bytes>,
     /// The submitter's current directory, if it is in the output directory.
     pub current_directory: Option<Bytes>,
-    /// Whether outputs are named by their hashes, because the batch is cached or has steps.
+    /// Whether outputs are named by their hashes alone, because the batch is cached or has steps.
     pub is_hashed: bool,
     /// Whether the cluster stores the outputs too, because a control node must split them into lines.
     pub stores_chunks: bool,
@@ -118,7 +118,7 @@ impl Extension for DirectoryReport {
     const IS_CRITICAL: bool = false;
 }
 
-/// The outputs of a batch or step that can never get their names.
+/// The outputs of a batch or step that can never get their names, or another permanent fault of its directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unsaved {
     pub(crate) count: u64,

@@ -200,7 +200,7 @@ impl Launchers {
         }
         launcher.check(&spec.template).map_err(shortened)?;
         if let Some(settings) = spec.in_place() {
-            let store = SharedStore::open(settings, BatchId(0), &*launcher, self.sessions.entropy.clone());
+            let store = self.sessions.open_store(settings, BatchId(0), &*launcher);
             store.and_then(|store| check_inputs(&store)).map_err(shortened)?;
         }
         Ok(launcher.items_max())
@@ -213,8 +213,7 @@ impl Launchers {
         }
         let Some((settings, launcher)) = spec.in_place().zip(self.get(&spec.class)) else { return Ok(None) };
 
-        let store =
-            SharedStore::open(settings, spec.group_id(batch), &*launcher, self.sessions.entropy.clone())?;
+        let store = self.sessions.open_store(settings, spec.group_id(batch), &*launcher)?;
         Ok(Some(self.stores.entry(batch).or_insert(Arc::new(store)).clone()))
     }
 }

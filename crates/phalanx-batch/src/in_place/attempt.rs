@@ -17,9 +17,11 @@ use phalanx_jobs::items::{
     WholeFiles,
 };
 
+use super::protocol::Problem;
 use super::store::SharedStore;
 use crate::in_place_model::ChangedInput;
 use crate::model::Spec;
+use crate::output::seal::seal;
 use crate::output::{as_path, blocking};
 
 /// Describes an input file at its absolute `path`. `position` is that of the value which names it.
@@ -59,7 +61,12 @@ fn inspect(origin: &Origin) -> io::Result<Origin> {
 fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFailure> {
     let _guard =
         store.as_user().map_err(|error| ItemFailure::new(Cause::NotStarted, &store.explain(&error)))?;
-    store.check().map_err(|problem| ItemFailure::new(Cause::Shortage, &problem))?;
+    store.check().map_err(|problem| match problem {
+        Problem::Temporary(reason) => ItemFailure::new(Cause::Shortage, &reason),
+        Problem::MarkerDeleted => {
+            ItemFailure::new(Cause::NotStarted, &format!("{problem}: submit the batch again"))
+        }
+    })?;
 
     for submitted in origins {
         let path = as_path(&submitted.path);
@@ -177,7 +184,10 @@ impl Files {
         let store = self.store.clone();
         self.has_added.store(true, Ordering::Relaxed);
         blocking(move || {
-            file.sync_data().and_then(|()| store.as_user()).and_then(|_guard| store.rename(id, target))
+            file.sync_data()?;
+            let _guard = store.as_user()?;
+            seal(&file);
+            store.rename(id, target)
         })
         .await
     }

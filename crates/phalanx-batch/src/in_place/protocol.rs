@@ -9,7 +9,7 @@ use crate::in_place_model::{DirectoryReport, InPlace, Unsaved};
 use crate::options::TrackedOutput;
 use crate::output::{Destination, Output};
 
-/// A request about one batch or pipeline. Returns a `Result<Response, String>`, whose error may be temporary.
+/// A request about one batch or pipeline. Returns a `Result<Response, Problem>`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) group: BatchId,
@@ -60,4 +60,20 @@ pub(crate) struct Synced {
     pub(crate) unsaved: Vec<(BatchId, Unsaved)>,
     /// Set at the end of the session.
     pub(crate) report: Option<DirectoryReport>,
+}
+
+/// Why a worker cannot use the output directory.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Problem {
+    /// A later try, or another worker, may succeed.
+    #[error("{0}")]
+    Temporary(String),
+    #[error("the batch's .phalanx-run-* directory in the output directory was deleted or moved")]
+    MarkerDeleted,
+}
+
+impl From<String> for Problem {
+    fn from(reason: String) -> Self {
+        Self::Temporary(reason)
+    }
 }

@@ -3,7 +3,7 @@
 //! A session has a thread of its own, because it blocks on the file system, and runs as the items' user.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Reply;
-use super::protocol::{Response, SavedOutput, SessionRequest, Synced};
+use super::protocol::{Problem, Response, SavedOutput, SessionRequest, Synced};
 use super::store::{SharedStore, create_private, remove_tree};
 use crate::error::BatchError;
 use crate::in_place_model::{DirectoryReport, PROTECTED_INPUTS, Unsaved};
 use crate::options::TrackedOutput;
 use crate::output::{
     Delegation, Destination, Directory, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
-    has_unusable_name,
+    edited_output, has_unusable_name,
 };
 
 /// How long a session waits for a request, before it assumes that its control node is gone.
@@ -54,6 +54,7 @@ impl SessionHandle {
                 let store = Arc::new(open_store()?);
                 let explain = |error| store.explain(&error);
                 let guard = store.as_user().map_err(explain)?;
+                store.check_marker()?;
                 let runtime =
                     tokio::runtime::Builder::new_current_thread().enable_time().build().map_err(explain)?;
                 Ok((Session::open(store.clone(), id, output)?, runtime, guard))
@@ -79,7 +80,7 @@ impl SessionHandle {
 
     pub(super) fn send(&self, request: SessionRequest, reply: Reply) {
         if let Err(refused) = self.requests.try_send((request, reply)) {
-            refused.into_inner().1.send(&Err(ENDED.to_owned()));
+            refused.into_inner().1.send(&Err(ENDED.to_owned().into()));
         }
     }
 }
@@ -171,8 +172,9 @@ impl Session {
                 }
             };
 
-            reply.send(&response);
-            if is_last || response.is_err() {
+            let has_failed = response.is_err();
+            reply.send(&response.map_err(Problem::from));
+            if is_last || has_failed {
                 return;
             }
         }
@@ -221,16 +223,14 @@ impl Session {
             && let Content::Stored { .. } = file.content
             && let Err(error) = self.store.get(&file.content)
         {
-            self.store.check_marker()?;
+            self.store.check_marker().map_err(|problem| problem.to_string())?;
             if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) {
                 return Err(self.store.explain(&error));
             }
-            let cause =
-                io::Error::other("its staged file in the .phalanx-run-* directory was changed or deleted");
             return Ok(Err(SaveError {
                 item: index + 1,
                 path: destination.path_of(&file.path),
-                cause,
+                cause: edited_output(),
                 kept_as: None,
             }));
         }
@@ -242,7 +242,8 @@ impl Session {
         match directory.save_output(destination, (index, Ok(output)), &self.time, &NoChunks).await {
             Ok(_) => Ok(Ok(())),
             Err(error)
-                if has_unusable_name(&error.cause) || error.cause.kind() == ErrorKind::InvalidInput =>
+                if has_unusable_name(&error.cause)
+                    || matches!(error.cause.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData) =>
             {
                 Ok(Err(error))
             }

@@ -13,24 +13,22 @@ use phalanx_base::Entropy;
 use phalanx_jobs::items::{BatchId, Content, FileId, Launcher, UnixUser};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat};
 
+use super::markers::{MarkerState, SeenMarkers};
+use super::protocol::Problem;
 use super::user::UserGuard;
 use crate::in_place_model::InPlace;
-use crate::output::{LocalOutputs, WholeFile, as_path, check_path, chunk_hashes, create_file};
+use crate::output::seal::{HASH_BYTES, hash_of, is_intact, seal};
+use crate::output::{LocalOutputs, WholeFile, as_path, check_path, create_file, edited_output};
 
 /// The store of one batch or pipeline. All methods block.
 pub(crate) struct SharedStore {
     pub(super) settings: InPlace,
     pub(super) path: PathBuf,
     pub(super) entropy: Arc<dyn Entropy>,
+    markers: SeenMarkers,
     user: Option<UnixUser>,
     /// Whether the names of the store and the marker are known to be durable.
     is_durable: AtomicBool,
-}
-
-/// Returns the ID that a file with these bytes has in a hashed store.
-fn hash_of(file: &File, len: u64) -> io::Result<FileId> {
-    let hash = Content::root_hash(chunk_hashes(file, len).collect::<io::Result<_>>()?).unwrap_or_default();
-    Ok(std::array::from_fn(|at| hash[at]))
 }
 
 fn check_writable(path: &Path) -> io::Result<()> {
@@ -53,22 +51,29 @@ pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
 
 impl SharedStore {
     /// Fails with the reason why this worker cannot use the batch's output directory.
-    pub(crate) fn open(
+    ///
+    /// A marker that is known to be deleted is no such reason. The worker accepts the batch in order to fail it.
+    pub(super) fn open(
         settings: InPlace,
         group: BatchId,
         launcher: &dyn Launcher,
         entropy: Arc<dyn Entropy>,
+        markers: SeenMarkers,
     ) -> Result<Self, String> {
         let user = launcher.check_output_directory(settings.path())?;
         let path = settings.marker_path().join(group.to_string());
-        let store = Self { settings, path, entropy, user, is_durable: false.into() };
+        let store = Self { settings, path, entropy, markers, user, is_durable: false.into() };
         let _guard = store.as_user().map_err(|error| store.explain(&error))?;
 
         // The policy applies to the real path, and a link may lead somewhere else on this machine.
         if let Ok(real) = store.settings.path().canonicalize() {
             launcher.check_output_directory(&real)?;
         }
-        store.check_marker()?;
+        match store.check_marker() {
+            Ok(()) => {}
+            Err(Problem::MarkerDeleted) => return Ok(store),
+            Err(Problem::Temporary(reason)) => return Err(reason),
+        }
 
         let entries = fs::read_dir(store.settings.marker_path()).map_err(|error| store.explain(&error))?;
         for entry in entries.flatten().filter(|entry| entry.file_type().is_ok_and(|it| it.is_dir())) {
@@ -86,28 +91,32 @@ impl SharedStore {
     }
 
     /// Checks that the worker sees the submitter's directory, and can write to it.
-    pub(super) fn check_marker(&self) -> Result<(), String> {
+    pub(super) fn check_marker(&self) -> Result<(), Problem> {
         let marker = self.settings.marker_path();
-        match marker.symlink_metadata() {
-            Ok(metadata) if metadata.is_dir() => check_writable(&marker)
-                .map_err(|error| format!("{}; give the workers' user write access", self.explain(&error))),
-            Err(error) if error.kind() != ErrorKind::NotFound => Err(self.explain(&error)),
-            _ => Err(format!(
+        let reason = match self.markers.inspect(&marker) {
+            Ok(MarkerState::Present) => match check_writable(&marker) {
+                Ok(()) => return Ok(()),
+                Err(error) => format!("{}; give the workers' user write access", self.explain(&error)),
+            },
+            Ok(MarkerState::Deleted) => return Err(Problem::MarkerDeleted),
+            Ok(MarkerState::Unseen) => format!(
                 "the worker does not see {marker:?}, which the submitter has created: mount the same file system at \
                  that path, or submit the batch again if the directory was deleted"
-            )),
-        }
+            ),
+            Err(error) => self.explain(&error),
+        };
+        Err(reason.into())
     }
 
     /// Checks that the worker can still write to the store, and creates it if necessary.
-    pub(super) fn check(&self) -> Result<(), String> {
+    pub(super) fn check(&self) -> Result<(), Problem> {
         if check_writable(&self.path).is_ok() {
             return Ok(());
         }
 
         self.check_marker()?;
         create_private(&self.path).map_err(|error| self.explain(&error))?;
-        self.check_owner(&self.path)
+        Ok(self.check_owner(&self.path)?)
     }
 
     /// Checks that no worker with another user ID has created the private directory `store`.
@@ -164,13 +173,15 @@ impl SharedStore {
         let len = range.end.saturating_sub(range.start) + tail.len() as u64;
         let (id, file) = self.create(file, range, tail)?;
         file.sync_data()?;
-        if !self.settings.is_hashed {
-            return Ok(Content::in_place(len, id));
-        }
+        seal(&file);
 
-        let hash = hash_of(&File::open(self.path_of(id))?, len)?;
-        self.rename(id, hash)?;
-        Ok(Content::in_place(len, hash))
+        let mut name = hash_of(&File::open(self.path_of(id))?, len)?;
+        if !self.settings.is_hashed {
+            // Equal outputs get separate files, which can each be linked.
+            name[HASH_BYTES..].copy_from_slice(&id[HASH_BYTES..]);
+        }
+        self.rename(id, name)?;
+        Ok(Content::in_place(len, name))
     }
 
     /// Makes the names of the added files durable.
@@ -189,15 +200,18 @@ impl SharedStore {
 
     /// Returns the file with `content`.
     pub(super) fn get(&self, content: &Content) -> io::Result<WholeFile> {
-        let file = WholeFile::shared(self.path_of(content.file_id().ok_or(ErrorKind::NotFound)?))?;
-        if file.size() == content.size() { Ok(file) } else { Err(changed()) }
+        let id = content.file_id().ok_or(ErrorKind::NotFound)?;
+        let file = WholeFile::shared(self.path_of(id), id)?;
+        if file.size() == content.size() { Ok(file) } else { Err(edited_output()) }
     }
 
     /// Copies a file into the empty `target`.
     pub(super) fn copy_to(&self, content: &Content, target: &File) -> io::Result<()> {
         self.get(content)?.copy_to(target)?;
 
-        self.verify(content, target)
+        // The file has a second name in the output directory, under which the user may have edited it.
+        let id = content.file_id().ok_or(ErrorKind::NotFound)?;
+        if is_intact(target, id)? { Ok(()) } else { Err(edited_output()) }
     }
 
     /// Returns the chunk of a file at `offset`. The last one is returned only if the whole file is unchanged.
@@ -205,17 +219,9 @@ impl SharedStore {
         let file = self.get(content)?;
         let chunk = file.read(offset)?;
         if offset + chunk.len() as u64 == content.size() {
-            self.verify(content, &File::open(&file.path)?)?;
+            file.verify()?;
         }
         Ok(chunk)
-    }
-
-    /// Checks the bytes of a file. It has a second name in the output directory, under which the user may have edited it.
-    fn verify(&self, content: &Content, file: &File) -> io::Result<()> {
-        if self.settings.is_hashed && Some(hash_of(file, content.size())?) != content.file_id() {
-            return Err(changed());
-        }
-        Ok(())
     }
 
     /// Adds the files at these paths in the output directory. Returns for each whether it has the given content.
@@ -240,7 +246,7 @@ impl SharedStore {
         let len = content.size();
         let expected = content.file_id().ok_or(ErrorKind::InvalidInput)?;
         if !metadata.is_file() || metadata.len() != len || hash_of(&file, len)? != expected {
-            return Err(changed());
+            return Err(edited_output());
         }
 
         create_private(&self.path)?;
@@ -261,13 +267,6 @@ impl SharedStore {
         };
         remove().map_err(|error| self.explain(&error))
     }
-}
-
-fn changed() -> io::Error {
-    io::Error::new(
-        ErrorKind::InvalidData,
-        "a saved file of an earlier step was edited, so only a new submission can succeed",
-    )
 }
 
 impl LocalOutputs for SharedStore {

@@ -3,6 +3,7 @@
 mod destination;
 mod earlier_files;
 mod manifest;
+pub(crate) mod seal;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -28,8 +29,9 @@ use rustix::io::Errno;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
 use self::temporary::{Temporary, TemporaryNames};
+use self::whole_file::chunk_hashes;
 pub use self::whole_file::{WholeFile, blocking};
-pub(crate) use self::whole_file::{chunk_hashes, create_file};
+pub(crate) use self::whole_file::{create_file, edited_output};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::in_place_model::SavedTotals;
 

@@ -8,8 +8,10 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, FileId};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
+
+use super::seal::is_intact;
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
 const READ_ATTEMPTS: u32 = 5;
@@ -31,7 +33,7 @@ enum Kind {
     /// An output of a local run, which is deleted on drop.
     Output,
     /// An output of an in-place batch. It is durable, so a link to it needs no further write.
-    Shared,
+    Shared(FileId),
 }
 
 #[derive(Default, PartialEq, Eq)]
@@ -111,12 +113,26 @@ impl WholeFile {
     }
 
     /// Refers to an output of an in-place batch.
-    pub(crate) fn shared(path: PathBuf) -> io::Result<Self> {
+    pub(crate) fn shared(path: PathBuf, id: FileId) -> io::Result<Self> {
         let metadata = path.symlink_metadata()?;
         if !metadata.is_file() {
             return Err(io::ErrorKind::NotFound.into());
         }
-        Ok(Self { path, kind: Kind::Shared, hashes: None, version: Version::of(&metadata, Kind::Shared) })
+
+        let kind = Kind::Shared(id);
+        Ok(Self { path, kind, hashes: None, version: Version::of(&metadata, kind) })
+    }
+
+    fn is_shared(&self) -> bool {
+        matches!(self.kind, Kind::Shared(_))
+    }
+
+    /// Fails if the file is an output of an in-place batch, and was edited. May read all of it.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        match self.kind {
+            Kind::Shared(id) if !is_intact(&self.open()?, id)? => Err(edited_output()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the size that the file had when it was first seen.
@@ -190,8 +206,7 @@ impl WholeFile {
     /// Returns whether `other`, which has the same size, has the same bytes. Never waits for a small file.
     pub async fn equals(&self, other: &File) -> io::Result<bool> {
         let identity = |it: Metadata| (it.dev(), it.ino());
-        if self.kind == Kind::Shared && identity(self.path.symlink_metadata()?) == identity(other.metadata()?)
-        {
+        if self.is_shared() && identity(self.path.symlink_metadata()?) == identity(other.metadata()?) {
             return Ok(true);
         }
 
@@ -211,9 +226,11 @@ impl WholeFile {
 
     /// Fills or replaces `target`, which is the new and empty file `name` in `parent`. Never waits for a small file.
     pub async fn save(self: Arc<Self>, target: &mut File, parent: &OwnedFd, name: &str) -> io::Result<()> {
-        if self.is_small() && self.kind != Kind::Shared {
+        if self.is_small() && !self.is_shared() {
             return self.copy_to(target);
         }
+        self.verify()?;
+
         let link = format!("{name}.link");
         if let Ok(file) = self.link(target, parent, &link) {
             *target = file;
@@ -236,7 +253,7 @@ impl WholeFile {
         let has_attributes = |file| rustix::fs::flistxattr(file, &mut [0_u8; 0]).is_ok_and(|len| len > 0);
         // Equal outputs of a cached batch share one file, but the saved ones must not change together.
         if self.kind == Kind::Input
-            || (self.kind == Kind::Shared && ours.nlink() > 1)
+            || (self.is_shared() && ours.nlink() > 1)
             || identity(&ours) != identity(&theirs)
             || [&file, model].into_iter().any(has_attributes)
         {
@@ -247,6 +264,12 @@ impl WholeFile {
         linkat(CWD, &self.path, parent, name, AtFlags::empty())?;
         Ok(file)
     }
+}
+
+/// Returns the error for an output of an in-place batch that no longer has its bytes.
+pub(crate) fn edited_output() -> io::Error {
+    let message = "the file was edited or deleted after the item that wrote it had ended";
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }
 
 /// Creates `path` from `range` of `file`, followed by `tail`.

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::path::Path;
 
 use crate::agents::{CommandOutput, TestEnv, eventually};
 use crate::workers::Cluster;
@@ -34,6 +35,13 @@ fn names(env: &TestEnv, directory: &str) -> Vec<String> {
     names.retain(|name| name != ".phalanx-results");
     names.sort();
     names
+}
+
+/// Swaps two paths atomically.
+fn exchange(one: &Path, other: &Path) {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+
+    renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE).unwrap();
 }
 
 impl Site {
@@ -163,7 +171,7 @@ fn later_step_fails_instead_of_reading_an_edited_result() {
     let run = site.cli("batch run -f p.toml --in-place --out out");
     match run.code {
         0 => assert_eq!(site.read("out/last/1"), "hello\n"),
-        _ => assert!(run.err.contains("an earlier step was edited"), "{run:?}"),
+        _ => assert!(run.err.contains("was edited or deleted"), "{run:?}"),
     }
 }
 
@@ -186,17 +194,58 @@ fn batch_waits_with_a_reason_while_no_worker_sees_its_directory() {
     site.run("--edition 2027 --name moved --out out --detach -j 1 --retries 1 ::: a b c", &script)
         .exits_with(0);
 
-    // The path now leads to another directory, as it does after a failed mount.
-    fs::rename(site.env.path("out"), site.env.path("unmounted")).unwrap();
-    fs::create_dir(site.env.path("out")).unwrap();
+    // The path now leads nowhere, as a link to a file system does after a failed mount.
+    std::os::unix::fs::symlink("missing", site.env.path("link")).unwrap();
+    exchange(&site.env.path("out"), &site.env.path("link"));
     fs::write(gate, "").unwrap();
     let has_reason = || site.cli("batch describe moved").out.contains("mount the same file system");
     eventually("the reason is shown", || has_reason().then_some(()));
-    assert_eq!(names(&site.env, "out"), [""; 0]);
 
-    fs::rename(site.env.path("unmounted"), site.env.path("out")).unwrap();
+    exchange(&site.env.path("out"), &site.env.path("link"));
     site.cli("batch wait moved").exits_with(0);
     assert_eq!(names(&site.env, "out"), ["a", "b", "c"]);
+}
+
+#[test]
+fn batch_fails_if_its_marker_or_directory_is_deleted() {
+    let site = Site::new();
+    for (name, pattern) in [("marker", "/.phalanx-run-*"), ("directory", "")] {
+        let out = site.env.path(name);
+        let script = format!(r#"echo "$item" > "$out"; [ "$item" != b ] || rm -r {out:?}{pattern}"#);
+        let run = site.run(&format!("--edition 2027 --name {name} --out {name} -j 1 ::: a b c"), &script);
+        assert!(run.exits_with(1).err.contains("was deleted or moved"), "{name}");
+
+        site.cli(&format!("batch retry {name}"));
+        site.cli(&format!("batch wait {name}")).exits_with(1);
+    }
+}
+
+#[test]
+fn staged_file_is_not_published_after_an_edit_of_equal_size() {
+    let site = Site::new();
+    let script = r#"head -c 100000 /dev/zero > "$out""#;
+    site.run("--edition 2027 --name edit --out out ::: a b", &format!(r#"{script}; [ "$item" = a ]"#))
+        .exits_with(1);
+
+    // The saved file is a link to the staged one, from which the retry's session restores it.
+    fs::rename(site.env.path("out/a"), site.env.path("moved")).unwrap();
+    fs::write(site.env.path("moved"), "x".repeat(100_000)).unwrap();
+    site.cli("batch retry edit").exits_with(0);
+    site.cli("batch wait edit").exits_with(1);
+
+    assert!(site.cli("batch describe edit").out.contains("was edited or deleted"));
+    assert_eq!(site.visible("out"), [""; 0]);
+}
+
+#[test]
+fn strict_batch_has_failed_in_every_view_if_its_directory_has_other_files() {
+    let site = Site::new();
+    fs::create_dir(site.env.path("out")).unwrap();
+    site.env.write("out/stale", "").unwrap();
+    site.run("--edition 2027 --strict --name exact --out out ::: a", r#"echo > "$out""#).exits_with(1);
+
+    let described = site.cli("batch describe exact -o json").exits_with(0).out;
+    assert_eq!(serde_json::from_str::<serde_json::Value>(&described).unwrap()["state"], "failed");
 }
 
 #[test]

@@ -117,7 +117,6 @@ pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Resul
     list_inputs(&marker, settings.path(), parts).map_err(unusable)?;
     let marker = Arc::new(marker);
 
-    // A later step must notice if the user has edited a saved file, which shares its inode with the hidden one.
     settings.is_hashed = parts.len() > 1 || parts[0].spec.is_cached();
     if is_schedule {
         settings.submitted_at = None;

@@ -10,7 +10,7 @@ use super::worker::{CALL_BYTES, Worker};
 use crate::catalog::{Catalog, Group};
 use crate::error::BatchError;
 use crate::files::Files;
-use crate::in_place::{Request, Response};
+use crate::in_place::{Problem, Request, Response};
 use crate::model::encoded_len;
 use crate::output::{Destination, STEPS};
 use crate::reuse::Found;
@@ -90,10 +90,14 @@ impl Check<'_> {
         if self.files.is_empty() {
             return Ok(());
         }
-        let unavailable = |problem| BatchError::unavailable(format!("cannot verify cached files: {problem}"));
+        let unavailable =
+            |problem: Problem| BatchError::unavailable(format!("cannot verify cached files: {problem}"));
         let worker = match self.worker.take() {
             Some(worker) => worker,
-            None => Worker::find(self.service, self.group, &[]).await.map_err(unavailable)?,
+            None => Worker::find(self.service, self.group, &[])
+                .await
+                .map_err(Problem::from)
+                .map_err(unavailable)?,
         };
 
         let files = std::mem::take(&mut self.files);

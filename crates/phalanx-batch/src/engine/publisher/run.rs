@@ -14,8 +14,10 @@ use crate::backend::Filter;
 use crate::catalog::{Group, Stored};
 use crate::entry::{Entry, Phase, Publication};
 use crate::error::BatchError;
-use crate::in_place::{Request, Response, SavedOutput, SessionRequest, Synced};
+use crate::in_place::{Problem, Request, Response, SavedOutput, SessionRequest, Synced};
+use crate::in_place_model::{DirectoryReport, Unsaved};
 use crate::model::{BatchState, encoded_len};
+use crate::options::{Strict, TrackedOutput};
 use crate::output::{Destination, Output, list_outputs};
 
 /// The delay after the first failure, and the limit up to which it doubles.
@@ -43,12 +45,34 @@ pub(super) struct Run {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
-fn text(error: BatchError) -> String {
-    error.to_string()
+fn text(error: BatchError) -> Problem {
+    Problem::Temporary(error.to_string())
 }
 
 fn publication(entry: &Entry) -> Publication {
     entry.publication.as_deref().cloned().unwrap_or_default()
+}
+
+/// Returns the members whose items have ended, and whose publications do not cover that yet.
+fn ended_members(group: &Group) -> impl Iterator<Item = (BatchId, &Stored)> {
+    let members = group.members.iter().map(|(id, stored)| (*id, &**stored));
+    members.filter(|(_, stored)| stored.entry.is_publishing() && stored.entry.ending().is_some())
+}
+
+/// Returns why a strict batch or pipeline cannot succeed with the directory that `report` describes.
+fn strict_failure(group: &Group, report: &DirectoryReport) -> Option<Unsaved> {
+    if !group.specs().any(|spec| spec.has::<Strict>()) {
+        return None;
+    }
+
+    let reason = if report.changed.is_some() {
+        "results were deleted or changed after they had been saved"
+    } else if report.others.is_some() && group.specs().any(|spec| spec.has::<TrackedOutput>()) {
+        "its output directory has files that are not results"
+    } else {
+        return None;
+    };
+    Some(Unsaved { count: 1, first: format!("the batch is strict, and {reason}") })
 }
 
 impl Run {
@@ -73,7 +97,7 @@ impl Run {
             if let Some(group) = group
                 && let Err(problem) = Box::pin(self.advance(&group)).await
             {
-                self.fail(&group, problem).await;
+                self.fail(&group, &problem).await;
                 continue;
             }
 
@@ -86,22 +110,39 @@ impl Run {
     }
 
     /// Abandons the session, and waits. A single failure is not shown, because another worker usually takes over.
-    async fn fail(&mut self, group: &Group, problem: String) {
-        tracing::debug!(batch = group.name(), problem, "cannot save the files of a batch; retrying");
+    async fn fail(&mut self, group: &Group, problem: &Problem) {
+        tracing::debug!(batch = group.name(), %problem, "cannot save the files of a batch; retrying");
         self.failed.extend(self.session.take().map(|session| session.worker.name));
         self.cursors.clear();
 
+        if let Problem::MarkerDeleted = problem {
+            let _ = self.fail_members(group, problem).await;
+        }
         if self.backoff > BACKOFF_MIN {
             let has_files = |entry: &Entry| entry.ending().is_some() || entry.succeeded() > 0;
             let shown = group.members.iter().find(|(_, it)| it.entry.is_publishing() && has_files(&it.entry));
-            let _ = self.set_obstacle(group, shown.map(|(id, _)| (*id, problem))).await;
+            let _ = self.set_obstacle(group, shown.map(|(id, _)| (*id, problem.to_string()))).await;
         }
         sleep(self.backoff).await;
         self.backoff = BACKOFF_MAX.min(2 * self.backoff);
     }
 
+    /// Fails the members whose items have ended, because their files are lost.
+    async fn fail_members(&self, group: &Group, problem: &Problem) -> Result<(), Problem> {
+        let unsaved = Unsaved { count: 1, first: problem.to_string() };
+        let changes = Vec::from_iter(ended_members(group).map(|(id, stored)| {
+            let covers = stored.entry.ending();
+            (id, stored, Publication { covers, unsaved: Some(unsaved.clone()), ..Publication::default() })
+        }));
+
+        if changes.is_empty() {
+            return Ok(());
+        }
+        self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
+    }
+
     /// Records the obstacle of one member, and clears those of the others.
-    async fn set_obstacle(&self, group: &Group, obstacle: Option<(BatchId, String)>) -> Result<(), String> {
+    async fn set_obstacle(&self, group: &Group, obstacle: Option<(BatchId, String)>) -> Result<(), Problem> {
         let mut changes = Vec::new();
         for (id, stored) in &group.members {
             let recorded = publication(&stored.entry);
@@ -118,7 +159,7 @@ impl Run {
     }
 
     /// Saves the new results, and ends the members whose items have ended.
-    async fn advance(&mut self, group: &Group) -> Result<(), String> {
+    async fn advance(&mut self, group: &Group) -> Result<(), Problem> {
         let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
         if entries().any(|entry| entry.current_publication().is_some_and(|it| it.is_cleaning)) {
             return self.clean(group).await;
@@ -134,7 +175,7 @@ impl Run {
             self.save(group, group.id, &Destination::Top, Vec::new()).await?;
         }
 
-        if entries().any(|entry| entry.is_publishing() && entry.ending().is_some()) {
+        if ended_members(group).next().is_some() {
             self.end_members(group).await?;
         } else {
             self.set_obstacle(group, None).await?;
@@ -144,11 +185,11 @@ impl Run {
         Ok(())
     }
 
-    async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), String> {
+    async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), Problem> {
         let Entry { header, progress, .. } = &stored.entry;
         let mut cursor = self.cursors.get(&id).copied().unwrap_or(0);
         if cursor > progress.pages {
-            return Err("the cluster state was restored, recovered or merged".to_owned());
+            return Err("the cluster state was restored, recovered or merged".to_owned().into());
         }
         let Some(destination) = group.destination(&header.spec) else { return Ok(()) };
 
@@ -191,7 +232,7 @@ impl Run {
         batch: BatchId,
         destination: &Destination,
         outputs: Vec<SavedOutput>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Problem> {
         let size = |(_, output): &SavedOutput| match output {
             Output::File { file, .. } => file.content.size(),
             Output::EmptyDirectory(_) => 0,
@@ -207,7 +248,7 @@ impl Run {
         group: &Group,
         request: SessionRequest,
         file_bytes: u64,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, Problem> {
         let session = match self.session.take() {
             Some(session) => session,
             None => self.open(group).await?,
@@ -218,7 +259,7 @@ impl Run {
         response
     }
 
-    async fn open(&mut self, group: &Group) -> Result<Session, String> {
+    async fn open(&mut self, group: &Group) -> Result<Session, Problem> {
         let Publisher { service, entropy, .. } = &self.publisher;
         let worker = match Worker::find(service, group, &self.failed).await {
             Err(_) if !self.failed.is_empty() => {
@@ -238,7 +279,7 @@ impl Run {
     }
 
     /// Makes the saved files durable, and records that for the members whose items have ended.
-    async fn end_members(&mut self, group: &Group) -> Result<(), String> {
+    async fn end_members(&mut self, group: &Group) -> Result<(), Problem> {
         let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
         let is_last = entries().all(|entry| entry.ending().is_some());
         let has_succeeded = entries().all(|entry| entry.state_of_items() == BatchState::Succeeded);
@@ -249,26 +290,29 @@ impl Run {
             let request =
                 if is_last { SessionRequest::Finish { has_succeeded } } else { SessionRequest::Sync };
             let Response::Synced(response) = self.call(group, request, 0).await? else {
-                return Err("the worker has sent an invalid response".to_owned());
+                return Err("the worker has sent an invalid response".to_owned().into());
             };
             synced = response;
         }
 
+        let Synced { unsaved, report } = synced;
+        let refusal = match &report {
+            Some(report) if has_succeeded => strict_failure(group, report),
+            _ => None,
+        };
+
         let mut changes = Vec::new();
-        for (id, stored) in &group.members {
-            if stored.entry.is_publishing()
-                && let covers @ Some(_) = stored.entry.ending()
-            {
-                let unsaved =
-                    synced.unsaved.iter().find(|(member, _)| member == id).map(|(_, it)| it.clone());
-                let report = synced.report.clone();
+        for (id, stored) in ended_members(group) {
+            let own = unsaved.iter().find(|(member, _)| *member == id).map(|(_, it)| it);
+            let publication = Publication {
+                covers: stored.entry.ending(),
                 // A retry of a failure needs the hidden files.
-                changes.push((
-                    *id,
-                    &**stored,
-                    Publication { covers, is_cleaning: has_succeeded, unsaved, report, obstacle: None },
-                ));
-            }
+                is_cleaning: has_succeeded,
+                unsaved: own.or(refusal.as_ref()).cloned(),
+                report: report.clone(),
+                obstacle: None,
+            };
+            changes.push((id, stored, publication));
         }
 
         let is_recorded = self.publisher.catalog.record_publications(changes).await.map_err(text)?;
@@ -279,7 +323,7 @@ impl Run {
         Ok(())
     }
 
-    async fn clean(&mut self, group: &Group) -> Result<(), String> {
+    async fn clean(&mut self, group: &Group) -> Result<(), Problem> {
         clean(&self.publisher.service, group, self.session.take().map(|session| session.worker)).await;
 
         let cleaning = group.members.iter().filter(|(_, it)| publication(&it.entry).is_cleaning);

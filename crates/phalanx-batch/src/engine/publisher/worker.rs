@@ -10,7 +10,7 @@ use phalanx_jobs::{CallOptions, ControlService};
 use crate::catalog::Group;
 use crate::engine::check::{Search, find_worker};
 use crate::engine::protocol::{self, RunnerClass, encode, shortened};
-use crate::in_place::{Call, Request, Response};
+use crate::in_place::{Call, Problem, Request, Response};
 use crate::in_place_model::InPlace;
 
 /// The time limit of a call that reads no file. A sync or a deletion may take long, and a lost worker fails a call sooner.
@@ -64,7 +64,7 @@ impl Worker {
     }
 
     /// Sends a request once. `file_bytes` is the size of the files that it names.
-    pub(super) async fn call(&self, request: Request, file_bytes: u64) -> Result<Response, String> {
+    pub(super) async fn call(&self, request: Request, file_bytes: u64) -> Result<Response, Problem> {
         let call =
             Call { group: self.group, class: self.class.clone(), settings: self.settings.clone(), request };
         let deadline = CALL_TIMEOUT + Duration::from_secs(file_bytes / BYTES_PER_SECOND_MIN);
@@ -72,9 +72,12 @@ impl Worker {
 
         let worker = self.service.worker(self.name.clone()).with(options);
         let reply = worker.request::<RunnerClass>(encode(&protocol::Call::InPlace(Box::new(call)))).await;
-        match reply.ok().and_then(|reply| fields::decode::<Result<Response, String>>(&reply).ok()) {
-            Some(response) => response.map_err(|problem| format!("on {}, {}", self.name, shortened(problem))),
-            None => Err(format!("the worker {} does not respond", self.name)),
+        match reply.ok().and_then(|reply| fields::decode::<Result<Response, Problem>>(&reply).ok()) {
+            Some(Err(Problem::Temporary(reason))) => {
+                Err(format!("on {}, {}", self.name, shortened(reason)).into())
+            }
+            Some(response) => response,
+            None => Err(format!("the worker {} does not respond", self.name).into()),
         }
     }
 }
@@ -93,7 +96,7 @@ pub(super) async fn clean(service: &ControlService, group: &Group, mut known: Op
 
         let request = Request::Clean { removes_marker: group.first().template.is_none() };
         let Err(problem) = worker.call(request, 0).await else { return };
-        tracing::warn!(batch = group.name(), problem, "cannot delete the hidden files of a batch");
+        tracing::warn!(batch = group.name(), %problem, "cannot delete the hidden files of a batch");
         failed.push(worker.name);
     }
 }

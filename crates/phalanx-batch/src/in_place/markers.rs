@@ -1,0 +1,80 @@
+//! Distinguishes a marker that was deleted from one whose file system is not mounted.
+//!
+//! Device and inode numbers mean nothing on another machine, so only a worker that has seen a marker can know that it is gone.
+
+use std::collections::VecDeque;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+/// The number of markers that a worker remembers.
+const REMEMBERED_MAX: usize = 1_024;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum MarkerState {
+    Present,
+    /// The marker was deleted or moved: its file system is still mounted.
+    Deleted,
+    /// The marker is not at its path, but may exist on a file system that this worker lacks.
+    Unseen,
+}
+
+/// The markers that a worker has seen, with their devices. The most recent one is last.
+#[derive(Clone, Default)]
+pub(super) struct SeenMarkers(Arc<Mutex<VecDeque<(PathBuf, u64)>>>);
+
+impl SeenMarkers {
+    /// Looks for the marker at `path`. Blocks.
+    pub(super) fn inspect(&self, path: &Path) -> io::Result<MarkerState> {
+        match path.symlink_metadata() {
+            Ok(metadata) if metadata.is_dir() => {
+                self.remember(path, metadata.dev());
+                return Ok(MarkerState::Present);
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+
+        let nearest = path.ancestors().find(|ancestor| ancestor.symlink_metadata().is_ok());
+        let Some(Ok(nearest)) = nearest.map(Path::metadata) else { return Ok(MarkerState::Unseen) };
+
+        let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_there = seen.iter().any(|(marker, device)| marker == path && *device == nearest.dev());
+        Ok(if was_there { MarkerState::Deleted } else { MarkerState::Unseen })
+    }
+
+    fn remember(&self, path: &Path, device: u64) {
+        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        seen.retain(|(marker, _)| marker != path);
+        if seen.len() == REMEMBERED_MAX {
+            seen.pop_front();
+        }
+        seen.push_back((path.to_owned(), device));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn marker_counts_as_deleted_only_on_the_device_on_which_it_was_seen() {
+        let root = tempfile::tempdir().unwrap();
+        let out = root.path().join("out");
+        let marker = out.join("marker");
+        let markers = SeenMarkers::default();
+        assert_eq!(markers.inspect(&marker).unwrap(), MarkerState::Unseen);
+
+        fs::create_dir_all(&marker).unwrap();
+        assert_eq!(markers.inspect(&marker).unwrap(), MarkerState::Present);
+
+        fs::remove_dir_all(&out).unwrap();
+        assert_eq!(markers.inspect(&marker).unwrap(), MarkerState::Deleted);
+
+        std::os::unix::fs::symlink("/dev", &out).unwrap();
+        assert_eq!(markers.inspect(&marker).unwrap(), MarkerState::Unseen);
+    }
+}
