@@ -19,6 +19,7 @@ mod label_text;
 mod labels;
 mod lane;
 mod mutant;
+mod opaque_debug;
 mod owner;
 #[doc(hidden)]
 pub mod release;
@@ -27,6 +28,7 @@ mod roster;
 mod saved_text;
 mod seal;
 #[doc(hidden)]
+#[allow(missing_debug_implementations, reason = "entries and iterators are never printed")]
 pub mod sorted;
 mod spawn;
 mod status;

@@ -25,6 +25,9 @@ pub const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The limit on the indexes of one [`Request::CancelItems`].
 pub const CANCELLED_MAX: usize = 4_096;
 
+/// The limit on the delay of a [`Request::Push`].
+pub(crate) const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
+
 /// A control node's batch service, in this process or over a connection.
 pub trait Backend: Send + Sync {
     /// Sends a request once.
@@ -213,6 +216,17 @@ pub enum Request {
     Quotas,
     /// Sets or removes a user's quota. Returns `Done`.
     SetQuota(String, Option<Quota>),
+    /// Appends one item to a queue. Returns `Pushed`.
+    Push {
+        /// The queue.
+        id: BatchId,
+        /// The idempotency key. If it has added an item before, that one is returned, whatever its value.
+        key: u128,
+        /// The item.
+        item: Item,
+        /// The time before which the item does not start.
+        delay: Duration,
+    },
 }
 
 /// The end of a batch's submission.
@@ -330,6 +344,13 @@ pub enum Response {
     Usage(UsageReport),
     /// The quotas by user.
     Quotas(BTreeMap<String, Quota>),
+    /// The item is in the queue.
+    Pushed {
+        /// The item's index.
+        index: u64,
+        /// A cursor of `Results` before which the item has none.
+        cursor: u64,
+    },
 }
 
 #[cfg(test)]

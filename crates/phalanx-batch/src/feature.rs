@@ -27,6 +27,7 @@ impl Feature {
     pub(crate) const TREES: Self =
         Self::new("--share, linked programs and uploads of thousands of files", Release::V0_1_14);
     pub(crate) const RERUNS: Self = Self::new("retries of items with lost files", Release::V0_1_15);
+    pub(crate) const DELAYS: Self = Self::new("delayed items", Release::V0_1_15);
     /// Large Python values that several calls share.
     pub const SHARED_VALUES: Self = Self::new("shared values", Release::V0_1_14);
 

@@ -1,5 +1,7 @@
 //! The settings that say how files flow through a pipeline, and the items that one step derives from another.
 
+use std::time::{Duration, SystemTime};
+
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::TryStreamExt;
 use phalanx_base::extensions::Extension;
@@ -51,6 +53,15 @@ impl Extension for Joined {
 impl Extension for Layout {
     const TAG: u16 = 10;
     const IS_CRITICAL: bool = true;
+}
+
+/// The tick of a schedule's run whose items are calls of a handler, in Unix milliseconds.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Tick(u64);
+
+impl Extension for Tick {
+    const TAG: u16 = 31;
+    const IS_CRITICAL: bool = false;
 }
 
 impl Extension for ReadsTick {
@@ -106,9 +117,21 @@ impl Spec {
         self.has::<Temporary>()
     }
 
-    /// Adds [`TICK_VARIABLE`] to the command's environment, unless the batch sets it. A command that may be cached must
-    /// mention the variable, because no result could be reused otherwise.
-    pub(crate) fn set_tick(&mut self, tick: &str) {
+    /// Returns the tick that the handlers of a schedule's run see.
+    pub(crate) fn tick(&self) -> Option<SystemTime> {
+        let Tick(unix_ms) = self.fields.get().ok()??;
+        SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms))
+    }
+
+    /// Passes a schedule's tick to the items. A command gets the text as [`TICK_VARIABLE`], unless the batch sets that. A
+    /// command that may be cached must mention the variable, and a cached handler gets no tick, because no result could
+    /// be reused otherwise.
+    pub(crate) fn set_tick(&mut self, unix_ms: u64, tick: &str) {
+        if self.template.is_empty() && !self.is_cached() {
+            // The fields that a builder can set are far below their size limit.
+            let _ = self.fields.set(&Tick(unix_ms));
+        }
+
         let gets_tick = !self.layout().hides_position || self.has::<ReadsTick>();
         let Some(mut command) = self.command().filter(|_| gets_tick) else { return };
         let value = Word(vec![Piece::Text(tick.to_owned().into())]);

@@ -36,6 +36,7 @@ mod storage_model;
 mod timetable;
 
 pub use client::{Batch, BatchBuilder, BatchProgress, BatchResults, Batches, ItemError, Schedules};
+pub use client::{BatchItem, ItemState, PushItem};
 pub use client::{BatchSettings, BatchSummary, Pipeline, PipelineBuilder, PipelineStep};
 pub use error::{BatchError, BatchErrorKind};
 pub use model::BatchState;

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::compat::ignore;
 use crate::feature::Feature;
-use crate::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary};
+use crate::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary, Tick};
 use crate::in_place_model::{DirectoryReport, InPlace};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 use crate::retention::Retention;
@@ -59,6 +59,15 @@ pub struct UploadExclusions(pub Vec<String>);
 
 impl Extension for UploadExclusions {
     const TAG: u16 = 29;
+    const IS_CRITICAL: bool = false;
+}
+
+/// Lets a queue or a schedule wait for its class, so that an application can be deployed before its workers.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AwaitsClass;
+
+impl Extension for AwaitsClass {
+    const TAG: u16 = 32;
     const IS_CRITICAL: bool = false;
 }
 
@@ -164,6 +173,8 @@ impl Extensible for Spec {
         TrackedOutput::TAG,
         UploadExclusions::TAG,
         InPlace::TAG,
+        Tick::TAG,
+        AwaitsClass::TAG,
     ];
 }
 
@@ -227,6 +238,7 @@ impl Spec {
         ignore::<Revision>(&mut spec)?;
         ignore::<DryRun>(&mut spec)?;
 
+        spec.fields.remove::<AwaitsClass>();
         spec.fields.remove::<Refresh>();
         spec.fields.remove::<TrackedOutput>();
         spec.fields.remove::<UploadExclusions>();

@@ -68,6 +68,8 @@ pub struct Pipe {
     _open: Arc<oneshot::Sender<()>>,
 }
 
+phalanx_base::opaque_debug!(Pipe);
+
 impl Pipe {
     /// Returns the pipe and its I/O loop, which the caller spawns.
     pub fn new(stream: Stream) -> (Self, impl Future<Output = ()> + Send + use<>) {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// A type-erased error that keeps only its message. Use it for a job class whose callers display errors but
 /// do not match on them.
 ///
-/// With `error: AnyError`, a handler can use `?` on any error and on strings. `AnyError` is serialized as a
+/// With `error: AnyError`, a handler can use `?` on any error, including those of `anyhow`, and on strings. `AnyError` is serialized as a
 /// string, so a class can switch its error type from `String` without changing its version.
 ///
 /// ```
@@ -34,7 +34,26 @@ impl AnyError {
     pub fn as_str(&self) -> &str {
         &self.0
     }
+
+    /// Converts this into a standard error, so that `?` can turn it into a boxed error or one of `anyhow`. `AnyError` cannot
+    /// implement [`Error`] itself, because every such type converts into it.
+    ///
+    /// ```
+    /// # use phalanx_jobs::AnyError;
+    /// fn report(outcome: Result<u64, AnyError>) -> Result<u64, Box<dyn std::error::Error>> {
+    ///     Ok(outcome.map_err(AnyError::into_error)?)
+    /// }
+    /// assert_eq!(report(Err("no luck".into())).unwrap_err().to_string(), "no luck");
+    /// ```
+    #[must_use]
+    pub fn into_error(self) -> impl Error + Send + Sync + 'static {
+        Message(self.0)
+    }
 }
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Message(String);
 
 /// Keeps the error's message and appends the message of each source that it does not already contain.
 impl<E: Into<Box<dyn Error + Send + Sync>>> From<E> for AnyError {

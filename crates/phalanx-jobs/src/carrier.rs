@@ -20,6 +20,8 @@ pub struct Stream {
     pub source: Box<dyn FrameSource>,
 }
 
+phalanx_base::opaque_debug!(Stream);
+
 /// The sending half of a stream.
 pub trait FrameSink: Send {
     /// Sends frames in order and waits until the transport has accepted them. If the future is dropped, some

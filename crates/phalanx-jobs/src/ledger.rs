@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use async_channel::{Receiver, Sender};
 use phalanx_base::sorted::{SortedMap, SortedSet};
@@ -86,6 +87,7 @@ struct State {
     held: Resources,
     items: usize,
     item_changes: u64,
+    stop_deadline: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -333,6 +335,18 @@ impl Ledger {
         if (before == 0) != (count == 0) {
             self.0.items_changed.wake();
         }
+    }
+
+    /// Sets the time by which the items of a stopping worker must end, and wakes the caller of [`released`](Self::released).
+    pub(crate) fn set_stop_deadline(&self, deadline: Option<Instant>) {
+        self.state().stop_deadline = deadline;
+        self.0.released.wake();
+    }
+
+    /// Returns the time by which batch items must end, if the worker is stopping or has stopped.
+    #[must_use]
+    pub fn stop_deadline(&self) -> Option<Instant> {
+        self.state().stop_deadline
     }
 
     /// Returns the number of items, and how often it has changed.

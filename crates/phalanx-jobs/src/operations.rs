@@ -12,6 +12,7 @@ use crate::lifecycle::{EndSummary, TaskState};
 use crate::wire::{ClassId, Instance, TaskId};
 
 /// The job class of the built-in operations.
+#[derive(Debug)]
 pub enum Operations {}
 
 impl JobClass for Operations {

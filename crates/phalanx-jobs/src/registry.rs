@@ -36,8 +36,8 @@ use crate::wire::{CHECKPOINT_BYTES_MAX, ClassId, EventBody, Instance, OnDisconne
 /// Why a handler cannot be registered.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RegisterError {
-    /// A class with this name already has a handler.
-    #[error("the job class {0:?} already has a handler: register each class only once")]
+    /// A class with this name and version already has a handler.
+    #[error("the job class {0:?} already has a handler: register each version of a class only once")]
     Twice(&'static str),
     /// The class name is empty or longer than [`CLASS_NAME_BYTES_MAX`].
     #[error("the job class name {0:?} is empty or longer than {CLASS_NAME_BYTES_MAX} bytes")]
@@ -66,9 +66,12 @@ fn check_name(name: &'static str, taken: bool) -> Result<(), RegisterError> {
 /// The handlers of the job classes that a worker runs.
 #[derive(Clone, Default)]
 pub struct JobHandlers {
-    classes: SortedMap<&'static str, Arc<dyn AnyJob>>,
+    /// The handlers of each class, by version.
+    classes: SortedMap<&'static str, SortedMap<u32, Arc<dyn AnyJob>>>,
     pub(crate) artifacts: Option<Arc<dyn ArtifactSource>>,
 }
+
+phalanx_base::opaque_debug!(JobHandlers);
 
 impl JobHandlers {
     /// Sets the source from which tasks read the artifacts of their jobs.
@@ -77,18 +80,26 @@ impl JobHandlers {
         self.artifacts = Some(source);
     }
 
-    /// Registers the worker's handler for class `C`.
+    /// Registers the worker's handler for class `C`. Each version of a class can have its own.
     ///
     /// # Errors
     ///
     /// Returns a [`RegisterError`] if the class cannot be registered. The registry is then unchanged.
     pub fn register<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> Result<(), RegisterError> {
-        check_name(C::NAME, self.classes.contains_key(C::NAME))?;
-        if self.classes.len() >= JOB_CLASSES_MAX {
+        check_name(
+            C::NAME,
+            self.classes.get(C::NAME).is_some_and(|versions| versions.contains_key(&C::VERSION)),
+        )?;
+        if self.all().count() >= JOB_CLASSES_MAX {
             return Err(RegisterError::TooMany(C::NAME));
         }
-        self.classes.insert(C::NAME, Arc::new(Job { handler: Arc::new(handler), class: PhantomData }));
+        self.insert::<C, H>(handler);
         Ok(())
+    }
+
+    fn insert<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) {
+        let job = Job { handler: Arc::new(handler), class: PhantomData };
+        self.classes.entry(C::NAME).or_default().insert(C::VERSION, Arc::new(job));
     }
 
     /// Registers the handler of a built-in class, without checking the name or the class limit. The name must
@@ -96,35 +107,41 @@ impl JobHandlers {
     /// must not block.
     #[doc(hidden)]
     pub fn register_builtin<C: JobClass, H: JobHandler<C>>(&mut self, handler: H) -> ClassId {
-        let job = Job { handler: Arc::new(handler), class: PhantomData };
-        let name = job.name();
-        self.classes.insert(C::NAME, Arc::new(job));
-        name
+        self.insert::<C, H>(handler);
+        codec::class_id::<C>()
     }
 
     /// Returns the names and versions of the registered classes.
     #[must_use]
     pub fn names(&self) -> Vec<ClassId> {
-        self.classes.values().map(|job| job.name()).collect()
+        self.all().map(|job| job.name()).collect()
     }
 
+    /// Returns the handler of a class. `version` is called only if the class has several, so that most calls need no lookup.
     #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver runs jobs"))]
-    pub(crate) fn class(&self, name: &str) -> Option<(&'static str, Arc<dyn AnyJob>)> {
-        self.classes.get_key_value(name).map(|(name, job)| (*name, job.clone()))
+    pub(crate) fn class(
+        &self,
+        name: &str,
+        version: impl FnOnce() -> Option<u32>,
+    ) -> Option<(&'static str, Arc<dyn AnyJob>)> {
+        let (name, versions) = self.classes.get_key_value(name)?;
+        let job = if versions.len() == 1 { versions.values().next() } else { versions.get(&version()?) };
+        Some((*name, job?.clone()))
     }
 
-    /// Returns the handlers of all classes, ordered by class name.
-    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "the driver runs jobs"))]
+    /// Returns the handlers of all classes, ordered by name and version.
     pub(crate) fn all(&self) -> impl Iterator<Item = Arc<dyn AnyJob>> + '_ {
-        self.classes.values().cloned()
+        self.classes.values().flat_map(|versions| versions.values().cloned())
     }
 }
 
 /// The event handlers of a control node, by job class.
 #[derive(Clone, Default)]
 pub struct EventHandlers {
-    classes: SortedMap<&'static str, Arc<dyn AnyEvents>>,
+    classes: SortedMap<ClassId, Arc<dyn AnyEvents>>,
 }
+
+phalanx_base::opaque_debug!(EventHandlers);
 
 impl EventHandlers {
     /// Registers the control node's event handler for class `C`.
@@ -133,20 +150,21 @@ impl EventHandlers {
     ///
     /// Returns a [`RegisterError`] if the class cannot be registered. The registry is then unchanged.
     pub fn register<C: JobClass, H: EventHandler<C>>(&mut self, handler: H) -> Result<(), RegisterError> {
-        check_name(C::NAME, self.classes.contains_key(C::NAME))?;
-        self.classes.insert(C::NAME, Arc::new(Events { handler: Arc::new(handler), class: PhantomData }));
+        let class = codec::class_id::<C>();
+        check_name(C::NAME, self.classes.contains_key(&class))?;
+        self.classes.insert(class, Arc::new(Events { handler: Arc::new(handler), class: PhantomData }));
         Ok(())
     }
 
     /// Returns the names and versions of the registered classes.
     #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver lists the classes"))]
     pub(crate) fn names(&self) -> impl Iterator<Item = ClassId> + '_ {
-        self.classes.values().map(|events| events.name())
+        self.classes.keys().cloned()
     }
 
     #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver dispatches events"))]
     pub(crate) fn class(&self, class: &ClassId) -> Option<Arc<dyn AnyEvents>> {
-        self.classes.get(&*class.name).filter(|events| events.name().version == class.version).cloned()
+        self.classes.get(class).cloned()
     }
 }
 
@@ -349,7 +367,6 @@ pub(crate) type AnyState = Box<dyn Any + Send>;
 
 /// A type-erased [`EventHandler`].
 pub(crate) trait AnyEvents: Send + Sync {
-    fn name(&self) -> ClassId;
     /// Decodes the handler state from `checkpoint`. Returns the default state if there is no valid
     /// checkpoint.
     fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState;
@@ -388,10 +405,6 @@ impl<C: JobClass, H: EventHandler<C>> Events<C, H> {
 }
 
 impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
-    fn name(&self) -> ClassId {
-        codec::class_id::<C>()
-    }
-
     fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState {
         let state: H::State = match checkpoint.map(postcard::from_bytes) {
             Some(Ok(state)) => state,

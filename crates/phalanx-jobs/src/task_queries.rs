@@ -18,6 +18,7 @@ use crate::task_usage::TaskUsage;
 use crate::wire::{Instance, TaskId};
 
 /// The built-in job class for [`TaskQuestion`] queries.
+#[derive(Debug)]
 pub enum TaskQuestions {}
 
 impl JobClass for TaskQuestions {
@@ -36,6 +37,7 @@ impl JobClass for TaskQuestions {
 /// The built-in job class for querying the health that a task's handler has reported. It is a separate class so
 /// that a scheduler can see in a worker's class list whether the worker supports it. Workers of version 0.1.0
 /// do not.
+#[derive(Debug)]
 pub enum HealthQuestions {}
 
 impl JobClass for HealthQuestions {
@@ -145,6 +147,8 @@ pub enum TaskAnswer {
 /// replaces any that its client has sent.
 #[derive(Serialize, Deserialize)]
 pub struct TaskUser(pub String);
+
+phalanx_base::opaque_debug!(TaskUser);
 
 impl Extension for TaskUser {
     const TAG: u16 = 7;

@@ -69,6 +69,8 @@ pub struct Setup {
     error: Option<StartError>,
 }
 
+phalanx_base::opaque_debug!(Setup);
+
 /// A node that has a name, a generation and a bound socket, but does not run yet. Services are added to it.
 pub struct NodeContext {
     /// The node's name and generation.
@@ -106,6 +108,8 @@ pub struct NodeContext {
     pub tickets: Option<TicketListener>,
     services: Services,
 }
+
+phalanx_base::opaque_debug!(NodeContext);
 
 impl Setup {
     /// Creates the default settings for a node of `cluster`.

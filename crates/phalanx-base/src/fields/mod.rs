@@ -169,7 +169,7 @@ impl<'de, T: Extensible> Deserialize<'de> for Fields<T> {
 }
 
 /// A field of a later version, for the tests of the crates that have [`Fields`]. No struct implements its tag.
-#[derive(Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct UnknownField<const IS_CRITICAL: bool>;
 
 impl<const IS_CRITICAL: bool> Extension for UnknownField<IS_CRITICAL> {

@@ -39,6 +39,8 @@ pub struct JobTables {
     pub reservations: JobReservations,
 }
 
+phalanx_base::opaque_debug!(JobTables);
+
 impl JobTables {
     /// Returns the artifacts of all versions of each job that has any.
     fn references(&self, records: &Records) -> SortedMap<String, Vec<ChunkHash>> {

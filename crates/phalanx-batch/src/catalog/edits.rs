@@ -7,8 +7,8 @@ use phalanx_jobs::items::{BatchId, Content};
 use phalanx_node::internal::RecordError;
 
 use super::layout::{
-    ADDED, ITEMS, ItemPage, KEY_BYTES, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key,
-    claim_key, encode, name_key, numbered_key, root_key,
+    ITEMS, ItemPage, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key, claim_key, encode,
+    name_key, numbered_key, root_key,
 };
 use super::overrides::Amended;
 use super::{Catalog, Group};
@@ -26,16 +26,14 @@ const ITEMS_MAX: u64 = 1_000_000_000_000;
 /// The space that is reserved for a batch's settings, progress, name and claim.
 pub(super) const FIXED_BYTES: u64 = 2 << 10;
 
-/// The space in the cluster state at which a batch with a lease accepts no more items.
-const LEASED_BYTES_MAX: u64 = 64 << 20;
-
 /// How often an edit starts again because another node has changed the batch.
 const TRIES_MAX: usize = 32;
 
 /// The number of abandoned submissions that one transaction deletes. Any others expire.
 const ABANDONED_MAX: usize = 4;
 
-const FED_STEP: &str = "a step with `each` gets its items from another step, and accepts no others";
+pub(super) const FED_STEP: &str =
+    "a step with `each` gets its items from another step, and accepts no others";
 
 /// The transaction of an edit, unless it has nothing to change, and its result.
 pub(super) type Edit<T> = Result<(Option<Transaction>, T), BatchError>;
@@ -198,69 +196,13 @@ impl Catalog {
         self.check_space(bytes)
     }
 
-    fn check_space(&self, bytes: u64) -> Result<(), BatchError> {
+    pub(super) fn check_space(&self, bytes: u64) -> Result<(), BatchError> {
         if bytes > self.free_bytes() {
             return Err(full(
                 "batches may use half of the cluster state's quota, which full disks lower, and no space is left for them",
             ));
         }
         Ok(())
-    }
-
-    /// Appends items unless `key` has added them. Returns the index of the first one, and whether it had.
-    pub(crate) async fn add(
-        &self,
-        id: BatchId,
-        key: u128,
-        items: &Items,
-        is_last: bool,
-    ) -> Result<(u64, bool), BatchError> {
-        let key = format!("{}{key:032x}", child_key(id, ADDED));
-        let hash = *blake3::hash(&encode(&(items, is_last))).as_bytes();
-        self.edit(id, || self.prepare_add(id, &key, items, hash)).await
-    }
-
-    async fn prepare_add(&self, id: BatchId, key: &str, items: &Items, hash: [u8; 32]) -> Edit<(u64, bool)> {
-        let stored = self.get(id)?;
-        match self.value::<(u64, [u8; 32])>(key.to_owned()).await? {
-            Some((first, known)) if known == hash => return Ok((None, (first, true))),
-            Some(_) => {
-                return Err(BatchError::conflict(format!(
-                    "this key has already added other items to batch {}; use a new key for new input",
-                    stored.root.spec.name
-                )));
-            }
-            None => stored.entry.check_accepts_items()?,
-        }
-        if stored.root.spec.is_fed() && items.count() > 0 {
-            return Err(BatchError::invalid(FED_STEP));
-        }
-        let first = stored.settings.items;
-        let total = total_items(first, items)?;
-        if total == first {
-            return Ok((None, (first, false)));
-        }
-        if stored.root.spec.lease.is_some() && stored.bytes() >= LEASED_BYTES_MAX {
-            let name = &stored.root.spec.name;
-            return Err(BatchError::conflict(format!(
-                "batch {name} is full; close it, and continue in a new one"
-            )));
-        }
-        self.check_space(FIXED_BYTES)?;
-        Box::pin(self.keep_inputs(id, &stored, items)).await?;
-        let items = self.place(id, &stored, encode(items), &mut self.page_space(&stored)).await?;
-        let page = encode(&ItemPage { first, items });
-        let bytes = stored.settings.bytes + (page.len() + hash.len()) as u64 + 2 * KEY_BYTES;
-        let transaction = self
-            .write_settings(
-                Transaction::new(),
-                id,
-                &stored,
-                Settings { items: total, bytes, ..stored.settings },
-            )
-            .put(numbered_key(id, ITEMS, total - 1), page)
-            .put(key, encode(&(first, hash)));
-        Ok((Some(transaction), (first, false)))
     }
 
     /// Restarts a batch's lease by giving its settings a new revision.
@@ -454,7 +396,7 @@ fn delete(transaction: Transaction, group: &Group) -> Transaction {
     })
 }
 
-fn total_items(before: u64, items: &Items) -> Result<u64, BatchError> {
+pub(super) fn total_items(before: u64, items: &Items) -> Result<u64, BatchError> {
     let total = before.checked_add(items.count()).filter(|total| *total <= ITEMS_MAX);
     total.ok_or_else(|| BatchError::invalid(format!("a batch may have at most {ITEMS_MAX} items")))
 }

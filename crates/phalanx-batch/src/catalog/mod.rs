@@ -1,11 +1,12 @@
 //! The batches in the cluster state.
 //!
-//! `layout` defines the keys, and `cache` mirrors the small ones. `edits` has the writes of operators, `pages` the
+//! `layout` defines the keys, and `cache` mirrors the small ones. `edits` and `additions` have the writes of operators, `pages` the
 //! items and results, and `expiry` deletes old batches, and `leases` those whose client is gone. `group` treats the steps
 //! of a pipeline as one, `feed` passes results between them, and `templates` has the batches that schedules copy.
 //! The `compactor` bounds the size of a batch: it fills the `archive`, expires the results of `queues`, and runs a `sweep`.
 
 mod abandoned;
+mod additions;
 mod archive;
 mod audit;
 mod cache;
@@ -55,6 +56,7 @@ use crate::error::{BatchError, BatchErrorKind};
 use crate::feature_gate::FeatureGate;
 use crate::files::{BatchIndex, Files};
 use crate::model::ItemResult;
+pub(crate) use additions::{Added, NewItems};
 use cache::Cache;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;

@@ -77,7 +77,7 @@ impl Catalog {
         transaction: Transaction,
         template: BatchId,
         run: BatchId,
-        (name, tick): (&str, &str),
+        (name, tick_ms, tick): (&str, u64, &str),
         owner: &str,
     ) -> Result<Transaction, BatchError> {
         let mut transaction = self.take_name(transaction, run, name, owner).await?;
@@ -90,7 +90,7 @@ impl Catalog {
             let (mut spec, mut id) = (stored.root.spec.clone(), run);
             self.quota(owner).check_needs(owner, "an item", &spec.needs)?;
             spec.name = name.to_owned();
-            spec.set_tick(tick);
+            spec.set_tick(tick_ms, tick);
             if let Some(step) = &mut spec.step {
                 (step.pipeline, step.pipeline_id) = (name.to_owned(), run);
                 (id, spec.name) = (step_id(run, &step.name), step.batch_name());

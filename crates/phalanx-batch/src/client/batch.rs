@@ -10,7 +10,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
-use super::builder::{Source, encode_tasks};
+use super::builder::{Source, encode_queued_task, encode_tasks};
 use super::{ALL_ITEMS, Addition, BatchResults, BatchSettings, BatchSummary, Batches, Writer};
 use crate::backend::Change;
 use crate::error::{BatchError, BatchErrorKind};
@@ -41,8 +41,8 @@ use crate::revision::Amendment;
 /// # Ok(()) }
 /// ```
 pub struct Batch<C> {
-    batches: Batches,
-    id: BatchId,
+    pub(super) batches: Batches,
+    pub(super) id: BatchId,
     name: String,
     class: PhantomData<fn() -> C>,
 }
@@ -122,7 +122,8 @@ impl<C> Batch<C> {
         self.change(Change::Cancel).await
     }
 
-    /// Cancels up to 4,096 items, which then count as failed. Does not wait for their handlers to return.
+    /// Cancels up to 4,096 items, which then count as failed. Running handlers get a request to stop, for which this does
+    /// not wait.
     ///
     /// Returns the indexes of the cancelled items. The other items, or the batch, had already ended.
     pub async fn cancel_items(&self, indexes: &[u64]) -> Result<Vec<u64>, BatchError> {
@@ -228,13 +229,14 @@ impl<C: JobClass> Batch<C> {
     /// Returns `false` if all items were already added. That includes an attempt of this call whose response was lost.
     ///
     /// # Errors
-    /// Returns [`BatchErrorKind::Conflict`] if the key was used for other items.
+    /// Returns [`BatchErrorKind::Conflict`] if the key was used for items with other bytes. Equal values can differ in
+    /// that way, such as a `HashMap`. The key of [`push`](Self::push) does not depend on the item.
     pub async fn add_once<'a>(
         &self,
         key: &str,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> Result<bool, BatchError> {
-        let source = encode_tasks::<C>(items.into_iter());
+        let source = encode_tasks::<C>(items.into_iter(), encode_queued_task::<C>);
         self.batches.add_tasks(self.id, key, source).await
     }
 }

@@ -10,24 +10,38 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use phalanx_base::Resources;
 use phalanx_jobs::items::{BatchId, Item};
 use phalanx_jobs::wire::ClassId;
-use phalanx_jobs::{EncodedTask, JobClass};
+use phalanx_jobs::{EncodedTask, JobClass, PayloadError, check_payload};
 
 use super::writer::{Addition, PAGE_ITEMS_MAX, Writer};
 use super::{Batch, Batches};
 use crate::backend::Start;
 use crate::error::BatchError;
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
+use crate::options::AwaitsClass;
 use crate::revision::RetryPolicy;
 
 /// Encoded tasks, in portions of about one page.
 pub(super) type Source<'a> = BoxStream<'a, Result<Items, BatchError>>;
 
 /// Encodes tasks lazily.
-pub(super) fn encode_tasks<'a, C: JobClass>(tasks: impl Iterator<Item = C::Task> + Send + 'a) -> Source<'a> {
-    in_portions(Box::new(tasks.fuse().enumerate().map(|(index, task)| encode_task::<C>(index, &task))))
+pub(super) fn encode_tasks<'a, C: JobClass>(
+    tasks: impl Iterator<Item = C::Task> + Send + 'a,
+    encode: fn(usize, &C::Task) -> Result<Item, BatchError>,
+) -> Source<'a> {
+    in_portions(Box::new(tasks.fuse().enumerate().map(move |(index, task)| encode(index, &task))))
 }
 
-fn encode_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchError> {
+/// Like [`encode_task`], but refuses a task that no worker could decode. Nobody may be waiting to see it fail.
+pub(super) fn encode_queued_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchError> {
+    if let Err(error @ PayloadError::NotReadable { .. }) = check_payload(task) {
+        return Err(BatchError::invalid(format!(
+            "the item at index {index} is invalid: {error}, or wrap it in `Json`"
+        )));
+    }
+    encode_task::<C>(index, task)
+}
+
+pub(super) fn encode_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchError> {
     let task = EncodedTask::<C>::new(task)
         .map_err(|error| BatchError::invalid(format!("the item at index {index} is invalid: {error}")))?;
 
@@ -86,6 +100,8 @@ pub struct BatchBuilder<'a, C: JobClass> {
     pub(super) after: Vec<String>,
 }
 
+phalanx_base::opaque_debug!(BatchBuilder<'a, C: JobClass>);
+
 impl<'a, C: JobClass> BatchBuilder<'a, C> {
     pub(super) fn new(batches: Batches, source: Source<'a>) -> Self {
         let id = BatchId(batches.entropy.bits64());
@@ -136,7 +152,8 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
         self
     }
 
-    /// Sets the time limit of each attempt. By default there is none.
+    /// Sets the time limit of each attempt, after which its handler [must stop](phalanx_jobs::TaskContext#batch-items). By
+    /// default there is none.
     pub fn timeout(mut self, time: Duration) -> Self {
         self.spec.timeout = Some(time);
         self
@@ -195,7 +212,8 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
         self
     }
 
-    /// Makes the batch a queue, which [accepts items](Batch::add) until it is [closed](Batch::close).
+    /// Makes the batch a queue, which [accepts items](Batch::add) until it is [closed](Batch::close). A queue waits
+    /// for its class if no worker has that yet. [`open`](Self::open) also attaches to an existing queue.
     pub fn queue(mut self) -> Self {
         self.start.is_open = true;
         self
@@ -222,9 +240,16 @@ impl Batches {
     pub(super) async fn submit_tasks(
         &self,
         group: BatchId,
-        parts: Vec<(BatchId, Spec, Source<'_>)>,
+        mut parts: Vec<(BatchId, Spec, Source<'_>)>,
         start: Option<Start>,
     ) -> Result<(), BatchError> {
+        // Only the template of a schedule is not started.
+        if start.is_none_or(|start| start.is_open) {
+            for (_, spec, _) in &mut parts {
+                spec.fields.set(&AwaitsClass).map_err(BatchError::invalid)?;
+            }
+        }
+
         let mut writer = Writer::new(self, group, start);
         let written = write_parts(&mut writer, parts).await;
         if written.is_err() {

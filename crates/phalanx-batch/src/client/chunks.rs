@@ -23,6 +23,8 @@ pub struct Chunks {
     fatal: OnceLock<BatchError>,
 }
 
+phalanx_base::opaque_debug!(Chunks);
+
 impl Chunks {
     /// Creates the store. `on_wait` receives the error of each transfer that has been retried for a few seconds.
     #[must_use]

@@ -5,8 +5,10 @@
 mod batch;
 mod builder;
 mod chunks;
+mod item;
 mod link;
 mod pipeline;
+mod queue;
 mod quotas;
 mod reader;
 mod requests;
@@ -28,10 +30,12 @@ use tokio::time::{Instant, sleep};
 
 use crate::backend::{Backend, Request, Response};
 use crate::error::{BatchError, BatchErrorKind};
+use crate::model::Status;
 use crate::storage_model::{CacheUsage, StorageRequest, StorageResponse};
 pub use batch::{Batch, BatchProgress};
 pub use builder::BatchBuilder;
 pub use chunks::Chunks;
+pub use item::{BatchItem, ItemState, PushItem};
 pub use pipeline::{Pipeline, PipelineBuilder, PipelineStep};
 pub use reader::{ResultPage, ResultReader, ResultSink, Until, read_results};
 pub use requests::{ALL_ITEMS, CLEANUP_TIMEOUT, TAIL_BYTES};
@@ -104,7 +108,10 @@ impl Batches {
         &self,
         items: impl IntoIterator<Item = C::Task, IntoIter: Send + 'a>,
     ) -> BatchBuilder<'a, C> {
-        BatchBuilder::new(self.clone(), builder::encode_tasks::<C>(items.into_iter()))
+        BatchBuilder::new(
+            self.clone(),
+            builder::encode_tasks::<C>(items.into_iter(), builder::encode_task::<C>),
+        )
     }
 
     /// Returns the batch with this name, which any process may have submitted.
@@ -113,7 +120,11 @@ impl Batches {
     /// Returns [`BatchErrorKind::NotFound`] if there is no such batch, and [`BatchErrorKind::Invalid`] if it has
     /// another class or class version than `C`.
     pub async fn attach<C: JobClass>(&self, name: &str) -> Result<Batch<C>, BatchError> {
-        let status = self.find(name).await?;
+        self.batch_of(&self.find(name).await?)
+    }
+
+    fn batch_of<C: JobClass>(&self, status: &Status) -> Result<Batch<C>, BatchError> {
+        let name = &status.spec.name;
         if let Some(step) = status.steps.first() {
             let step = &step.spec.name;
             return Err(BatchError::invalid(format!("{name} is a pipeline; attach a step, such as {step}")));
@@ -121,14 +132,14 @@ impl Batches {
         let class = &status.spec.class;
         if class.name != C::NAME || class.version != C::VERSION {
             return Err(BatchError::invalid(format!(
-                "batch {name} has the class {} version {}, not {} version {}",
+                "batch {name} has the class {} version {}, not {} version {}; a new version needs a batch with another name",
                 class.name,
                 class.version,
                 C::NAME,
                 C::VERSION
             )));
         }
-        Ok(Batch::new(self.clone(), status.id, status.spec.name))
+        Ok(Batch::new(self.clone(), status.id, name.clone()))
     }
 
     /// Returns the size of the caller's [result cache](BatchBuilder::cache), or that of every user's.

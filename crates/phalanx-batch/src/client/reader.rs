@@ -153,7 +153,15 @@ impl ResultReader {
 
     /// Returns the page at the cursor, and the cursor after it.
     async fn request(&self, filter: Filter, wait: Duration) -> Result<(ResultPage, u64), BatchError> {
-        let cursor = self.cursor;
+        self.request_from(self.cursor, filter, wait).await
+    }
+
+    async fn request_from(
+        &self,
+        cursor: u64,
+        filter: Filter,
+        wait: Duration,
+    ) -> Result<(ResultPage, u64), BatchError> {
         match self
             .batches
             .call(Request::Results { id: self.id, cursor, filter, wait: wait.min(WAIT_MAX) })
@@ -170,7 +178,7 @@ impl ResultReader {
         if let Filter::Item(_) = self.filter
             && let Some(last) = page.results.last()
         {
-            self.is_item_done = last.is_final && !self.is_superseded(last).await;
+            self.is_item_done = last.is_final && !self.is_superseded(last).await.unwrap_or(false);
         }
         let has_item = self.is_item_done && page.is_caught_up;
         if !has_item && !page.is_end {
@@ -185,11 +193,50 @@ impl ResultReader {
         Ok(if next == self.cursor { State::Lagging } else { State::Reading })
     }
 
-    /// Returns whether a retry has superseded a result of the page at the cursor.
-    async fn is_superseded(&self, result: &ItemResult) -> bool {
+    /// Returns whether a retry has superseded a result that was read from the cursor on.
+    async fn is_superseded(&self, result: &ItemResult) -> Result<bool, BatchError> {
         let filter = Filter::Summaries { first: result.index, end: result.index + 1, only_failed: false };
-        let Ok((current, _)) = self.request(filter, Duration::ZERO).await else { return false };
-        !current.results.iter().any(|other| other.is_final && other.round == result.round)
+        let mut cursor = self.cursor;
+        loop {
+            let (page, next) = match self.request_from(cursor, filter, Duration::ZERO).await {
+                // Only the filter of one item skips the expired pages by itself.
+                Err(error) if error.is_expired() && cursor == self.cursor => {
+                    cursor = self.batches.status(self.id, Duration::ZERO).await?.totals.expired().pages;
+                    self.request_from(cursor, filter, Duration::ZERO).await?
+                }
+                response => response?,
+            };
+            if page.results.iter().any(|other| other.is_final && other.round == result.round) {
+                return Ok(false);
+            } else if page.is_caught_up || next == cursor {
+                return Ok(true);
+            }
+            cursor = next;
+        }
+    }
+
+    /// Returns the result of the item that the filter selects, if it has one. If `waits`, it has none only once the batch
+    /// is finished.
+    pub(super) async fn item_result(mut self, waits: bool) -> Result<Option<ItemResult>, BatchError> {
+        if waits {
+            self.batches = self.batches.persistent();
+        }
+
+        let mut current = None;
+        loop {
+            let wait = if waits && current.is_none() { WAIT_MAX } else { Duration::ZERO };
+            let (mut page, next) = self.request(self.filter, wait).await?;
+            if let Some(last) = page.results.pop() {
+                let is_current =
+                    last.is_final && (last.end.failure.is_none() || !self.is_superseded(&last).await?);
+                current = is_current.then_some(last);
+            }
+
+            if page.is_end || (page.is_caught_up && (current.is_some() || !waits)) {
+                return Ok(current);
+            }
+            self.cursor = next;
+        }
     }
 
     /// Returns the attempts of each page until the batch is finished.

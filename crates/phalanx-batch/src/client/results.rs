@@ -40,13 +40,15 @@ pub enum ItemError<E> {
     },
 }
 
-type Arrival<C> =
+pub(super) type Arrival<C> =
     Result<(u64, Result<<C as JobClass>::Output, ItemError<<C as JobClass>::Error>>), BatchError>;
 
 /// A `Stream` of the results of a [`Batch`](crate::Batch), each with its item's zero-based index. It ends after the
 /// last result, or after a [`BatchError`]. Dropping it does not affect the batch.
 #[must_use = "nothing is read until a result is awaited"]
 pub struct BatchResults<C: JobClass>(Option<BoxStream<'static, Arrival<C>>>);
+
+phalanx_base::opaque_debug!(BatchResults<C: JobClass>);
 
 impl<C: JobClass> BatchResults<C> {
     pub(super) fn new(batches: &Batches, id: BatchId, cursor: u64) -> Self {
@@ -75,7 +77,10 @@ impl<C: JobClass> Stream for BatchResults<C> {
     }
 }
 
-async fn decode<C: JobClass>(store: Arc<Chunks>, result: Result<ItemResult, BatchError>) -> Arrival<C> {
+pub(super) async fn decode<C: JobClass>(
+    store: Arc<Chunks>,
+    result: Result<ItemResult, BatchError>,
+) -> Arrival<C> {
     let ItemResult { index, worker, end, .. } = result?;
     let ended = |reason| Ok((index, Err(ItemError::Ended { worker: worker.clone(), reason })));
     if let Some(ItemFailure { cause, message, .. }) =

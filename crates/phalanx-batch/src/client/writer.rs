@@ -128,6 +128,8 @@ pub struct Writer<'a> {
     on_progress: Box<dyn Fn(u64) + Send + Sync + 'a>,
 }
 
+phalanx_base::opaque_debug!(Writer<'a>);
+
 impl<'a> Writer<'a> {
     /// Creates the writer of the batch or pipeline `group`. Without `start`, a new batch stays incomplete.
     #[must_use]

@@ -17,6 +17,7 @@ use super::scheduler::selector;
 use super::supply::Supply;
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
+use crate::options::AwaitsClass;
 
 /// The time in which the workers must respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,6 +53,9 @@ pub(super) async fn check(
         supply.request();
         let warning = format!("{problem}. The batch waits for a provisioned worker");
         return Ok(Vec::from_iter((!is_empty).then_some(warning)));
+    }
+    if spec.has::<AwaitsClass>() && !listed.nodes.iter().any(|it| it.classes.contains(&spec.class)) {
+        return Ok(vec![format!("{problem}. The batch waits for a worker that has it")]);
     }
     let is_away = |it: &WorkerInfo| it.status == NodeStatus::NotConnected && is_relevant(&it.worker);
     if has_silent || !listed.silent.is_empty() || service.workers().await.iter().any(is_away) {

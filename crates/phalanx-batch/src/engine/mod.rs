@@ -3,7 +3,7 @@
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
 //! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
 //! `collector` keeps the output of cancelled ones. The `accountant` records what each runner's `meter` has charged.
-//! The `publisher` has a worker save the recorded files of an in-place batch.
+//! The `publisher` has a worker save the recorded files of an in-place batch, and the `intake` commits new items.
 
 mod accountant;
 mod attempts;
@@ -12,6 +12,7 @@ mod check;
 mod collector;
 mod compat;
 mod inspection;
+mod intake;
 mod lookup;
 mod meter;
 mod prefetch;
@@ -44,6 +45,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::accountant::Accountant;
+use self::intake::Intake;
 use self::protocol::encode;
 pub(crate) use self::ranges::{Ranges, single};
 pub use self::runner::Allocation;
@@ -52,7 +54,7 @@ pub use self::runner_driver::{RunnerHandle, RunnerLoad};
 pub(crate) use self::scheduler::Checkpoint;
 use self::scheduler_driver::{Cancellation, Driver, Query};
 pub use self::supply::{FutureWorkers, Supply};
-use crate::catalog::Catalog;
+use crate::catalog::{Catalog, NewItems};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::{Files, InputRequests};
 use crate::model::{Activity, Spec, WaitReason};
@@ -98,6 +100,8 @@ enum Call {
     InputRequests,
     /// Returns the `Placement` of these items.
     Placement(Range<u64>),
+    /// Returns the outcome of each addition.
+    Add(Vec<NewItems>),
 }
 
 /// A handle to a control node's schedulers. Cheap to clone. Its futures run on any executor.
@@ -121,7 +125,11 @@ impl Schedulers {
         monitor: QuotaMonitor,
     ) -> Self {
         let ((sender, queries), service) = (mpsc::channel(QUERIES_MAX), cx.control.service.clone());
-        let handle = Queries { sender, inputs: files.input_requests.clone() };
+        let handle = Queries {
+            sender,
+            inputs: files.input_requests.clone(),
+            intake: Intake::new(cx, catalog.clone()),
+        };
         let (collect, workers) = mpsc::channel(QUERIES_MAX);
         cx.spawn(
             collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
@@ -139,6 +147,10 @@ impl Schedulers {
             view: cx.control.membership.view(),
             spawn: cx.node.spawn.clone(),
         }
+    }
+
+    pub(crate) fn intake(&self) -> &Intake {
+        &self.queries.intake
     }
 
     /// Returns whether no worker needs the list of uploads in a batch's command.
@@ -233,6 +245,7 @@ impl Schedulers {
 struct Queries {
     sender: mpsc::Sender<Query>,
     inputs: InputRequests,
+    intake: Intake,
 }
 
 impl Queries {
@@ -253,6 +266,7 @@ impl Queries {
             Call::Placement(indexes) => {
                 encode(&self.get(|reply| Query::Placement(batch, indexes, reply)).await)
             }
+            Call::Add(additions) => encode(&self.intake.add_forwarded(batch, additions).await),
             Call::InputRequests => encode(&self.inputs.take(batch, INPUT_WAIT).await),
             Call::Cancel { indexes, kills } => {
                 let items = indexes.into_iter().map(single).collect();

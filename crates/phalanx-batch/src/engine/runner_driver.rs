@@ -12,8 +12,8 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkStore, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, OnExit, Probe,
-    Remainder, STOP_GRACE, StopSignal,
+    BatchId, Cause, ChunkStore, EventSink, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, OnExit,
+    Probe, Remainder, STOP_GRACE, StopSignal, StopTerms,
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
@@ -45,7 +45,7 @@ const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 enum Input {
-    Attach(watch::Receiver<WorkerView>),
+    Attach(watch::Receiver<WorkerView>, EventSink),
     Call(Boot, Call, oneshot::Sender<Bytes>),
     End(BatchId, u64, ItemEnd, Option<Salvage>),
     Held(BatchId, u64),
@@ -80,6 +80,8 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         sender: sender.clone(),
         attempts: Attempts::new(cx.boot.generation),
         prefetcher: Prefetcher::new(),
+        events: EventSink::default(),
+        stop_deadline: None,
         stopping: Vec::new(),
         leaving: Vec::new(),
         reported: SortedMap::new(),
@@ -106,6 +108,8 @@ pub struct RunnerLoad {
 /// A handle to a node's runner. Its methods do nothing once the node has stopped.
 pub struct RunnerHandle(mpsc::Sender<Input>);
 
+phalanx_base::opaque_debug!(RunnerHandle);
+
 impl RunnerHandle {
     /// Sets the terms on which the node has its machine. Call this once, as soon as the node has started.
     pub async fn set_allocation(&self, allocation: Allocation) {
@@ -119,7 +123,7 @@ impl RunnerHandle {
         load.await.unwrap_or_default()
     }
 
-    /// Stops the running items at the start of a shutdown, so that none that ends from now on gets a result.
+    /// Stops the running items at the start of a shutdown, so that no program that ends from now on gets a result.
     pub async fn begin_shutdown(&self) {
         let (stopping, leaving) = (oneshot::channel().0, oneshot::channel().0);
         let _ = self.0.send(Input::Leave(stopping, leaving)).await;
@@ -151,7 +155,7 @@ impl JobHandler<FieldsRunnerClass> for RunnerHandle {
 impl Service for RunnerHandle {
     fn attach(&self, node: &Node) {
         // The inbox is empty, because the node has no link yet.
-        let _ = self.0.try_send(Input::Attach(node.worker.view()));
+        let _ = self.0.try_send(Input::Attach(node.worker.view(), node.worker.event_sink()));
     }
 
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
@@ -226,6 +230,9 @@ struct Driver {
     sender: mpsc::Sender<Input>,
     attempts: Attempts,
     prefetcher: Prefetcher,
+    events: EventSink,
+    /// The time by which the attempts must end, if the worker was told to stop its tasks.
+    stop_deadline: Option<Instant>,
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,
     /// The cached files that were last reported for each step, and the epoch of that report.
@@ -236,14 +243,17 @@ struct Driver {
 
 impl Driver {
     async fn run(mut self, mut inbox: mpsc::Receiver<Input>) {
-        let Some(Input::Attach(mut view)) = inbox.recv().await else { return };
+        let Some(Input::Attach(mut view, events)) = inbox.recv().await else { return };
+        self.events = events;
         let (mut alarm, mut inputs, ledger) = (Alarm::default(), Vec::new(), self.launchers.ledger.clone());
         let mut items = 0;
         loop {
+            self.follow_stop_deadline();
             match view.borrow_and_update().status {
                 NodeStatus::Ready => self.core.handle_mode(Mode::Ready),
                 NodeStatus::Launching | NodeStatus::Standby => self.core.handle_mode(Mode::Draining),
                 NodeStatus::Stopping | NodeStatus::Stopped => self.core.handle_mode(Mode::Stopped),
+                _ if self.stop_deadline.is_some() => self.core.handle_mode(Mode::Stopped),
                 // Items outlive the link to the worker's owner.
                 NodeStatus::Connecting | NodeStatus::NotConnected => {}
             }
@@ -278,9 +288,31 @@ impl Driver {
         }
     }
 
+    /// Reads the worker's stop deadline, which also bounds the attempts that are already stopping.
+    fn follow_stop_deadline(&mut self) {
+        let current = self.launchers.ledger.stop_deadline().map(Instant::from_std);
+        if std::mem::replace(&mut self.stop_deadline, current) != current
+            && let Some(deadline) = current
+        {
+            for attempt in self.attempts.running.values().filter(|it| it.stop.is_requested()) {
+                attempt.stop.request_with(StopTerms { deadline, wants_result: true });
+            }
+        }
+    }
+
+    fn stop_attempt(&self, now: Instant, run: u64) {
+        let Some(attempt) = self.attempts.running.get(&run) else { return };
+        if self.core.is_stopped() {
+            let deadline = self.stop_deadline.unwrap_or(now + STOP_GRACE);
+            attempt.stop.request_with(StopTerms { deadline, wants_result: true });
+        } else {
+            attempt.stop.request();
+        }
+    }
+
     fn handle(&mut self, now: Instant, input: Input) {
         match input {
-            Input::Attach(_) => {}
+            Input::Attach(..) => {}
             Input::Call(from, Call::Exchange(exchange), reply) => {
                 self.core.handle_exchange(now, &from, exchange, reply, |spec| self.launchers.admit(spec));
             }
@@ -331,6 +363,9 @@ impl Driver {
             Input::PoolChecked(batch, warning) => self.core.handle_pool_check(batch, warning),
             Input::End(batch, run, end, salvage) => {
                 self.ended_at = Some(now);
+                if self.attempts.running.get(&run).is_some_and(|it| it.stop.is_unaffected()) {
+                    self.core.handle_unaffected(batch, run);
+                }
                 self.attempts.end(now, run, salvage.filter(|_| !self.core.is_stopped()));
                 // The message stays out of the log, because it may contain the program's output.
                 if let Some(cause @ (Cause::Shortage | Cause::Storage)) = worker_fault(&end)
@@ -354,7 +389,7 @@ impl Driver {
         match action {
             Action::Start(start) => self.start(now, start),
             Action::Fetch(fetch) => self.fetch(fetch),
-            Action::Kill(run) => self.attempts.running.get(&run).into_iter().for_each(|it| it.stop.request()),
+            Action::Kill(run) => self.stop_attempt(now, run),
             Action::Abort(run) => self.attempts.abort(run),
             Action::Reply(sender, mut reply) => {
                 let reports = reply.iter_mut().flat_map(|reply| &mut reply.reports);
@@ -436,6 +471,7 @@ impl Driver {
             item,
             inputs,
             attempt,
+            tick: spec.tick(),
             timeout,
             needs: needs.clone(),
             devices,
@@ -451,6 +487,7 @@ impl Driver {
             is_followed: start.is_followed,
             reactor: tokio::runtime::Handle::current(),
             stop: stop.clone(),
+            events: self.events.clone(),
             probe: probe.clone(),
         };
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());

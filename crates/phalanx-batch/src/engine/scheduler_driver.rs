@@ -473,7 +473,9 @@ impl Driver {
                 self.reclaim_at.insert(id, now.at + RECLAIM_DELAY);
                 return true;
             }
-            Done::Loaded(id, page) => self.core.handle_items(id, page.map_err(|error| error.to_string())),
+            Done::Loaded(id, page) => {
+                self.core.handle_items(now, id, page.map_err(|error| error.to_string()))
+            }
             Done::LookedUp(id, lookup, found) => {
                 self.core.handle_lookup(now, id, &self.me, *lookup, found.map_err(|error| error.to_string()))
             }

@@ -83,6 +83,8 @@ pub struct Supply {
     obstacles: watch::Sender<SortedMap<(String, u32), String>>,
 }
 
+phalanx_base::opaque_debug!(Supply);
+
 impl Supply {
     /// Describes the workers that the provisioner can start.
     pub fn set(&self, workers: FutureWorkers) {
@@ -149,8 +151,11 @@ pub(super) fn no_worker(spec: &Spec) -> WaitReason {
     let selector =
         if spec.selector.is_empty() { String::new() } else { format!(" and matches {}", spec.selector) };
     let options = if spec.fields.has_critical() { " and supports the batch's options" } else { "" };
+    // Users do not choose the version of a driver's class.
+    let version =
+        if spec.template.is_empty() { format!("version {} of ", spec.class.version) } else { String::new() };
     WaitReason {
-        text: format!("No connected worker has the class {}{selector}{options}.", spec.class.name),
+        text: format!("No connected worker has {version}the class {}{selector}{options}.", spec.class.name),
         is_stalled: true,
     }
 }

@@ -65,9 +65,13 @@ pub struct SaveError {
     pub kept_as: Option<PathBuf>,
 }
 
+phalanx_base::opaque_debug!(SaveError);
+
 /// The time from which the ages of files count. All files of one item must be saved with the same one.
 #[derive(Default)]
 pub struct SaveTime(OnceCell<Option<SystemTime>>);
+
+phalanx_base::opaque_debug!(SaveTime);
 
 /// Lists the outputs of the item at `index`.
 pub fn list_outputs<'a>(index: u64, end: &'a ItemEnd, store: &'a dyn ChunkStore) -> BoxStream<'a, Listed> {

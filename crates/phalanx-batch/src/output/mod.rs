@@ -110,6 +110,8 @@ pub struct Directory {
     pub totals: Cell<SavedTotals>,
 }
 
+phalanx_base::opaque_debug!(Directory);
+
 /// The terms on which a worker writes to the directory.
 pub(crate) struct Delegation {
     /// The place of incomplete files. A worker that takes over deletes it, so that this one can save no further file.

@@ -26,6 +26,8 @@ pub struct WholeFile {
     version: Version,
 }
 
+phalanx_base::opaque_debug!(WholeFile);
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     /// A file of the user.

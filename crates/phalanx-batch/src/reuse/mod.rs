@@ -35,6 +35,8 @@ pub struct ResultScope {
     pub(crate) owner: String,
 }
 
+phalanx_base::opaque_debug!(ResultScope);
+
 /// An encoded entry of a [`ResultStore`].
 #[derive(Clone)]
 pub struct StoredResult {
@@ -43,6 +45,8 @@ pub struct StoredResult {
     /// Whether a hit must write the entry again to delay its expiry.
     pub needs_renewal: bool,
 }
+
+phalanx_base::opaque_debug!(StoredResult);
 
 /// The storage of cached results. It may lose any entry or file, unless a batch has already restored it.
 pub trait ResultStore: Send + Sync {

@@ -205,9 +205,13 @@ impl ScheduleService {
             name = format!("{name}-{id}");
         }
         let condition = if planted!("tick-without-condition") { Transaction::new() } else { condition };
-        let time = record.timetable()?.format(tick.at.unsigned_abs() * 1_000);
-        let transaction =
-            self.0.catalog.instantiate(condition, record.template, id, (&name, &time), owner).await?;
+        let tick_ms = tick.at.unsigned_abs() * 1_000;
+        let time = record.timetable()?.format(tick_ms);
+        let transaction = self
+            .0
+            .catalog
+            .instantiate(condition, record.template, id, (&name, tick_ms, &time), owner)
+            .await?;
         record.start(Some(tick), id, name.clone(), now_ms);
         self.0.state.commit(transaction.put(key(&record.schedule.name), record.encode())).await?;
         tracing::debug!(schedule = record.schedule.name, batch = name, "started a run");

@@ -223,9 +223,13 @@ impl ScheduleService {
         self.make_way(&record).await?;
         let (batch, owner) = (format!("{name}-manual-{id}"), &self.user(&record));
         let transaction = unchanged(name, Some(&entry));
-        let time = record.timetable()?.format(self.now_ms());
-        let transaction =
-            self.0.catalog.instantiate(transaction, record.template, id, (&batch, &time), owner).await?;
+        let tick_ms = self.now_ms();
+        let time = record.timetable()?.format(tick_ms);
+        let transaction = self
+            .0
+            .catalog
+            .instantiate(transaction, record.template, id, (&batch, tick_ms, &time), owner)
+            .await?;
         let run = record.start(None, id, batch, self.now_ms());
         self.0.state.commit(transaction.put(key(name), record.encode())).await?;
         Ok(Response::ScheduleRun(run))

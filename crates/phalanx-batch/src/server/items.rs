@@ -1,14 +1,16 @@
-//! Serves the requests that cancel, retry and inspect single items.
+//! Serves the requests that add, cancel, retry and inspect single items.
 
 use std::ops::Range;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
-use phalanx_jobs::items::{BatchId, Cause};
+use phalanx_jobs::items::{BatchId, Cause, Item};
 use tokio::time::{Instant, sleep};
 
 use super::session::Session;
-use crate::backend::{CANCELLED_MAX, Filter, Response};
+use super::validation::check_items;
+use crate::backend::{CANCELLED_MAX, DELAY_MAX, Filter, Response};
+use crate::catalog::{Added, NewItems};
 use crate::engine::{INPUT_WAIT, Ranges, single};
 use crate::error::BatchError;
 use crate::feature::Feature;
@@ -19,6 +21,39 @@ const SCHEDULER_WAIT: Duration = Duration::from_secs(8);
 const RETRY_DELAY: Duration = Duration::from_millis(25);
 
 impl Session {
+    pub(super) async fn add(&self, id: BatchId, addition: NewItems) -> Result<Added, BatchError> {
+        // The commit of new items is conditional, and so notices an outdated copy. An empty page commits nothing.
+        let has_items = addition.items.count() > 0;
+        let stored = self.batch(id, |stored| has_items && stored.entry.check_accepts_items().is_ok()).await?;
+
+        let spec = &stored.entry.header.spec;
+        self.may_change(&stored)?;
+        self.may_submit(spec)?;
+        check_items(spec, &addition.items)?;
+        self.parts.schedulers.intake().add(id, addition).await
+    }
+
+    pub(super) async fn push(
+        &self,
+        id: BatchId,
+        key: u128,
+        mut item: Item,
+        delay: Duration,
+    ) -> Result<Response, BatchError> {
+        if delay > DELAY_MAX {
+            return Err(BatchError::invalid("an item's delay must be at most 365 days"));
+        }
+        if !delay.is_zero() {
+            self.parts.features.require(Feature::DELAYS).await?;
+            // The clock and the delay are both rounded down to milliseconds.
+            let due_ms = self.parts.catalog.unix_ms() + delay.as_millis() as u64 + 2;
+            item.set_not_before_ms(due_ms).map_err(BatchError::invalid)?;
+        }
+
+        let Added { first: index, cursor, .. } = self.add(id, NewItems::push(key, item)).await?;
+        Ok(Response::Pushed { index, cursor })
+    }
+
     /// Answers from the recorded results, so that a repeated request gets the same answer from any node.
     pub(super) async fn cancel_items(
         &self,

@@ -93,6 +93,8 @@ pub fn start_on_control(
 #[derive(Clone)]
 pub struct BatchService(Arc<Inner>);
 
+phalanx_base::opaque_debug!(BatchService);
+
 struct Inner {
     parts: Parts,
     removals: Removals,

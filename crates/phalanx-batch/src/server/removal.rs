@@ -31,6 +31,8 @@ pub struct Removals {
     turn: Arc<Mutex<()>>,
 }
 
+phalanx_base::opaque_debug!(Removals);
+
 impl Removals {
     pub(super) fn new(cx: &ControlContext, catalog: Catalog, files: Files) -> Self {
         Self {

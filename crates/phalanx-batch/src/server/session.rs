@@ -12,7 +12,7 @@ use phalanx_node::Certificates;
 use super::validation::{check_items, check_spec, fit};
 use crate::artifact::Artifacts;
 use crate::backend::{Change, Principal, Request, Response, Start};
-use crate::catalog::{Catalog, Stored};
+use crate::catalog::{Added, Catalog, NewItems, Stored};
 use crate::engine::{Accountant, Schedulers};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::feature::Feature;
@@ -58,12 +58,11 @@ impl Session {
                 Box::pin(self.create(id, &fit(spec), &items, start)).await
             }
             Request::Add { id, key, items, is_last } => {
-                let stored = self.own_batch(id).await?;
-                self.may_submit(&stored.entry.header.spec)?;
-                check_items(&stored.entry.header.spec, &items)?;
-                let (first, is_repeated) = catalog.add(id, key, &items, is_last).await?;
+                let Added { first, is_repeated, .. } =
+                    self.add(id, NewItems::page(key, items, is_last)).await?;
                 Ok(Response::Added { first, is_repeated })
             }
+            Request::Push { id, key, item, delay } => self.push(id, key, item, delay).await,
             Request::Change(id, change) => self.change(id, change).await,
             Request::PutChunk(id, chunk) => self.put_chunk(id, chunk).await,
             Request::Link(id, hashes) => self.link(id, &*self.writable(id).await?, hashes).await,

@@ -44,6 +44,8 @@ pub struct Container {
     task: TaskHandle<Docker>,
 }
 
+phalanx_base::opaque_debug!(Container);
+
 /// Runs a container on a worker. Its output goes to the control node's event handler for [`Docker`], if there
 /// is one.
 ///

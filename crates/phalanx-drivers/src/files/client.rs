@@ -129,6 +129,8 @@ pub struct FilesClient {
     allows_directories: bool,
 }
 
+phalanx_base::opaque_debug!(FilesClient);
+
 impl FilesClient {
     /// Creates a client for the files of `worker`.
     #[must_use]

@@ -59,6 +59,8 @@ pub struct FanOut {
     on_skip: Option<SkipCallback>,
 }
 
+phalanx_base::opaque_debug!(FanOut);
+
 /// The result of uploading a file or directory to many workers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FannedOut {

@@ -73,6 +73,8 @@ pub struct FunctionsClient {
     worker: WorkerHandle,
 }
 
+phalanx_base::opaque_debug!(FunctionsClient);
+
 impl FunctionsClient {
     /// Creates a client for `worker`. Calls use the handle's deadline, which defaults to 30 seconds.
     #[must_use]
@@ -146,6 +148,8 @@ pub struct FunctionTask<R, E> {
     signature: Signature,
     types: PhantomData<fn() -> (R, E)>,
 }
+
+phalanx_base::opaque_debug!(FunctionTask<R, E>);
 
 impl<R, E> Clone for FunctionTask<R, E> {
     fn clone(&self) -> Self {

@@ -54,6 +54,8 @@ pub struct Functions {
     functions: SortedMap<String, Registered>,
 }
 
+phalanx_base::opaque_debug!(Functions);
+
 impl Functions {
     /// Creates an empty registry.
     #[must_use]

@@ -21,6 +21,8 @@ pub struct KvClient {
     reader: WorkerHandle,
 }
 
+phalanx_base::opaque_debug!(KvClient);
+
 impl KvClient {
     /// Creates a client for the store of `worker`.
     #[must_use]

@@ -19,6 +19,8 @@ pub struct Program {
     task: TaskHandle<Process>,
 }
 
+phalanx_base::opaque_debug!(Program);
+
 /// Starts a program on a worker. Its events go to the control node's event handler for [`Process`], if there
 /// is one. Its output is always written to its log.
 ///

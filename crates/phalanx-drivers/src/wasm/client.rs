@@ -28,6 +28,8 @@ pub struct WasmClient {
     reader: WorkerHandle,
 }
 
+phalanx_base::opaque_debug!(WasmClient);
+
 impl WasmClient {
     /// Creates a client for `worker`. Calls are limited by the handle's deadline and by the worker's policy.
     #[must_use]
@@ -138,6 +140,8 @@ impl WasmClient {
 /// A handle to a guest function that runs as a task. Cheap to clone. Dropping it does not stop the function.
 #[derive(Clone)]
 pub struct WasmTask(TaskHandle<Wasm>);
+
+phalanx_base::opaque_debug!(WasmTask);
 
 impl WasmTask {
     /// Returns the task's cluster-wide ID.

@@ -123,6 +123,8 @@ impl Batch {
             in_place: None,
             reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
+            events: Default::default(),
+            tick: None,
             probe: Default::default(),
             store: self.chunks.clone(),
         }

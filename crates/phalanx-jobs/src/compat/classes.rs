@@ -13,6 +13,7 @@ macro_rules! opaque_classes {
         $(#[$doc])*
         ///
         /// Requests and replies are opaque to this crate.
+        #[derive(Debug)]
         pub enum $class {}
 
         impl JobClass for $class {

@@ -4,6 +4,7 @@
 //! handler can run on any executor and be tested without one.
 
 mod deadlines;
+mod item;
 mod request;
 mod task;
 
@@ -18,6 +19,8 @@ use phalanx_base::{NodeStatus, Spawn, TraceParent};
 
 pub(crate) use self::deadlines::Deadlines;
 pub use self::deadlines::Lease;
+pub use self::item::ItemInfo;
+pub(crate) use self::item::ItemShared;
 pub use self::request::RequestContext;
 #[cfg(feature = "tokio")]
 pub(crate) use self::request::RequestShared;
@@ -29,7 +32,7 @@ use crate::program_exit::ProgramExit;
 use crate::session::LinkNumber;
 use crate::spans::Scope;
 use crate::task_usage::TaskUsage;
-use crate::wire::{CallId, TaskId};
+use crate::wire::{CallId, ClassId, TaskId};
 
 /// A message from a handler or one of its transfers to the worker's I/O driver.
 #[derive(Debug)]
@@ -60,6 +63,9 @@ pub(crate) enum FromUser {
     Outlives(TaskId, bool),
     Stopping(TaskId),
     TransferExpected,
+    /// An attempt of a batch item is about to emit its first event.
+    OpenItemLog(TaskId, ClassId),
+    CloseItemLog(TaskId, TaskEnd),
 }
 
 /// A message from the worker's I/O driver to a task.

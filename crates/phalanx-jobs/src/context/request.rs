@@ -111,6 +111,8 @@ pub struct RequestContext {
     pub(crate) spawn: Arc<dyn Spawn>,
 }
 
+phalanx_base::opaque_debug!(RequestContext);
+
 impl RequestContext {
     /// Returns the name of this node, the worker that runs the request.
     #[must_use]

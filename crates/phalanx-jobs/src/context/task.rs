@@ -9,7 +9,7 @@ use std::time::Instant;
 use async_channel::{Receiver, Sender};
 use phalanx_base::{NodeId, NodeStatus, Spawn, TraceParent};
 
-use super::{BlockingPanicked, Deadlines, FromUser, Refusal, ToTask, blocking};
+use super::{BlockingPanicked, Deadlines, FromUser, ItemShared, Refusal, ToTask, blocking};
 use crate::attempt_lease::FencingToken;
 use crate::class::JobClass;
 use crate::codec;
@@ -38,6 +38,8 @@ pub enum Signal<C: JobClass> {
     },
 }
 
+phalanx_base::opaque_debug!(Signal<C: JobClass>);
+
 /// A handle for replying to a command. Dropping it without replying notifies the caller that no reply will
 /// come.
 pub struct CommandReply<C> {
@@ -46,6 +48,8 @@ pub struct CommandReply<C> {
     scope: Option<Box<Scope>>,
     class: PhantomData<fn() -> C>,
 }
+
+phalanx_base::opaque_debug!(CommandReply<C>);
 
 impl<C: JobClass> CommandReply<C> {
     /// Returns the command's trace and its span, which lasts until the reply, if the command is traced.
@@ -102,8 +106,7 @@ impl From<EmitError> for String {
 #[derive(Debug, Clone)]
 pub(crate) struct TaskShared {
     pub(crate) kept: bool,
-    /// The index and attempt number, if the task is a batch item.
-    pub(crate) item: Option<(u64, u32)>,
+    pub(crate) item: Option<Arc<ItemShared>>,
     pub(crate) extensions: Extensions,
     pub(crate) devices: Vec<(String, String)>,
     pub(crate) reservation: Vec<u8>,
@@ -126,6 +129,22 @@ impl TaskShared {
 }
 
 /// The context passed to a task handler, for receiving signals and reporting events, logs and health.
+///
+/// # Batch items
+///
+/// A handler needs no change to run the [items](Self::item) of a batch. An item gets no commands, status changes or
+/// transfers. It gets [`Signal::Stop`] in these cases, and is dropped at the deadline:
+///
+/// | cause | deadline | result |
+/// |---|---|---|
+/// | The item or its batch is cancelled. | 10 s | cancelled |
+/// | The attempt exceeds the batch's timeout. | 10 s | a timeout, whatever the handler returns |
+/// | The worker stops. | the grace of `stop_tasks`, or 10 s | see below |
+///
+/// If a stopping worker's handler returns without having seen the request, its result is recorded. If it has seen the
+/// request through [`recv`](Self::recv) or [`is_stop_requested`](Self::is_stop_requested), its output may be partial, so
+/// the item runs again without using a retry. A handler without a context cannot clean up, and is dropped at once in the
+/// first two cases.
 ///
 /// # Examples
 ///
@@ -166,6 +185,8 @@ pub struct TaskContext<C: JobClass> {
     pub(crate) class: PhantomData<fn() -> C>,
 }
 
+phalanx_base::opaque_debug!(TaskContext<C: JobClass>, id);
+
 impl<C: JobClass> TaskContext<C> {
     /// Returns the task's cluster-wide ID.
     #[must_use]
@@ -202,7 +223,7 @@ impl<C: JobClass> TaskContext<C> {
     #[doc(hidden)]
     #[must_use]
     pub fn batch_item(&self) -> Option<(u64, u32)> {
-        self.shared.item
+        self.item().map(|item| (item.index, item.attempt))
     }
 
     /// Returns the source of artifacts, if the task belongs to a job.
@@ -286,6 +307,10 @@ impl<C: JobClass> TaskContext<C> {
     /// exiting, and any work that outlives the worker's process should be left running.
     #[must_use]
     pub fn is_stop_requested(&self) -> bool {
+        if self.shared.item.as_ref().is_some_and(|item| (item.must_stop)()) {
+            self.note_stop_seen();
+            return true;
+        }
         self.shared.stop_requested.load(Ordering::Relaxed)
     }
 
@@ -325,7 +350,10 @@ impl<C: JobClass> TaskContext<C> {
         loop {
             match self.signals.recv().await.ok()? {
                 ToTask::Status(status) => return Some(Signal::Status(status)),
-                ToTask::Stop(deadline) => return Some(Signal::Stop { deadline }),
+                ToTask::Stop(deadline) => {
+                    self.note_stop_seen();
+                    return Some(Signal::Stop { deadline });
+                }
                 ToTask::Command(call, body, scope) => match codec::decode(&body) {
                     Ok(command) => {
                         let to_driver = self.to_driver.clone();
@@ -453,13 +481,20 @@ impl<C: JobClass> TaskContext<C> {
     /// Runs blocking work on a dedicated thread pool, like
     /// [`RequestContext::blocking`](crate::RequestContext::blocking).
     ///
+    /// An attempt of a batch item lasts until the work returns, even after its timeout, so that a retry cannot overlap it.
+    ///
     /// # Errors
     /// Returns [`BlockingPanicked`] if the work panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, BlockingPanicked> {
-        blocking(self.spawn.as_ref(), work).await
+        let guard = self.shared.item.as_ref().and_then(|item| item.closures.upgrade());
+        blocking(self.spawn.as_ref(), move || {
+            let _guard = guard;
+            work()
+        })
+        .await
     }
 
     /// Rejects the task as unsupported. The future never completes, because the handler is dropped. Call this

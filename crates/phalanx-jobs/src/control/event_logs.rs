@@ -163,6 +163,22 @@ impl BootLogs {
         }
     }
 
+    /// Starts tracking the event log of a batch item. Its batch records its start and end, so they are not reported.
+    pub(crate) fn open_item(&mut self, task: TaskId, class: ClassId) -> Result<(), Violation> {
+        if self.contains(&task) || self.ended.iter().any(|ended| ended.task == task) {
+            return Ok(());
+        }
+        if self.is_full() {
+            return Err(Violation::Flood);
+        }
+        if class.name.len() > CLASS_NAME_BYTES_MAX {
+            return Err(Violation::TooLarge(Kind::Event));
+        }
+
+        self.tasks.insert(task, TaskEventLog { reported: Reported::Ended, ..TaskEventLog::new(class, None) });
+        Ok(())
+    }
+
     /// Reports a task's start the first time that any message from the worker mentions it. Returns whether
     /// this was the first time.
     pub(crate) fn report_started(&mut self, task: &TaskId, fx: &mut Effects) -> bool {

@@ -58,6 +58,10 @@ impl Proxy {
         event: EventEntry,
         fx: &mut Effects,
     ) -> Result<(), Violation> {
+        if let Some(class) = event.opened_class() {
+            return self.boots.current_mut().map_or(Ok(()), |logs| logs.open_item(event.task, class));
+        }
+
         self.ack_too_early(&event, fx);
         let Some(logs) = self.boots.current_mut() else { return Ok(()) };
         let (task, end) = (event.task.clone(), event.body.end().map(EndSummary::from));

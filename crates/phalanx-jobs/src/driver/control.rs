@@ -58,6 +58,8 @@ pub struct ControlConfig {
     pub spawn: Arc<dyn Spawn>,
 }
 
+phalanx_base::opaque_debug!(ControlConfig);
+
 pub(super) struct Inner {
     pub(super) boot: Boot,
     pub(super) local: LocalShards,
@@ -84,6 +86,8 @@ pub(super) struct Inner {
 /// A cheaply cloneable handle to a control node's service. The service stops when the last handle is dropped.
 #[derive(Clone)]
 pub struct ControlService(pub(super) Arc<Inner>);
+
+phalanx_base::opaque_debug!(ControlService);
 
 impl ControlService {
     /// Starts the service.

@@ -22,6 +22,8 @@ pub struct EncodedTask<C> {
     class: PhantomData<fn() -> C>,
 }
 
+phalanx_base::opaque_debug!(EncodedTask<C>);
+
 impl<C> Clone for EncodedTask<C> {
     fn clone(&self) -> Self {
         Self { body: self.body.clone(), split: self.split.clone(), class: PhantomData }

@@ -24,6 +24,8 @@ pub struct Fetch {
     receipt: Option<Receipt>,
 }
 
+phalanx_base::opaque_debug!(Fetch);
+
 impl Fetch {
     pub(super) fn new(id: TransferId, stream: Stream, first: Option<Frame>) -> Self {
         let hasher = blake3::Hasher::new();

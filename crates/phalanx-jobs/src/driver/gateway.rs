@@ -40,6 +40,8 @@ const DEADLINE_GRACE: Duration = Duration::from_millis(1_600);
 #[derive(Clone)]
 pub struct Gateway(Arc<Inner>);
 
+phalanx_base::opaque_debug!(Gateway);
+
 struct Inner {
     me: Boot,
     carrier: Arc<dyn Carrier>,

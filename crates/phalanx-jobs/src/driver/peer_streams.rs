@@ -32,14 +32,22 @@ pub enum Accepted {
     Refused,
 }
 
+phalanx_base::opaque_debug!(Accepted);
+
 /// A stream of membership gossip messages.
 pub struct GossipStream(pub Stream);
+
+phalanx_base::opaque_debug!(GossipStream);
 
 /// A stream of the news that a control node broadcasts.
 pub struct NewsStream(pub Stream);
 
+phalanx_base::opaque_debug!(NewsStream);
+
 /// A stream that replicates metadata between control nodes.
 pub struct MetadataStream(pub Stream);
+
+phalanx_base::opaque_debug!(MetadataStream);
 
 /// Reads the opening frame of a stream from the peer and passes the stream to the responsible service.
 pub async fn accept(

@@ -68,6 +68,8 @@ pub struct TaskHandle<C> {
     class: PhantomData<fn() -> C>,
 }
 
+phalanx_base::opaque_debug!(TaskHandle<C>);
+
 impl<C> Clone for TaskHandle<C> {
     fn clone(&self) -> Self {
         Self {

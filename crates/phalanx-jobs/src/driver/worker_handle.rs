@@ -55,6 +55,8 @@ pub struct WorkerHandle {
     extensions: Extensions,
 }
 
+phalanx_base::opaque_debug!(WorkerHandle, id);
+
 impl ControlService {
     /// Returns a handle to the worker with the given name. This does no I/O; if the name is unknown, calls
     /// through the handle fail.

@@ -54,6 +54,8 @@ pub struct Log {
     pub(super) checkpoint: Option<Bytes>,
     /// Whether the task has ended, so that no more entries follow.
     pub(super) ended: bool,
+    /// Whether the log belongs to a batch item.
+    pub(super) is_item: bool,
 }
 
 /// An entry that was sent but not acknowledged: its last sequence number and its size.
@@ -89,6 +91,7 @@ impl Log {
             in_flight: VecDeque::new(),
             checkpoint: None,
             ended: false,
+            is_item: false,
         }
     }
 

@@ -76,6 +76,16 @@ impl Outbox {
         self.logs.entry(task).or_insert_with(|| Log::new(class, instance));
     }
 
+    /// Opens the log of a batch item's attempt.
+    pub(crate) fn open_item(&mut self, task: TaskId, class: ClassId) {
+        self.logs.entry(task).or_insert_with(|| Log::new(class, None)).is_item = true;
+    }
+
+    /// Returns the class of a log that belongs to a batch item.
+    pub(crate) fn item_class(&self, task: &TaskId) -> Option<&ClassId> {
+        self.logs.get(task).filter(|log| log.is_item).map(|log| &log.class)
+    }
+
     /// Appends an entry to a task's log. Returns `false` if the log does not exist or the task has ended.
     pub fn push(&mut self, task: &TaskId, body: EventBody) -> bool {
         let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) else { return false };

@@ -273,6 +273,8 @@ pub struct ContentWriter<'a> {
     is_broken: bool,
 }
 
+phalanx_base::opaque_debug!(ContentWriter<'a>);
+
 impl<'a> ContentWriter<'a> {
     /// Starts empty content.
     #[must_use]

@@ -32,6 +32,15 @@ struct Rank(Vec<u64>);
 #[derive(Serialize, Deserialize)]
 struct Modified(Duration);
 
+/// The Unix time in milliseconds before which the item must not start.
+#[derive(Serialize, Deserialize)]
+struct NotBefore(u64);
+
+impl Extension for NotBefore {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = false;
+}
+
 /// An input file that its item reads on a shared file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
@@ -70,7 +79,7 @@ impl Extension for Modified {
 
 impl Extensible for Item {
     const KIND: u8 = 16;
-    const TAGS: &'static [u16] = &[Repetition::TAG, Rank::TAG, Modified::TAG, Origins::TAG];
+    const TAGS: &'static [u16] = &[Repetition::TAG, Rank::TAG, Modified::TAG, Origins::TAG, NotBefore::TAG];
 }
 
 impl Item {
@@ -107,6 +116,20 @@ impl Item {
     /// Makes the input file keep a modification time.
     pub fn set_modified(&mut self, time: SystemTime) {
         let _ = self.fields.set(&Modified(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()));
+    }
+
+    /// Returns the Unix time in milliseconds before which the item must not start, if it is delayed.
+    #[must_use]
+    pub fn not_before_ms(&self) -> Option<u64> {
+        self.fields.get().ok()?.map(|NotBefore(unix_ms)| unix_ms)
+    }
+
+    /// Delays the item.
+    ///
+    /// # Errors
+    /// Fails if the item's other fields are too large.
+    pub fn set_not_before_ms(&mut self, unix_ms: u64) -> Result<(), FieldError> {
+        self.fields.set(&NotBefore(unix_ms))
     }
 
     /// Returns the input files that are not shipped.

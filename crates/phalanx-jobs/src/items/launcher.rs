@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -102,6 +102,8 @@ pub struct ItemRun {
     pub uploads: Option<super::Uploads>,
     /// The number of this attempt, counted from 1.
     pub attempt: u32,
+    /// The tick of the schedule that has started the batch, if its items are calls of a handler.
+    pub tick: Option<SystemTime>,
     /// The time limit, which the launcher enforces so that it can keep the output. Transfers of files do not count.
     pub timeout: Option<Duration>,
     /// The resources that are reserved for the attempt.
@@ -125,6 +127,9 @@ pub struct ItemRun {
     /// The request to stop the attempt, which then has no result.
     #[cfg(feature = "tokio")]
     pub stop: super::StopSignal,
+    /// The destination of a handler's events.
+    #[cfg(feature = "tokio")]
+    pub events: super::EventSink,
     /// `None` if no item could use this attempt's resources before the attempt has ended.
     pub on_exit: Option<OnExit>,
     /// The place where the launcher publishes the attempt's output and usage.
@@ -136,3 +141,5 @@ pub struct ItemRun {
     /// The shared file system that keeps the files of a success, instead of the store.
     pub in_place: Option<Arc<dyn WholeFiles>>,
 }
+
+phalanx_base::opaque_debug!(ItemRun);

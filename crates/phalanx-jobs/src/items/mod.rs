@@ -27,6 +27,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::truncate_reason;
 
+#[cfg(feature = "tokio")]
+pub use crate::task_launcher::EventSink;
 pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, INLINE_BYTES_MAX,
@@ -40,7 +42,7 @@ pub use layout::{Feed, FileList, ItemLayout, ValueNames};
 pub use outputs::OutputAttributes;
 pub use probe::{ItemUsage, LIVE_BYTES_MAX, LiveOutput, Probe, Readings};
 #[cfg(feature = "tokio")]
-pub use stop::{STOP_GRACE, StopListener, StopSignal};
+pub use stop::{STOP_GRACE, StopListener, StopSignal, StopTerms};
 pub use tree::{
     TREE_BYTES_MAX, TREE_ENTRIES_MAX, TreeEntry, Uploads, ages, link_stays_inside, read_tree, tree_order,
     write_tree,
@@ -107,7 +109,17 @@ impl Extensible for ItemEnd {
         outputs::PartialFiles::TAG,
         outputs::Ages::TAG,
         outputs::AttributeList::TAG,
+        NoRetry::TAG,
     ];
+}
+
+/// Marks a failure that its handler has declared final.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct NoRetry;
+
+impl Extension for NoRetry {
+    const TAG: u16 = 16;
+    const IS_CRITICAL: bool = false;
 }
 
 /// The size limit of an encoded [`ItemEnd`].

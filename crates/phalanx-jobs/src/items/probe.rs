@@ -39,6 +39,8 @@ pub const LIVE_BYTES_MAX: usize = 128 << 10;
 #[derive(Clone, Default)]
 pub struct Probe(Arc<Mutex<Readings>>);
 
+phalanx_base::opaque_debug!(Probe);
+
 /// The contents of a [`Probe`].
 #[derive(Default)]
 pub struct Readings {
@@ -47,6 +49,8 @@ pub struct Readings {
     /// The usage so far.
     pub usage: ItemUsage,
 }
+
+phalanx_base::opaque_debug!(Readings);
 
 impl Probe {
     /// Locks the readings.

@@ -86,8 +86,8 @@ impl TaskTable {
 
     /// Returns the number of running tasks of `class`.
     #[must_use]
-    pub(crate) fn running_of(&self, class: &str) -> usize {
-        self.running.values().filter(|running| running.metadata.class.name == class).count()
+    pub(crate) fn running_of(&self, class: &ClassId) -> usize {
+        self.running.values().filter(|running| running.metadata.class == *class).count()
     }
 
     /// Returns the IDs of the running tasks in ascending order.

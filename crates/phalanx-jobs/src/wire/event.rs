@@ -4,7 +4,7 @@ use bytes::Bytes;
 use phalanx_base::Fence;
 use serde::{Deserialize, Serialize};
 
-use super::TaskId;
+use super::{ClassId, TaskId};
 use crate::exit_status::TaskEnding;
 use crate::outcome::{Reason, TaskEnd, truncate_reason};
 
@@ -20,6 +20,26 @@ pub struct EventEntry {
     pub sequence: u64,
     /// The entry's content: an event, a notice of lost events, or the task's end.
     pub body: EventBody,
+}
+
+/// The first wire version in which a worker may open an event log by itself.
+pub(crate) const LOG_OPENINGS_SINCE: u16 = 9;
+
+impl EventEntry {
+    /// Returns the message that precedes the first entry of a batch item's log. The worker's owner has not started the item,
+    /// and so does not know its class. No entry has the sequence number 0.
+    pub(crate) fn opening(fence: Fence, task: TaskId, class: &ClassId) -> Self {
+        let class = postcard::to_stdvec(class).expect("a string and a number always encode");
+        Self { fence, task, sequence: 0, body: EventBody::Emitted(class.into()) }
+    }
+
+    /// Returns the class that an [opening](Self::opening) names.
+    pub(crate) fn opened_class(&self) -> Option<ClassId> {
+        match &self.body {
+            EventBody::Emitted(class) if self.sequence == 0 => postcard::from_bytes(class).ok(),
+            _ => None,
+        }
+    }
 }
 
 /// The content of an entry in a task's event log.

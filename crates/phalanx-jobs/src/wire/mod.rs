@@ -34,6 +34,7 @@ pub use call::{Call, Cancel, Forward, ForwardCancel, ForwardOutcome, OnDisconnec
 pub(crate) use changes::{ChangeCursor, Changes, ListReply, ListRequest, WorkerDetails};
 pub use claim::{Attach, Attached, Nack, Redirect, Release, StandDown, Standby, Stranded, TaskSnapshot};
 pub(crate) use encoding::to_bytes;
+pub(crate) use event::LOG_OPENINGS_SINCE;
 pub use event::{Ack, Ending, EventBody, EventEntry};
 pub use gateway::{GatewayCall, GatewayCancel, GatewayOutcome};
 pub use handover::{

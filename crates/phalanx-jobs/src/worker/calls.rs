@@ -79,7 +79,7 @@ impl WorkerCore {
             Verb::Start { class, instance, .. } => {
                 self.check_class(class)?;
                 // Check the permanent errors before the transient ones, because a retry cannot fix them.
-                let known = self.extension_tags.get(&class.name).map_or(&[][..], Vec::as_slice);
+                let known = self.extension_tags.get(class).map_or(&[][..], Vec::as_slice);
                 extensions.check(known).map_err(|_| Reason::NotSupported)?;
                 self.start_lease(now, extensions)?;
                 instance.as_ref().map_or(Ok(()), |instance| self.instances.check(instance))?;
@@ -88,8 +88,8 @@ impl WorkerCore {
                 }
                 // The class limit applies only to job tasks. A caller that starts a task directly gets the
                 // handler's own error.
-                let cap = self.class_limits.get(&class.name).filter(|_| instance.is_some());
-                let is_class_full = cap.is_some_and(|max| self.tasks.running_of(&class.name) >= *max);
+                let cap = self.class_limits.get(class).filter(|_| instance.is_some());
+                let is_class_full = cap.is_some_and(|max| self.tasks.running_of(class) >= *max);
                 if is_class_full || self.tasks.running() >= self.config.tasks_max {
                     return Err(Reason::Busy(Cap::Tasks));
                 }
@@ -104,8 +104,10 @@ impl WorkerCore {
     }
 
     fn check_class(&self, class: &ClassId) -> Result<(), Reason> {
-        match self.identity.classes.iter().find(|known| known.name == class.name) {
-            Some(known) if known.version == class.version => Ok(()),
+        if self.identity.classes.contains(class) {
+            return Ok(());
+        }
+        match self.identity.classes.iter().rfind(|known| known.name == class.name) {
             Some(known) => Err(Reason::OtherVersion { ours: class.version, theirs: known.version }),
             None => Err(Reason::NoSuchClass),
         }
@@ -145,7 +147,7 @@ impl WorkerCore {
         let (id, under) = (call.id, (call.generation, call.fence));
         match call.verb {
             Verb::Request { class, body } => {
-                self.begin_running(id.clone(), link, deadline, CallKind::Request);
+                self.begin_running(id.clone(), link, deadline, CallKind::Request(class.version));
                 self.traces.record(&id);
                 self.events.push_back(WorkerEvent::RunRequest {
                     call: id,
@@ -158,7 +160,7 @@ impl WorkerCore {
             Verb::Start { class, body, on_disconnect, instance } => {
                 let (lease, user) = (self.start_lease(now, &extensions), TaskUser::in_list(&extensions));
                 // A driver that has declared no tags does not take the list.
-                if !extensions.is_empty() && self.extension_tags.contains_key(&class.name) {
+                if !extensions.is_empty() && self.extension_tags.contains_key(&class) {
                     self.start_extensions.insert(TaskId(id.clone()), extensions);
                 }
                 let start = Start { class, body, on_disconnect, instance };
@@ -202,7 +204,7 @@ impl WorkerCore {
     }
 
     fn begin_running(&mut self, id: CallId, link: LinkNumber, deadline: Instant, kind: CallKind) {
-        self.running_requests += usize::from(matches!(kind, CallKind::Request));
+        self.running_requests += usize::from(matches!(kind, CallKind::Request(_)));
         self.begun.begin(id.clone(), link);
         self.earliest.record(deadline);
         self.running.insert(id, RunningCall { deadline, kind });
@@ -220,7 +222,7 @@ impl WorkerCore {
     pub(super) fn cancel(&mut self, id: &CallId, reason: Reason) {
         let Some(running) = self.running.get(id) else { return };
         match &running.kind {
-            CallKind::Request => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
+            CallKind::Request(_) => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
             // The command was already delivered. Just stop waiting for its reply.
             CallKind::Command(_) => {}
             CallKind::Output(task) => self.tasks.unwatch(task, id),
@@ -233,7 +235,7 @@ impl WorkerCore {
     pub(super) fn finish(&mut self, id: &CallId, outcome: Outcome) {
         let Some(running) = self.running.remove(id) else { return };
         self.traces.forget(id);
-        self.running_requests -= usize::from(matches!(running.kind, CallKind::Request));
+        self.running_requests -= usize::from(matches!(running.kind, CallKind::Request(_)));
         if let CallKind::Command(task) = &running.kind {
             self.tasks.command_done(task, id);
         }

@@ -46,8 +46,8 @@ use crate::started_calls::{Begun, BegunTable};
 use crate::tasks::{TaskStart, TaskTable};
 use crate::transmit::Transmit;
 use crate::wire::{
-    Attach, CallId, ClassId, Ending, EventBody, EventEntry, Frame, Instance, Message, OnDisconnect, Standby,
-    TRACES_SINCE, TaskId, rule,
+    Attach, CallId, ClassId, Ending, EventBody, EventEntry, Frame, Instance, LOG_OPENINGS_SINCE, Message,
+    OnDisconnect, Standby, TRACES_SINCE, TaskId, rule,
 };
 
 /// A worker's name, role, labels and job classes.
@@ -150,9 +150,9 @@ pub struct WorkerCore {
     identity: WorkerIdentity,
     config: Config,
     /// The task limits of the classes whose handlers set their own.
-    class_limits: SortedMap<Cow<'static, str>, usize>,
+    class_limits: SortedMap<ClassId, usize>,
     /// The tags of the start extensions that each class supports.
-    extension_tags: SortedMap<Cow<'static, str>, Vec<u16>>,
+    extension_tags: SortedMap<ClassId, Vec<u16>>,
     /// The extension lists of the accepted tasks that the driver has not started yet.
     start_extensions: SortedMap<TaskId, Extensions>,
     status: NodeStatus,
@@ -205,7 +205,8 @@ struct RunningCall {
 
 #[derive(Debug)]
 enum CallKind {
-    Request,
+    /// A request, with the version of its class.
+    Request(u32),
     Command(TaskId),
     Output(TaskId),
 }
@@ -253,13 +254,26 @@ impl WorkerCore {
     /// Limits the concurrent tasks of `class`. While `tasks_max` of them run, new tasks of that class that
     /// belong to jobs are refused as busy.
     pub fn cap_class(&mut self, class: ClassId, tasks_max: usize) {
-        self.class_limits.insert(class.name, tasks_max);
+        self.class_limits.insert(class, tasks_max);
     }
 
     /// Declares the start extensions that `class` supports. The driver must then call
     /// [`take_extensions`](Self::take_extensions) for each [`WorkerEvent::RunTask`].
     pub(crate) fn support_extensions(&mut self, class: ClassId, tags: Vec<u16>) {
-        self.extension_tags.insert(class.name, tags);
+        self.extension_tags.insert(class, tags);
+    }
+
+    /// Returns the version of a running request's class, which [`WorkerEvent::RunRequest`] lacks.
+    pub(crate) fn request_version(&self, call: &CallId) -> Option<u32> {
+        match self.running.get(call)?.kind {
+            CallKind::Request(version) => Some(version),
+            CallKind::Command(_) | CallKind::Output(_) => None,
+        }
+    }
+
+    /// Returns the version of a task's class, which [`WorkerEvent::RunTask`] lacks.
+    pub(crate) fn task_version(&self, task: &TaskId) -> Option<u32> {
+        self.tasks.class(task).map(|class| class.version)
     }
 
     /// Takes the extension list with which a task was started.
@@ -450,6 +464,20 @@ impl WorkerCore {
         self.send_events();
     }
 
+    /// Opens the event log of a batch item's attempt. Without a log, its events are discarded.
+    pub(crate) fn open_item_log(&mut self, task: TaskId, class: ClassId) {
+        let session = self.owner_link().and_then(|link| self.sessions.get(&link));
+        // A later owner of any version learns of the log from its snapshot.
+        if session.is_none_or(|session| session.wire() >= LOG_OPENINGS_SINCE) && self.outbox.has_room() {
+            self.outbox.open_item(task, class);
+        }
+    }
+
+    pub(crate) fn close_item_log(&mut self, task: &TaskId, end: TaskEnd) {
+        self.push_event(task, EventBody::Ended(end));
+        self.send_events();
+    }
+
     /// Appends an entry to a task's event log, under the task's trace if it has one.
     fn push_event(&mut self, task: &TaskId, body: EventBody) {
         match self.traces.get(&task.0) {
@@ -464,6 +492,12 @@ impl WorkerCore {
         let (link, fence) = (present.link, present.fence);
         let wire = self.sessions.get(&link).map_or(1, Session::wire);
         while let Some((task, entry)) = self.outbox.poll_send() {
+            if entry.from == 1
+                && wire >= LOG_OPENINGS_SINCE
+                && let Some(class) = self.outbox.item_class(&task)
+            {
+                self.send(link, EventEntry::opening(fence, task.clone(), class));
+            }
             // Send the exit status first, so that the owner has it when the task's end arrives.
             if wire >= EXIT_STATUS_SINCE
                 && entry.body.end().is_some()

@@ -98,6 +98,7 @@ impl Accounts {
 
     pub(super) fn handle_stop(&mut self, deadline: Instant) {
         self.items_until = Some(self.items_until.map_or(deadline, |until| until.min(deadline)));
+        self.ledger.set_stop_deadline(self.items_until);
     }
 
     pub(super) fn handle_stopped(&mut self) {
@@ -106,6 +107,7 @@ impl Accounts {
 
     pub(super) fn handle_ready(&mut self) {
         (self.items_until, self.ignores_items) = (None, false);
+        self.ledger.set_stop_deadline(None);
     }
 
     pub(super) fn items(&self) -> usize {

@@ -69,6 +69,8 @@ pub struct ControlOptions {
     pub strict_state: bool,
 }
 
+phalanx_base::opaque_debug!(ControlOptions);
+
 impl Default for ControlOptions {
     fn default() -> Self {
         Self {
@@ -111,6 +113,8 @@ pub struct ControlContext {
     advertised: AdvertisedAddresses,
     lost_workers: mpsc::Receiver<LostWorker>,
 }
+
+phalanx_base::opaque_debug!(ControlContext);
 
 impl ControlContext {
     /// Starts membership and the control service of the job layer, and creates the other handles.

@@ -127,6 +127,8 @@ pub struct Families {
     pub worker: Arc<WorkerCounts>,
 }
 
+phalanx_base::opaque_debug!(Families);
+
 impl Families {
     /// Creates the families of `definitions`, without any series yet.
     pub(super) fn new(definitions: impl Iterator<Item = &'static Definition>, worker: WorkerCounts) -> Self {

@@ -101,6 +101,8 @@ pub struct ControlSide {
     pub(crate) signals: ShutdownSignals,
 }
 
+phalanx_base::opaque_debug!(ControlSide);
+
 impl ControlSide {
     /// Returns a tracker of the keys that this node owns. `ring_key` maps a key to its position on the ring.
     pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
@@ -171,6 +173,8 @@ pub struct Node {
     pub operator_counts: Arc<OperatorCounts>,
     pub(crate) services: Services,
 }
+
+phalanx_base::opaque_debug!(Node);
 
 impl Node {
     /// Returns the components that only a control node has.
@@ -465,6 +469,9 @@ impl Node {
         ShutdownStage::Links.run(me, self.endpoint.wait_idle()).await;
         ShutdownStage::Store.run(me, self.storing.finish()).await;
         ShutdownStage::Work.run(me, self.spawn.stop()).await;
+
+        // Handles that outlive the node must not keep its successor from opening the store.
+        self.environment.store.release();
     }
 }
 
@@ -524,6 +531,8 @@ fn was_cut(lost: &LinkLost) -> bool {
 /// The application's owning handle to a node. Dropping the handle stops the node. The [`Node`] cannot stop
 /// itself on drop, because its own tasks hold references to it.
 pub struct Running(pub(crate) Arc<Node>);
+
+phalanx_base::opaque_debug!(Running);
 
 impl std::ops::Deref for Running {
     type Target = Arc<Node>;

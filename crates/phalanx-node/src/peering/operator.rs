@@ -52,6 +52,8 @@ pub struct OperatorStream {
     trust: Trust,
 }
 
+phalanx_base::opaque_debug!(OperatorStream);
+
 impl OperatorStream {
     /// The maximum size of a message in bytes.
     pub const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX as usize;
@@ -135,6 +137,8 @@ impl FrameSink for SinkWithLink {
 /// the clones.
 #[derive(Clone)]
 pub struct OperatorListener(Arc<Listener>);
+
+phalanx_base::opaque_debug!(OperatorListener);
 
 struct Listener {
     streams: Mutex<mpsc::Receiver<OperatorStream>>,
@@ -244,6 +248,8 @@ pub struct Operator {
     /// Whether the control node has another history than the login, or none.
     is_last_resort: bool,
 }
+
+phalanx_base::opaque_debug!(Operator);
 
 impl Operator {
     /// Connects as an operator of the named cluster to the first control node in `addresses` that responds.

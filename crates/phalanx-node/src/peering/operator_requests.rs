@@ -22,6 +22,8 @@ pub struct OperatorQuestion {
     reply: oneshot::Sender<Bytes>,
 }
 
+phalanx_base::opaque_debug!(OperatorQuestion);
+
 impl OperatorQuestion {
     /// Returns the body of the request.
     #[must_use]

@@ -72,6 +72,8 @@ pub struct Environment {
     pub meter: Option<Arc<dyn Meter>>,
 }
 
+phalanx_base::opaque_debug!(Environment);
+
 impl Environment {
     /// Returns the production environment. The framework runs on its own thread, and application code on
     /// others: see [`TokioSpawn`].

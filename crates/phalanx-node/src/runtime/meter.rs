@@ -43,6 +43,8 @@ pub trait Meter: Send + Sync + 'static {
 /// count as used. A value that the operating system does not report is `None`.
 pub struct SystemMeter(Mutex<MeterState>);
 
+phalanx_base::opaque_debug!(SystemMeter);
+
 struct MeterState {
     system: Option<System>,
     /// A path on the file system that is measured.

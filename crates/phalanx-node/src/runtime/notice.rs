@@ -141,6 +141,8 @@ impl fmt::Display for Notice {
 #[derive(Clone)]
 pub struct NoticeRegistry(Arc<watch::Sender<Arc<[Notice]>>>);
 
+phalanx_base::opaque_debug!(NoticeRegistry);
+
 impl Default for NoticeRegistry {
     fn default() -> Self {
         Self(Arc::new(watch::Sender::new(Arc::default())))

@@ -42,6 +42,8 @@ pub struct TokioSpawn {
     topics: OnceLock<Option<DedicatedThread>>,
 }
 
+phalanx_base::opaque_debug!(TokioSpawn);
+
 impl TokioSpawn {
     /// Starts the threads.
     ///
@@ -101,6 +103,8 @@ pub struct NodeSpawn {
     inner: Arc<dyn Spawn>,
     lifecycle: Arc<Lifecycle>,
 }
+
+phalanx_base::opaque_debug!(NodeSpawn);
 
 /// How long a stopping node waits for user code. Non-blocking code ends at once; code that still blocks is
 /// abandoned with its thread.

@@ -16,6 +16,8 @@ pub async fn until(at: Option<Instant>) {
 /// tokio takes each time a timer is created or dropped.
 pub struct Alarm(Pin<Box<Sleep>>);
 
+phalanx_base::opaque_debug!(Alarm);
+
 impl Default for Alarm {
     /// Creates an alarm whose initial deadline is now.
     fn default() -> Self {

@@ -36,6 +36,8 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub struct Ownership(Arc<PlacedOwners>);
 
+phalanx_base::opaque_debug!(Ownership);
+
 impl Ownership {
     pub(crate) fn empty(view: &ClusterView) -> Self {
         Self(Arc::new(PlacedOwners::new(Placement::default(), view)))

@@ -44,6 +44,8 @@ pub struct HostedChanges {
     unreported: Vec<HostedChange>,
 }
 
+phalanx_base::opaque_debug!(HostedChanges);
+
 impl HostedChanges {
     /// Subscribes to future changes. The node must not host any workers yet.
     pub fn new(service: ControlService) -> Self {

@@ -47,6 +47,8 @@ pub struct Owned<K> {
     keys: BTreeSet<K>,
 }
 
+phalanx_base::opaque_debug!(Owned<K>);
+
 impl<K: Ord> Owned<K> {
     pub(crate) fn new(
         ownership: watch::Receiver<Ownership>,

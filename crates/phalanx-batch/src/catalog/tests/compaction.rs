@@ -108,7 +108,7 @@ async fn cursors_and_items_survive_merging_and_nothing_outlives_the_retention() 
     let mut queue = Queue::start(0).await;
     let (catalog, empty) = (queue.catalog.clone(), queue.stored().bytes());
     for index in 0..40 {
-        catalog.add(QUEUE, index.into(), &range(1), true).await.unwrap();
+        catalog.add_page(QUEUE, index.into(), &range(1), true).await.unwrap();
         queue.record(index, end(false)).await;
     }
     // One of two concurrent merges may fail its condition.
@@ -120,7 +120,7 @@ async fn cursors_and_items_survive_merging_and_nothing_outlives_the_retention() 
     }
     queue.pass(10).await;
     assert_eq!(queue.read(0, Filter::Final).await.unwrap().len(), 40);
-    assert_eq!(catalog.add(QUEUE, 3, &range(1), true).await, Ok((3, true)));
+    assert_eq!(catalog.add_page(QUEUE, 3, &range(1), true).await, Ok((3, true)));
     queue.pass(1).await;
     assert!(queue.read(39, Filter::Final).await.unwrap_err().is_expired());
     assert!(catalog.items(QUEUE, 0).await.unwrap_err().is_expired());
@@ -131,7 +131,7 @@ async fn cursors_and_items_survive_merging_and_nothing_outlives_the_retention() 
 #[tokio::test(flavor = "multi_thread")]
 async fn takeover_and_retry_never_reopen_an_expired_item() {
     let mut queue = Queue::start(0).await;
-    queue.catalog.add(QUEUE, 1, &range(5), true).await.unwrap();
+    queue.catalog.add_page(QUEUE, 1, &range(5), true).await.unwrap();
     let state = queue.catalog.0.state.clone();
     let keys = state.local_entries(layout::root_key(QUEUE)).await.unwrap().into_iter();
     let conflict =
@@ -160,7 +160,7 @@ async fn takeover_and_retry_never_reopen_an_expired_item() {
 #[tokio::test(flavor = "multi_thread")]
 async fn key_that_expired_before_a_merge_is_no_loss_but_another_with_its_index_is() {
     let mut queue = Queue::start(0).await;
-    queue.catalog.add(QUEUE, 1, &range(1), true).await.unwrap();
+    queue.catalog.add_page(QUEUE, 1, &range(1), true).await.unwrap();
     let (state, prefix) = (queue.catalog.0.state.clone(), child_key(QUEUE, layout::ADDED));
     let added = state.local_entries(prefix.clone()).await.unwrap().remove(0);
     queue.record(0, end(false)).await;
@@ -191,7 +191,7 @@ async fn sweep_spares_files_that_are_shared_or_still_being_added() {
     for (key, (file, is_kept)) in (0..).zip(files.iter().zip([false, true, true, true])) {
         assert_eq!(file.read(&*store).await.is_ok(), is_kept);
         let items = Items::List(vec![Item::new(Vec::new(), Some(file.clone()))]);
-        assert_eq!(queue.catalog.add(QUEUE, key, &items, true).await.is_ok(), is_kept);
+        assert_eq!(queue.catalog.add_page(QUEUE, key, &items, true).await.is_ok(), is_kept);
     }
 }
 
@@ -242,7 +242,7 @@ async fn snapshot_omits_merged_results_until_they_expire() {
     };
 
     for index in 0..40 {
-        catalog.add(QUEUE, index.into(), &range(1), true).await.unwrap();
+        catalog.add_page(QUEUE, index.into(), &range(1), true).await.unwrap();
         queue.record(index, end(false)).await;
     }
     assert!(!omits_results().await);

@@ -118,7 +118,7 @@ async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
     let (state, removed, successor) = (&catalog.0.state, BatchId(2), BatchId(3));
     create(&catalog, removed, "twin", None).await.unwrap();
     let (snapshot, _) = state.read_snapshot(state.start_save("test").await.unwrap()).await.unwrap();
-    assert_eq!(catalog.add(ID, 1, &range(5), true).await, Ok((10, false)));
+    assert_eq!(catalog.add_page(ID, 1, &range(5), true).await, Ok((10, false)));
     catalog.change(removed, Change::Remove).await.unwrap();
     create(&catalog, successor, "twin", Some(Start { is_open: false })).await.unwrap();
     let epoch = catalog.claim(ID).await.unwrap().epoch;
@@ -141,10 +141,10 @@ async fn key_is_refused_for_other_longer_or_shorter_input() {
     let (_node, catalog) = start().await;
     for (key, first, is_last) in [(1, 10, false), (2, 15, true)] {
         for is_repeated in [false, true] {
-            assert_eq!(catalog.add(ID, key, &range(5), is_last).await, Ok((first, is_repeated)));
+            assert_eq!(catalog.add_page(ID, key, &range(5), is_last).await, Ok((first, is_repeated)));
         }
         for (count, is_last) in [(6, is_last), (0, is_last), (5, !is_last)] {
-            let error = catalog.add(ID, key, &range(count), is_last).await.unwrap_err();
+            let error = catalog.add_page(ID, key, &range(count), is_last).await.unwrap_err();
             assert_eq!(error.kind(), BatchErrorKind::Conflict);
         }
     }
@@ -169,7 +169,7 @@ async fn batches_expire_after_whole_hours_without_a_change() {
     catalog.change(cancelled, Change::Cancel).await.unwrap();
     for hour in 0..=7 * 24 {
         if hour == 10 {
-            catalog.add(abandoned, 1, &range(1), true).await.unwrap();
+            catalog.add_page(abandoned, 1, &range(1), true).await.unwrap();
         }
         // Two nodes that wait through the same hour count it once.
         catalog.count_hour(catalog.count_hour(ready(()))).await.unwrap();
@@ -349,7 +349,7 @@ async fn unknown_optional_fields_are_kept_and_critical_ones_refused() {
 async fn batch_that_lost_items_in_a_merge_fails_even_after_the_conflict_is_dismissed() {
     let (_node, catalog) = start().await;
     let state = &catalog.0.state;
-    catalog.add(ID, 1, &range(5), true).await.unwrap();
+    catalog.add_page(ID, 1, &range(5), true).await.unwrap();
     catalog.change(ID, Change::Close).await.unwrap();
     catalog.record(ID, catalog.claim(ID).await.unwrap().epoch, &commit(0, 0..15, 0)).await.unwrap();
     let state_after = async |transaction| {
@@ -372,4 +372,18 @@ async fn batch_that_lost_items_in_a_merge_fails_even_after_the_conflict_is_dismi
         BatchState::Failed
     );
     assert_eq!(catalog.change(ID, Change::Retry(0)).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+}
+
+impl Catalog {
+    /// Adds one page. Returns the index of its first item, and whether the key had added it before.
+    async fn add_page(
+        &self,
+        id: BatchId,
+        key: u128,
+        items: &Items,
+        is_last: bool,
+    ) -> Result<(u64, bool), BatchError> {
+        let added = self.add(id, &[NewItems::page(key, items.clone(), is_last)]).await?.remove(0)?;
+        Ok((added.first, added.is_repeated))
+    }
 }

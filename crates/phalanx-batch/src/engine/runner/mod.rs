@@ -56,7 +56,7 @@ pub(super) enum Mode {
     Ready,
     /// Running items finish, and unstarted ones are returned.
     Draining,
-    /// Running items are killed and returned too.
+    /// Running items are stopped and returned too, unless a handler finishes its work in time.
     Stopped,
     /// Like `Stopped`, until the worker restarts.
     Leaving,
@@ -370,6 +370,14 @@ impl<R> Runner<R> {
             .filter(|(_, lane)| lane.epoch != ENDED)
             .map(|(batch, lane)| (*batch, lane.epoch))
             .collect()
+    }
+
+    /// Notes that an attempt which is about to end has finished its work as if the worker were not stopping.
+    pub(super) fn handle_unaffected(&mut self, batch: BatchId, run: u64) {
+        let run = self.lanes.get_mut(&batch).and_then(|lane| lane.running.get_mut(&run));
+        if let Some(run) = run.filter(|run| run.is_interrupted && !run.is_aborted) {
+            run.is_stopped = false;
+        }
     }
 
     pub(super) fn handle_end(&mut self, now: Instant, batch: BatchId, run: u64, end: ItemEnd) {

@@ -266,6 +266,8 @@ pub(super) struct Journal {
     pub(super) progress: Progress,
     queue: VecDeque<(Queued, usize)>,
     in_flight: Option<Vec<Receipt>>,
+    /// The items whose attempts the commit in flight records.
+    recording: Vec<u64>,
     /// The start of the last commit with results.
     committed_at: Option<Instant>,
     /// The number and the size of the commits since the last checkpoint.
@@ -299,6 +301,7 @@ impl Journal {
             progress,
             queue: VecDeque::new(),
             in_flight: None,
+            recording: Vec::new(),
             committed_at: None,
             uncovered: (0, 0),
             checkpoint_bytes: 0,
@@ -336,6 +339,15 @@ impl Journal {
         }
         self.cancellations.0 += usize::from(result.is_cancelled());
         self.enqueue(size(&result), Queued::Result(result));
+    }
+
+    /// Returns the items whose last attempt has ended, and is not durable yet.
+    pub(super) fn unrecorded(&self) -> impl Iterator<Item = u64> {
+        let queued = self.queue.iter().filter_map(|(entry, _)| match entry {
+            Queued::Result(result) => attempted(result),
+            Queued::Receipt(_) => None,
+        });
+        queued.chain(self.recording.iter().copied())
     }
 
     pub(super) fn has_unrecorded_cancellations(&self) -> bool {
@@ -413,6 +425,7 @@ impl Journal {
         self.cancellations = (self.cancellations.0 - cancellations, cancellations);
         self.bytes -= bytes;
         self.in_flight = Some(receipts);
+        self.recording = results.iter().filter_map(attempted).collect();
         self.uncovered = (self.uncovered.0 + 1, self.uncovered.1 + bytes);
         let is_worthwhile =
             self.uncovered.0 >= CHECKPOINT_COMMITS && self.uncovered.1 >= self.checkpoint_bytes;
@@ -444,6 +457,7 @@ impl Journal {
     /// Ends the commit in flight. `pages` is the new number of pages, if the commit was written.
     pub(super) fn confirm(&mut self, now: Instant, pages: Option<u64>) -> Vec<Receipt> {
         self.error = None;
+        self.recording.clear();
         self.progress.pages = pages.unwrap_or(self.progress.pages);
         self.confirmed_local.clone_from(&self.stored.local);
         (self.limit, self.cancellations.1) = (self.stored.limit(), 0);
@@ -461,6 +475,11 @@ impl Journal {
             (self.live.done.len() - done) as f64 / (now - *at).as_secs_f64().max(0.1)
         })
     }
+}
+
+/// Returns the item of a result that an attempt has produced.
+fn attempted(result: &ItemResult) -> Option<u64> {
+    (!result.is_cancelled()).then_some(result.index)
 }
 
 fn count(totals: &mut Totals, result: &ItemResult) {

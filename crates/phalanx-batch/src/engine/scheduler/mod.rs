@@ -289,8 +289,11 @@ impl Scheduler {
         self.candidates.clear();
     }
 
-    pub(super) fn handle_items(&mut self, id: BatchId, page: Result<(u64, Items), String>) {
+    pub(super) fn handle_items(&mut self, now: Now, id: BatchId, page: Result<(u64, Items), String>) {
         let Some(batch) = self.batches.get_mut(&id) else { return };
+        if let Ok((first, items)) = &page {
+            batch.apply_delays(now, *first, items);
+        }
         batch.pages.end_load(page);
         batch.continue_verification();
         self.stirred.insert(id);

@@ -36,11 +36,13 @@ impl Deref for Held {
 
 #[derive(Default)]
 pub(super) struct Pool {
-    /// The items without a recorded attempt.
+    /// The items without a recorded attempt, unless they are known to be delayed.
     fresh: Ranges,
-    /// The other items, by the end of their backoff and by their index.
+    /// The other items, by the end of their backoff or delay, and by their index.
     retries: SortedSet<(Instant, u64)>,
     due_at: SortedMap<u64, Instant>,
+    /// The items among them that are delayed, and have not failed.
+    delayed: Ranges,
     /// The end of the retry delay of each item that is about to return after a failure.
     delays: SortedMap<u64, Instant>,
     /// The number of items that workers hold.
@@ -68,6 +70,36 @@ impl Pool {
 
     pub(super) fn due_at(&self, index: u64) -> Option<Instant> {
         self.due_at.get(&index).copied()
+    }
+
+    /// Returns the numbers of delayed items and of retries that are not due yet.
+    pub(super) fn not_due(&self, now: Instant) -> (u64, u64) {
+        let mut delayed = self.delayed.len();
+        let mut retries = self.retries.len() as u64 - delayed;
+        for (_, index) in self.retries().take_while(|(due, _)| *due <= now) {
+            *if self.delayed.contains(index) { &mut delayed } else { &mut retries } -= 1;
+        }
+        (delayed, retries)
+    }
+
+    /// Keeps a fresh item from running before `until`. From now on, it counts as a retry. Returns whether it was fresh.
+    pub(super) fn delay_fresh(&mut self, index: u64, until: Instant) -> bool {
+        if !self.fresh.contains(index) {
+            return false;
+        }
+
+        self.fresh.remove(single(index));
+        self.retries.insert((until, index));
+        self.due_at.insert(index, until);
+        self.delayed.insert(single(index));
+        true
+    }
+
+    /// Returns those of `items` that wait, and have no recorded attempt.
+    pub(super) fn untried(&self, items: &Ranges) -> Ranges {
+        let mut untried = items.intersection(&self.fresh);
+        untried.extend(items.intersection(&self.delayed).iter());
+        untried
     }
 
     /// Keeps a failed item from running before `until`. Call this before the item returns to the pool.
@@ -121,6 +153,7 @@ impl Pool {
         while let Some((&index, &due)) = self.due_at.range(items.clone()).next() {
             self.due_at.remove(&index);
             self.retries.remove(&(due, index));
+            self.delayed.remove(single(index));
             into.insert(single(index));
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedMap;
-use phalanx_jobs::items::{Cause, ItemEnd, WarningKind};
+use phalanx_jobs::items::{Cause, ItemEnd, NoRetry, WarningKind};
 
 use super::journal::Tally;
 use super::workers::{Worker, Workers};
@@ -164,7 +164,8 @@ impl Retries {
         // A new process could succeed with the extra line as its result.
         let has_extra_line = end.warning().is_some_and(|warning| warning.kind == WarningKind::ExtraLine);
         let failures = attempt.saturating_sub(tally.losses(index) + self.raise_count(index));
-        if has_extra_line || failures > retries { Decision::Final } else { Decision::Retry }
+        let is_final = has_extra_line || matches!(end.fields.get(), Ok(Some(NoRetry)));
+        if is_final || failures > retries { Decision::Final } else { Decision::Retry }
     }
 
     pub(super) fn note_failure(&mut self, index: u64, name: &NodeId) {

@@ -356,7 +356,7 @@ impl World {
                     (0..).map_while(|at| Some(Item { file: file(at), ..range.get(at)? })).collect(),
                 );
                 let page = if !has_files && (id.0 + first / PAGE).is_multiple_of(2) { range } else { list };
-                self.with_scheduler(scheduler, |core, _| core.handle_items(id, Ok((first, page))));
+                self.with_scheduler(scheduler, |core, now| core.handle_items(now, id, Ok((first, page))));
             }
             Event::End(worker, generation, batch, run, end)
                 if self.workers[worker].boot.generation == generation =>

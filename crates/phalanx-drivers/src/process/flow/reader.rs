@@ -87,6 +87,8 @@ pub struct Output {
     is_done: bool,
 }
 
+phalanx_base::opaque_debug!(Output);
+
 impl Output {
     pub(in crate::process) fn new(task: TaskHandle<Process>) -> Self {
         Self {

@@ -130,6 +130,8 @@ pub struct ShardCore {
     effects: Effects,
 }
 
+phalanx_base::opaque_debug!(ShardCore);
+
 impl ShardCore {
     /// Creates an empty shard. `shards` is the number of shards that share the node's rate limit on moves.
     #[must_use]

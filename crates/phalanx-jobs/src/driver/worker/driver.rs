@@ -52,7 +52,7 @@ pub(super) struct Driver {
     /// Messages from handlers. The receiver is pinned and polled as a stream, which avoids registering a new
     /// listener for each wait.
     from_user: Pin<Box<Receiver<FromUser>>>,
-    answers: Sender<FromUser>,
+    pub(super) answers: Sender<FromUser>,
     requests: CallMap<Request>,
     counters: Counters,
     /// When the latest frame or handler message arrived. It serves as the current time when request durations
@@ -248,6 +248,8 @@ impl Driver {
                 self.counters.record_transfer(is_incoming, bytes);
                 self.core.handle_transfer_ended(link);
             }
+            FromUser::OpenItemLog(task, class) => self.core.open_item_log(task, class),
+            FromUser::CloseItemLog(task, end) => self.core.close_item_log(&task, end),
             FromUser::TaskEnd(task, end) => {
                 self.tasks.remove(&task);
                 self.core.handle_task_end(now(), &task, end);
@@ -404,7 +406,7 @@ impl Driver {
     }
 
     fn run_request(&mut self, call: CallId, deadline: Instant, class: &str, body: Bytes) {
-        let Some((class, job)) = self.jobs.class(class) else { return };
+        let Some((class, job)) = self.jobs.class(class, || self.core.request_version(&call)) else { return };
         let scope = self.tasks.spans.begin(&mut self.core, &call, "request", Some(class));
         let life = Arc::new(RequestShared::within(scope));
         let cx = RequestContext {
@@ -454,7 +456,7 @@ impl Driver {
     }
 
     pub(super) fn run_task(&mut self, class: &str, new: NewTask) {
-        let Some((_, job)) = self.jobs.class(class) else { return };
+        let Some((_, job)) = self.jobs.class(class, || self.core.task_version(&new.task)) else { return };
         let task = new.task.clone();
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));

@@ -20,6 +20,7 @@ use super::{INBOX_MAX, builtin_classes, task_queries};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
 use crate::counts::WorkerCounts;
+use crate::items::EventSink;
 use crate::ledger::Ledger;
 use crate::observer::Observer;
 use crate::operations::{Operation, OperationReply};
@@ -47,6 +48,8 @@ pub struct WorkerSettings {
     /// `None` on a control node, which is already linked to all other control nodes.
     pub finder: Option<(FinderConfig, u64, Arc<dyn Dial>)>,
 }
+
+phalanx_base::opaque_debug!(WorkerSettings);
 
 /// A snapshot of a worker's state, published by [`WorkerService::view`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -107,7 +110,10 @@ pub struct WorkerService {
     inbox: mpsc::Sender<Input>,
     view: watch::Receiver<WorkerView>,
     endpoints: watch::Receiver<Vec<TaskEndpoint>>,
+    events: EventSink,
 }
+
+phalanx_base::opaque_debug!(WorkerService);
 
 impl WorkerService {
     /// Starts a worker.
@@ -148,8 +154,16 @@ impl WorkerService {
         let spawn = settings.spawn.clone();
         let driver = Driver::new(settings, inbox, view_sender, tracer, ledger);
         let endpoints = driver.endpoints.subscribe();
+        let events = EventSink(Some(driver.answers.clone()));
         spawn.spawn(Box::pin(driver.run()));
-        Self { inbox: sender, view, endpoints }
+        Self { inbox: sender, view, endpoints, events }
+    }
+
+    /// Returns the destination of the events of batch items.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn event_sink(&self) -> EventSink {
+        self.events.clone()
     }
 
     /// Returns a receiver of the endpoints of the worker's healthy tasks.

@@ -49,6 +49,8 @@ const NOTIFY_LOCKS: usize = 64;
 #[derive(Clone)]
 pub struct SharedLinks(Arc<Shared>);
 
+phalanx_base::opaque_debug!(SharedLinks);
+
 struct Shared {
     table: Mutex<LinkTable>,
     /// Locks that are held while listeners are notified of a link. The hash of the peer's name selects one.

@@ -23,6 +23,8 @@ pub struct LinkTable {
     pub(super) blocked: BlockedBoots,
 }
 
+phalanx_base::opaque_debug!(LinkTable);
+
 /// Whether a new link is kept or closed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Choice {

@@ -53,6 +53,8 @@ pub enum PublishError {
 #[derive(Clone)]
 pub struct News(Arc<Inner>);
 
+phalanx_base::opaque_debug!(News);
+
 struct Inner {
     events: EventSink,
     links: SharedLinks,

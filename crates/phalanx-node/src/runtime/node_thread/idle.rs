@@ -29,11 +29,22 @@ impl IdleState {
     /// Installs the runtime's park and unpark hooks, which let the idle thread busy-wait briefly instead of
     /// sleeping. Does nothing unless the process has cores to spare.
     pub(super) fn install_hooks(self: &Arc<Self>, runtime: &mut Builder) {
-        if has_cores_to_spare() {
-            let [idle, unpark] = [self.clone(), self.clone()];
-            runtime.on_thread_park(move || idle.handle_idle());
-            runtime.on_thread_unpark(move || unpark.policy().handle_poll(Instant::now()));
+        if !has_cores_to_spare() {
+            return;
         }
+
+        // The waker refers to the runtime, which owns the hooks, so strong references would form a cycle.
+        let [on_park, on_unpark] = [(); 2].map(|()| Arc::downgrade(self));
+        runtime.on_thread_park(move || {
+            if let Some(state) = on_park.upgrade() {
+                state.handle_idle();
+            }
+        });
+        runtime.on_thread_unpark(move || {
+            if let Some(state) = on_unpark.upgrade() {
+                state.policy().handle_poll(Instant::now());
+            }
+        });
     }
 
     /// Records that one of the framework's own async tasks was polled.

@@ -324,6 +324,12 @@ impl Store for FileStore {
         self.run(|database| Ok(format::raise(database, backup.as_deref())?))
     }
 
+    fn release(&self) {
+        let mut opened = self.opened.write().unwrap_or_else(PoisonError::into_inner);
+        opened.database = None;
+        opened.file = None;
+    }
+
     fn is_scratch(&self) -> bool {
         self.is_scratch
     }

@@ -62,6 +62,10 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Closes and unlocks the store's file, because its node has stopped. Any later use opens it again. Blocks.
+    #[doc(hidden)]
+    fn release(&self) {}
+
     /// Makes versions before 0.1.13 refuse this store, because they would ignore the cluster state. If
     /// `keeps_backup`, first saves a copy that they can open. Does nothing the second time. Blocks.
     ///

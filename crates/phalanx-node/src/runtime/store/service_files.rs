@@ -22,6 +22,8 @@ pub struct ServiceFiles {
     directory: Option<PathBuf>,
 }
 
+phalanx_base::opaque_debug!(ServiceFiles);
+
 impl ServiceFiles {
     /// Returns the files of the service `name`.
     pub fn new(store: Arc<dyn Store>, name: &str) -> Self {

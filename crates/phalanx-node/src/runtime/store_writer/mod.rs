@@ -26,6 +26,8 @@ use backlog::Backlog;
 #[derive(Clone)]
 pub struct StoreWriter(Arc<Inner>);
 
+phalanx_base::opaque_debug!(StoreWriter);
+
 struct Inner {
     store: Arc<dyn Store>,
     spawn: Arc<NodeSpawn>,

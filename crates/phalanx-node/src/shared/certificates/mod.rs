@@ -146,6 +146,8 @@ pub struct Certificates {
     registry: Arc<CertificateRegistry>,
 }
 
+phalanx_base::opaque_debug!(Certificates);
+
 impl Certificates {
     /// The maximum lifetime of an invitation: one day. A shorter lifetime limits the risk if the invitation
     /// leaks.

@@ -55,6 +55,8 @@ pub struct CertificateRegistry {
     pub(super) temporary: watch::Sender<BTreeSet<NodeId>>,
 }
 
+phalanx_base::opaque_debug!(CertificateRegistry);
+
 #[derive(Default)]
 struct State {
     /// The certificate records, with the revocations applied.

@@ -133,6 +133,8 @@ pub struct Locations {
     awaited_added: Notify,
 }
 
+phalanx_base::opaque_debug!(Locations);
+
 /// The maximum number of workers for which calls can wait for a location update at the same time. It equals
 /// the number of worker proxies that one proxy shard can hold. Calls to further workers poll the other
 /// control nodes instead.

@@ -62,6 +62,8 @@ pub struct MetadataHandle {
     sync_state: watch::Receiver<SyncState>,
 }
 
+phalanx_base::opaque_debug!(MetadataHandle);
+
 /// An error writing to the cluster metadata.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SetError {

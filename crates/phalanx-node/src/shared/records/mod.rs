@@ -92,6 +92,8 @@ pub struct RecordsStatus {
 #[derive(Clone)]
 pub struct Records(Arc<Inner>);
 
+phalanx_base::opaque_debug!(Records);
+
 struct Inner {
     local: Arc<LocalCopy>,
     consensus: Consensus,

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Batch;
-use crate::engine::ranges::Ranges;
+use super::grants::RETRIES_MAX;
+use crate::engine::ranges::{Ranges, single};
 use crate::engine::scheduler::workers::{Worker, WorkerState};
 use crate::engine::supply::no_worker;
 use crate::entry::Phase;
@@ -48,10 +49,12 @@ pub(in crate::engine) struct WorkerPlacement {
 }
 
 impl Batch {
-    /// Returns the items without a result that workers have reported as running.
+    /// Returns the items that workers have reported as running, and whose results are not durable yet.
     pub(in crate::engine::scheduler) fn running(&self) -> Ranges {
         let running: Ranges = self.workers.all().flat_map(|worker| worker.reported.running.iter()).collect();
-        running.difference(&self.journal.live.done)
+        let mut running = running.difference(&self.journal.live.done);
+        running.extend(self.journal.unrecorded().map(single));
+        running
     }
 
     pub(in crate::engine::scheduler) fn placement(&self, indexes: &Range<u64>) -> Placement {
@@ -178,7 +181,15 @@ impl Batch {
             )));
         }
 
-        let backing_off = self.pool.retries().filter(|(due, _)| *due > now).count();
+        let (delayed, backing_off) = self.pool.not_due(now);
+        if delayed > 0 {
+            reasons.push(normal(format!("Delayed items wait for their time: {delayed}.")));
+        }
+        if self.journal.live.retries.len() >= RETRIES_MAX && !self.pool.fresh().is_empty() {
+            reasons.push(stalled(format!(
+                "No new item starts, because {RETRIES_MAX} items await a retry; cancel some, or shorten the retry delay."
+            )));
+        }
         if backing_off > 0 {
             reasons.push(normal(format!(
                 "Failed items wait for the end of their retry backoff: {backing_off}."

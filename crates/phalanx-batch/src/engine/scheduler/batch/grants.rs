@@ -20,8 +20,9 @@ use crate::model::Items;
 /// The limit on the retries that are considered for one grant.
 const CONSIDERED_RETRIES_MAX: usize = 256;
 
-/// The number of items with failed attempts at which no fresh item is granted, unless it is postponed.
-const RETRIES_MAX: usize = 10_000;
+/// The number of items that await a retry at which no fresh item is granted, unless it is postponed. This bounds the
+/// scheduler's memory.
+pub(super) const RETRIES_MAX: usize = 1_000_000;
 
 /// Consecutive items that a worker is about to get.
 struct Grant {
@@ -289,7 +290,7 @@ impl Batch {
         self.pool.fresh().difference(postponed).within(next.start..u64::MAX).next()
     }
 
-    fn has_ready_items(&self, now: Instant) -> bool {
+    pub(super) fn has_ready_items(&self, now: Instant) -> bool {
         self.next_fresh().is_some() || self.due_retries(now).next().is_some()
     }
 

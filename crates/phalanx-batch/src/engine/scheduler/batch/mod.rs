@@ -18,6 +18,7 @@ mod reports;
 mod skips;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use phalanx_base::{NodeId, planted};
 use phalanx_jobs::internal::SecretValues;
@@ -28,6 +29,7 @@ pub(in crate::engine) use self::activity::{Placement, WorkerPlacement};
 use super::estimate::RunTimes;
 use super::journal::{Checkpoint, Journal, Pace};
 use super::locality::Locality;
+use super::now::Now;
 use super::pages::Pages;
 use super::permits::Permits;
 use super::pool::Pool;
@@ -39,9 +41,10 @@ use super::reuse::Reuse;
 use super::takeover::Takeover;
 use super::withdrawals::Withdrawals;
 use super::workers::{WorkerState, Workers};
+use crate::backend::DELAY_MAX;
 use crate::catalog::Commit;
 use crate::entry::{Header, Phase, Progress};
-use crate::model::ItemResult;
+use crate::model::{ItemResult, Items};
 use crate::options::KillWhenLost;
 use crate::quota_model::Amount;
 use crate::quota_monitor::Allowance;
@@ -133,6 +136,19 @@ impl Batch {
             self.workers.touch_all();
         }
         self.header = header;
+    }
+
+    /// Sets aside the delayed items of a page that was just loaded. No item is granted before its page is.
+    pub(super) fn apply_delays(&mut self, now: Now, first: u64, page: &Items) {
+        let Items::List(items) = page else { return };
+        for (index, item) in (first..).zip(items) {
+            if let Some(remaining_ms @ 1..) = item.not_before_ms().and_then(|at| at.checked_sub(now.unix_ms))
+                && self.pool.delay_fresh(index, now.at + Duration::from_millis(remaining_ms).min(DELAY_MAX))
+            {
+                // The window of grants must grow past the item, which will have no result for a while.
+                self.journal.granted = self.journal.granted.max(index + 1);
+            }
+        }
     }
 
     pub(super) fn set_secrets(&mut self, secrets: Result<SecretValues, String>) {
@@ -235,7 +251,7 @@ impl Batch {
             is_client_waiting || self.journal.live.done.len() >= self.header.items || !self.is_active();
         let pace = if is_last {
             Pace::Immediate
-        } else if self.pool.len() > 0 && self.header.spec.lease.is_none() {
+        } else if self.has_ready_items(now) && self.header.spec.lease.is_none() {
             Pace::Busy
         } else {
             Pace::Prompt

@@ -76,7 +76,7 @@ impl Batch {
     /// Cancels the withdrawn items that are in the pool. Must precede any grant after items have returned to it.
     pub(super) fn cancel_returned(&mut self, now: Now, node: &NodeId) {
         self.withdrawals.forget_finished(&self.journal.live.done);
-        for index in self.withdrawals.pending().intersection(self.pool.fresh()).iter().flatten() {
+        for index in self.pool.untried(self.withdrawals.pending()).iter().flatten() {
             self.cancel_unstarted(now, node, index);
         }
     }

@@ -1,0 +1,161 @@
+//! Commits the additions that wait for the same batch together.
+//!
+//! Every addition is conditional on the batch's number of items, so control nodes that add to one queue would keep failing
+//! each other's transactions. They pass their additions to the node of the queue's scheduler instead, and commit them
+//! themselves only if that node does not answer. The idempotency keys make it safe to do both.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx_base::sorted::SortedMap;
+use phalanx_base::{NodeId, Spawn, fields};
+use phalanx_jobs::items::BatchId;
+use phalanx_jobs::{CallOptions, ControlService};
+use phalanx_node::internal::ControlContext;
+use tokio::sync::oneshot;
+
+use super::protocol::encode;
+use super::{Call, SchedulerClass};
+use crate::catalog::{Added, Catalog, NewItems};
+use crate::error::BatchError;
+use crate::model::{PAGE_BYTES_MAX, encoded_len};
+
+/// The number of items at which a commit takes no further addition.
+const GROUP_ITEMS_MAX: u64 = 2_048;
+
+/// How long a node waits for the scheduler's node to commit its additions.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) type Outcome = Result<Added, BatchError>;
+
+struct Waiting {
+    addition: NewItems,
+    /// Whether another node has passed the addition on, so that it must be committed here.
+    is_forwarded: bool,
+    reply: oneshot::Sender<Outcome>,
+}
+
+/// A handle to a control node's waiting additions. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Intake(Arc<Inner>);
+
+struct Inner {
+    me: NodeId,
+    catalog: Catalog,
+    service: ControlService,
+    spawn: Arc<dyn Spawn>,
+    /// The queue of each batch for which a task commits additions. Each addition has a caller that waits.
+    queues: Mutex<SortedMap<BatchId, VecDeque<Waiting>>>,
+}
+
+impl Intake {
+    pub(super) fn new(cx: &ControlContext, catalog: Catalog) -> Self {
+        Self(Arc::new(Inner {
+            me: cx.node.boot.node.clone(),
+            catalog,
+            service: cx.control.service.clone(),
+            spawn: cx.node.spawn.clone(),
+            queues: Mutex::default(),
+        }))
+    }
+
+    /// Appends items, and returns once they are durable.
+    pub(crate) async fn add(&self, id: BatchId, addition: NewItems) -> Outcome {
+        self.enqueue(id, addition, false).await
+    }
+
+    /// Appends the additions of another control node.
+    pub(super) async fn add_forwarded(&self, id: BatchId, additions: Vec<NewItems>) -> Vec<Outcome> {
+        // The other node may know a later state, such as a retry that has reopened the queue.
+        if !self.0.catalog.get(id).is_ok_and(|stored| stored.entry.check_accepts_items().is_ok())
+            && let Err(error) = self.0.catalog.catch_up().await
+        {
+            return vec![Err(error); additions.len()];
+        }
+        join_all(additions.into_iter().map(|addition| self.enqueue(id, addition, true))).await
+    }
+
+    fn queues(&self) -> MutexGuard<'_, SortedMap<BatchId, VecDeque<Waiting>>> {
+        self.0.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn enqueue(&self, id: BatchId, addition: NewItems, is_forwarded: bool) -> Outcome {
+        let (reply, outcome) = oneshot::channel();
+        let has_task = {
+            let mut queues = self.queues();
+            let has_task = queues.contains_key(&id);
+            queues.entry(id).or_default().push_back(Waiting { addition, is_forwarded, reply });
+            has_task
+        };
+
+        if !has_task {
+            self.0.spawn.spawn(Box::pin(self.clone().commit_all(id)));
+        }
+        outcome.await.unwrap_or_else(|_| Err(BatchError::unavailable("the control node has stopped")))
+    }
+
+    /// Takes the first additions that fit into one page. Removes the batch's queue if it is empty.
+    fn next_group(&self, id: BatchId) -> Option<Vec<Waiting>> {
+        let mut queues = self.queues();
+        let queue = queues.get_mut(&id)?;
+        queue.retain(|waiting| !waiting.reply.is_closed());
+        if queue.is_empty() {
+            queues.remove(&id);
+            return None;
+        }
+
+        let mut bytes = 0;
+        let mut items = 0;
+        let fitting = queue.iter().take_while(|Waiting { addition, .. }| {
+            bytes += encoded_len(addition);
+            items += addition.items.count().min(GROUP_ITEMS_MAX);
+            addition.can_share_page() && bytes <= PAGE_BYTES_MAX && items <= GROUP_ITEMS_MAX
+        });
+        let count = fitting.count().max(1);
+        Some(queue.drain(..count).collect())
+    }
+
+    async fn commit_all(self, id: BatchId) {
+        while let Some(group) = self.next_group(id) {
+            let may_forward = group.iter().all(|waiting| !waiting.is_forwarded);
+            let (additions, replies): (Vec<_>, Vec<_>) =
+                group.into_iter().map(|it| (it.addition, it.reply)).unzip();
+
+            let forwarded = if may_forward { self.forward(id, &additions).await } else { None };
+            let outcomes = match forwarded {
+                Some(outcomes) => outcomes,
+                None => self
+                    .0
+                    .catalog
+                    .add(id, &additions)
+                    .await
+                    .unwrap_or_else(|error| vec![Err(error); replies.len()]),
+            };
+            for (reply, outcome) in replies.into_iter().zip(outcomes) {
+                // A caller that has given up repeats its request.
+                let _ = reply.send(outcome);
+            }
+        }
+    }
+
+    /// Has the node of the batch's scheduler commit additions. Returns `None` if this node must do it.
+    async fn forward(&self, id: BatchId, additions: &[NewItems]) -> Option<Vec<Outcome>> {
+        let stored = self.0.catalog.get(id).ok()?;
+        let (_, scheduler) = stored.entry.claim.clone()?;
+        // A batch with a lease has a single client.
+        if scheduler == self.0.me
+            || stored.entry.header.spec.lease.is_some()
+            || !additions[0].can_share_page()
+        {
+            return None;
+        }
+
+        let options = CallOptions { deadline: FORWARD_TIMEOUT, patience: Duration::ZERO, idempotent: true };
+        let request = encode(&(id, Call::Add(additions.to_vec())));
+        let reply =
+            self.0.service.worker(scheduler).with(options).request::<SchedulerClass>(request).await.ok()?;
+        fields::decode::<Vec<Outcome>>(&reply).ok().filter(|outcomes| outcomes.len() == additions.len())
+    }
+}
