@@ -3,6 +3,8 @@
 //!
 //! `alone.rs` runs a cluster on these implementations.
 
+#![allow(missing_debug_implementations, reason = "only tests use these types")]
+
 mod environment;
 mod network;
 mod spans;

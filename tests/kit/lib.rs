@@ -5,6 +5,8 @@
 //! responses, the [`Record`] of events that control nodes handled, and the [`Ledger`] of work that workers
 //! started. Tests wait for conditions with a deadline instead of sleeping.
 
+#![allow(missing_debug_implementations, reason = "only tests use these types")]
+
 mod cluster;
 mod ledger;
 mod logs;

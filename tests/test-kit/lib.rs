@@ -1,6 +1,8 @@
 //! Waits, free ports, child processes, agents and virtual networks for tests. This package depends on no
 //! Phalanx crate, so the tests of every crate can use it.
 
+#![allow(missing_debug_implementations, reason = "only tests use these types")]
+
 mod agent;
 #[cfg(all(feature = "tokio", unix))]
 pub mod docker;

@@ -21,6 +21,10 @@ pub(crate) const DOC: &str = "doc --workspace --no-deps --all-features --lib --e
 /// The member that marks an enum that users can match exhaustively, or a struct that they can construct.
 const EXHAUSTIVE: &str = "exhaustive";
 
+/// The crates that group their items into modules, and the limit on the items and modules of their front pages.
+const GROUPED: [&str; 3] = ["phalanx", "phalanx_jobs", "phalanx_transport"];
+const FRONT_PAGE_ITEMS_MAX: usize = 40;
+
 /// Maps the path of each item to its members, such as `method.new`, `variant.Down` or `impl.Clone`.
 type Api = BTreeMap<String, BTreeSet<String>>;
 
@@ -43,12 +47,32 @@ pub(crate) fn record(arguments: &[String]) -> Result<ExitCode, String> {
 
 /// Compares the documented API with the record, and prints each breaking change.
 pub(crate) fn check(workspace: &Workspace) -> Result<(), String> {
+    check_front_pages(workspace)?;
+
     let breaks = breaks(&parse(&read_file(&workspace.root.join(RECORD))?), &read(workspace)?);
     breaks.iter().for_each(|line| println!("{line}"));
     match breaks.is_empty() {
         true => Ok(()),
         false => Err("the changes above break programs written for the latest release".to_owned()),
     }
+}
+
+fn check_front_pages(workspace: &Workspace) -> Result<(), String> {
+    for name in GROUPED {
+        let index = read_file(&workspace.target.join("doc").join(name).join("index.html"))?;
+        let count = entries(&index).filter(|entry| !entry.contains("<code>pub use")).count();
+        if count > FRONT_PAGE_ITEMS_MAX {
+            return Err(format!(
+                "the front page of {name} has {count} items, more than {FRONT_PAGE_ITEMS_MAX}: move some into modules"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the HTML of each item and re-export on a module's index page.
+fn entries(index: &str) -> impl Iterator<Item = &str> {
+    index.split("<dt").skip(1).filter_map(|rest| rest.split("</dt>").next())
 }
 
 fn parse(record: &str) -> Api {
@@ -101,11 +125,15 @@ fn read(workspace: &Workspace) -> Result<Api, String> {
 /// Adds the items and re-exports that a module's index page lists, and those of its submodules.
 fn read_module(directory: &Path, module: &str, api: &mut Api) -> Result<(), String> {
     let index = read_file(&directory.join("index.html"))?;
-    for entry in index.split("<dt").skip(1).filter_map(|rest| rest.split("</dt>").next()) {
+    for entry in entries(&index) {
         let page = between(entry, "href=\"", "\"").unwrap_or_default();
         let reexport = between(entry, "id=\"reexport.", "\"");
-        if let Some(submodule) = page.strip_suffix("/index.html").filter(|_| reexport.is_none()) {
-            read_module(&directory.join(submodule), &format!("{module}::{submodule}"), api)?;
+        if let Some(submodule) = page.strip_suffix("/index.html")
+            && reexport.is_none()
+        {
+            let path =
+                if entry.contains("::*") { module.to_owned() } else { format!("{module}::{submodule}") };
+            read_module(&directory.join(submodule), &path, api)?;
         } else if let Some(name) = reexport.or_else(|| page.split('.').nth(1)) {
             // A re-export from another project has no local page.
             let text = fs::read_to_string(directory.join(page)).unwrap_or_default();
@@ -201,6 +229,10 @@ mod tests {
             ("{ One }", "{ One, Two }"),
             ("{ name: String }", "{ name: String, pub port: u16 }"),
             ("Node", "Peer"),
+            (
+                "pub trait Store { fn get(&self); }",
+                "pub mod store { pub trait Store { fn get(&self); } } pub use store::*;",
+            ),
             ("fn get(&self);", "fn get(&self) {} fn put(&self) {}"),
             ("pub fn start() {}", "pub fn start() {} #[doc(no_inline)] pub use self::Peer as Node;"),
         ]);

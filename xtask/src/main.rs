@@ -14,6 +14,7 @@ mod instructions;
 mod interpreters;
 mod lab;
 mod nemesis;
+mod package;
 mod python;
 mod release;
 mod semver;
@@ -78,6 +79,8 @@ const USAGE: &str = "cargo xtask TASK
       check that the nodes, CLI and examples of an earlier version work with this one; takes minutes
         --program PATH      use this prebuilt executable of the earlier version
         --without-examples  skip the examples
+  package
+      package and verify the published crates, and check a build without the lock file
   semver REVISION
       compare every published crate with a release; needs cargo-semver-checks
   record-api REVISION
@@ -106,6 +109,7 @@ fn main() -> ExitCode {
         "release" => release::run(rest),
         "check-macos" => cross::check_macos(rest),
         "compat" => compat::run(rest),
+        "package" => package::run(),
         "semver" => semver::run(rest),
         "record-api" => api::record(rest),
         "help" | "--help" | "-h" => {

@@ -82,6 +82,8 @@ const FILTERS_MAX: usize = 10_000;
 #[derive(Clone)]
 pub struct Topics(Inbox);
 
+phalanx_base::opaque_debug!(Topics);
+
 impl Topics {
     /// Persists the retained messages before the node stops.
     pub(crate) async fn store(&self) {

@@ -24,6 +24,8 @@ pub struct PublishMessage {
     expires_after: Option<Duration>,
 }
 
+phalanx_base::opaque_debug!(PublishMessage);
+
 impl PublishMessage {
     pub(super) fn new<T>(route: Route, name: &str, topic: &Topic<T>, value: &T) -> Self {
         let message = message(name, topic, value);

@@ -19,6 +19,8 @@ pub struct TopicSubscriber<T> {
     pub(super) decode: Decode<T>,
 }
 
+phalanx_base::opaque_debug!(TopicSubscriber<T>);
+
 impl<T> TopicSubscriber<T> {
     /// Waits for the next message. Returns `None` once the node stops. Cancellation safe.
     pub async fn next(&mut self) -> Option<TopicMessage<T>> {
@@ -47,6 +49,8 @@ pub struct TopicMessage<T> {
     pub(super) missed: u64,
     pub(super) decode: Decode<T>,
 }
+
+phalanx_base::opaque_debug!(TopicMessage<T>);
 
 impl<T> TopicMessage<T> {
     /// Returns the topic on which the message was published.

@@ -1,4 +1,5 @@
 #![doc = include_str!("../README.md")]
+#![allow(missing_debug_implementations, reason = "most types are public only for the CLI and the HTTP API")]
 
 mod client;
 mod compat;

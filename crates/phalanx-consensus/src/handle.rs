@@ -35,6 +35,8 @@ pub struct Consensus {
     reads: mpsc::Sender<Waiting>,
 }
 
+phalanx_base::opaque_debug!(Consensus);
+
 impl Consensus {
     /// Starts the node's replica. It creates no file until the cluster has a group.
     #[must_use]

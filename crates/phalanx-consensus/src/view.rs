@@ -18,6 +18,8 @@ use crate::transaction::StateEntry;
 /// The local replica at one revision.
 pub struct View(ReadOnlyTable<&'static [u8], &'static [u8]>);
 
+phalanx_base::opaque_debug!(View);
+
 impl View {
     /// Returns the entry of a key.
     ///
@@ -57,6 +59,8 @@ pub struct KeyChanges {
     receiver: Receiver<Arc<Changes>>,
     received: Option<Arc<Changes>>,
 }
+
+phalanx_base::opaque_debug!(KeyChanges);
 
 impl KeyChanges {
     /// Waits until a change is queued. Cancellation safe.

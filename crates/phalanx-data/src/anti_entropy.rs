@@ -91,6 +91,8 @@ pub struct Comparison {
     is_healing: bool,
 }
 
+phalanx_base::opaque_debug!(Comparison);
+
 impl Comparison {
     /// Prepares to copy missing entries from the worker `from` to the worker `to`.
     #[must_use]

@@ -35,6 +35,8 @@ pub struct ClusterScope {
     pub seal: Arc<dyn ClusterSeal>,
 }
 
+phalanx_base::opaque_debug!(ClusterScope);
+
 /// The operating system's random number generator.
 #[cfg(feature = "hickory")]
 struct SystemEntropy;

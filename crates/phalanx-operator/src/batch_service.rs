@@ -71,7 +71,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
                 format!("{id} {:.200} {:.128}{pipeline}", spec.name, spec.class.name),
             ));
         }
-        Request::Add { id, .. } => ("add_batch_items", id),
+        Request::Add { id, .. } | Request::Push { id, .. } => ("add_batch_items", id),
         Request::Change(id, Change::Start(_)) => ("start_batch", id),
         Request::Change(id, Change::Close) => ("close_batch", id),
         Request::Change(id, Change::Pause) => ("pause_batch", id),

@@ -157,3 +157,16 @@ impl From<JobEditError> for ApiError {
         }
     }
 }
+
+impl ApiError {
+    /// Returns the same error with a further line.
+    pub(crate) fn with_hint(self, hint: &str) -> Self {
+        Self { message: format!("{}\n{hint}", self.message), ..self }
+    }
+
+    /// Returns a general failure that `describe` words around this one. A denial is returned unchanged, because only its
+    /// own remedy helps.
+    pub(crate) fn wrap(self, describe: impl FnOnce(&Self) -> String) -> Self {
+        if self.code == Code::Denied { self } else { Self::failed(describe(&self)) }
+    }
+}

@@ -26,6 +26,8 @@ pub struct Door {
     state: Arc<State>,
 }
 
+phalanx_base::opaque_debug!(Door);
+
 impl Door {
     /// Creates an entry point to `node` that refuses requests to leave the cluster. Use
     /// [`Server::door`](crate::Server::door) for one that allows them.

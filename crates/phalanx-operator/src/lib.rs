@@ -5,6 +5,8 @@
 pub mod api;
 mod audit;
 mod authenticated_user;
+#[cfg(feature = "json")]
+mod backup;
 mod batch_client;
 mod batch_service;
 mod caller;
@@ -48,9 +50,16 @@ mod socket;
 mod status;
 mod tokens;
 mod topics;
+#[cfg(feature = "json")]
+mod vault;
 mod wire;
 
 pub use audit::{AuditEntry, AuditLog, AuditResult};
+#[cfg(feature = "json")]
+#[doc(hidden)]
+pub use backup::manifest::{References as SnapshotReferences, list_names};
+#[cfg(feature = "json")]
+pub use backup::{Backup, BackupError, BackupVerdict, Backups, PrunedBackups};
 pub use calls::Calls;
 pub use client::{AskError, Client, ConnectError, EventStream, MessageStream, Told};
 pub use compat::Denied;
@@ -84,6 +93,8 @@ pub use status::{
     WorkerStatus,
 };
 pub use topics::{NodeTopics, Publication, ToldMessage};
+#[cfg(feature = "json")]
+pub use vault::{Vault, VaultError};
 pub use wire::{VERSION, WireError};
 
 // The standard names of types that were released under other names.

@@ -55,6 +55,8 @@ pub struct ReadinessWatch {
     last: Option<Readiness>,
 }
 
+phalanx_base::opaque_debug!(ReadinessWatch);
+
 /// The channels that report the changes on which a node's readiness depends.
 enum Source {
     Control {

@@ -24,6 +24,8 @@ pub enum Operated {
     },
 }
 
+phalanx_base::opaque_debug!(Operated);
+
 impl From<Control> for Operated {
     fn from(control: Control) -> Self {
         Self::Control(control)

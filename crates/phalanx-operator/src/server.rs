@@ -38,6 +38,8 @@ pub struct Server {
     door: Door,
 }
 
+phalanx_base::opaque_debug!(Server);
+
 impl Server {
     /// Starts serving a node's operators: over the network if it is a control node, and on `socket` if one is
     /// given. The server keeps the node running. Must be called within a tokio runtime.

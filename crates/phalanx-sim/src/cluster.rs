@@ -72,6 +72,8 @@ pub struct Cluster {
     active_faults: Arc<Mutex<Vec<JoinHandle<()>>>>,
 }
 
+phalanx_base::opaque_debug!(Cluster);
+
 impl Cluster {
     pub(crate) fn new(world: Arc<World>, sim: &Sim, executions: Option<Executions>) -> Self {
         // Numbers below 2^32 are reserved for identifying the scheduled faults.

@@ -226,6 +226,8 @@ pub struct History {
     trace: Arc<Trace>,
 }
 
+phalanx_base::opaque_debug!(History);
+
 impl History {
     pub(crate) fn new(clock: Clock, trace: Arc<Trace>) -> Arc<Self> {
         let state = State { properties: Properties::default(), violations: Vec::new(), entries: 0 };

@@ -52,6 +52,8 @@ pub struct Sim {
     pub(crate) make_worker: MakeWorker,
 }
 
+phalanx_base::opaque_debug!(Sim);
+
 /// A function that returns the time of a node's first start, given the node's name and the seed.
 type MakeStart = Arc<dyn Fn(&str, u64) -> Duration + Send + Sync>;
 

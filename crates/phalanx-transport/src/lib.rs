@@ -1,5 +1,9 @@
 #![doc = include_str!("../README.md")]
 
+pub mod credentials;
+pub mod net;
+pub mod protocol;
+
 mod admit;
 mod auth;
 mod bind_error;
@@ -39,37 +43,24 @@ pub use config::EndpointConfig;
 pub use dial_error::DialError;
 pub use endpoint::Endpoint;
 pub use entropy::SystemEntropy;
-pub use frame::{FRAME_BYTES_MAX, Frame, FrameCaps, FrameDecoder, FrameError};
-pub use handshake::{
-    EXPORTER_BYTES, End, Handshake, HandshakeError, HandshakeEvent, Introduction, MESSAGE_BYTES_MAX,
-    NONCE_BYTES, Proven, Refusal, Step, WireRange,
-};
-pub use host_names::HostNames;
+pub use frame::{Frame, FrameCaps};
 pub use link::{FrameReceiver, FrameSender, Link, LinkId, Peer};
 pub use link_error::{DatagramError, StreamError};
+pub use seams::{Seams, TlsProvider};
+pub use trust::{Credential, LocalNode, Secret};
+
+// Every name of these modules is also available at the root.
+#[doc(no_inline)]
+pub use self::{credentials::*, net::*, protocol::*};
+
 #[doc(hidden)]
 pub use mux::multiplexed;
-pub use network::{
-    ByteStream, CongestionMark, Connecting, Network, Received, Tcp, TcpListener, Transmit, UdpSocket,
-    Unreachable, Writable,
-};
-pub use network_tokio::TokioNetwork;
-pub use proxy::{FindingProxy, HttpProxy};
-pub use seams::{Seams, TlsProvider};
 #[doc(hidden)]
 pub use tcp::TicketListener;
-pub use tcp::websocket::{UpgradeError, UpgradeRequest, WebSocketStream, refusal as upgrade_refusal};
 #[doc(hidden)]
 pub use ticket::{Ticket, TicketDialler};
 #[doc(hidden)]
 pub use trust::EncryptionKey;
-pub use trust::{
-    CLUSTER_NAME_BYTES_MAX, Certificate, CertificateError, CertificateKey, CertificateKind, ClusterId,
-    ClusterNameError, Credential, CredentialChanges, LocalNode, Login, LoginError, OperatorRole,
-    PASSPORT_BYTES_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARACTERS_MIN, PasswordError, Permissions,
-    PermissionsError, Secret, SecretTextError, Secrets, SecretsError, SignedCertificate, UnknownRole,
-    WorkerCredential, WorkerCredentials,
-};
 
 // Aliases that keep the released names of these types working.
 #[doc(no_inline)]

@@ -29,6 +29,8 @@ pub struct Seams<'a> {
     pub spawn: Arc<dyn Spawn>,
 }
 
+phalanx_base::opaque_debug!(Seams<'a>);
+
 impl Seams<'_> {
     /// Returns the production implementations. Tasks are spawned on the tokio runtime of the task that starts
     /// them.

@@ -64,6 +64,8 @@ pub struct TicketDialler {
     client: Arc<ClientConfig>,
 }
 
+phalanx_base::opaque_debug!(TicketDialler);
+
 impl TicketDialler {
     /// Returns `None` if the network has no TCP, or TLS cannot be set up.
     #[must_use]

@@ -61,6 +61,8 @@ pub struct SecretInfo {
 #[derive(Clone)]
 pub struct Vault(Arc<Inner>);
 
+phalanx_base::opaque_debug!(Vault);
+
 struct Inner {
     records: Records,
     credential: Credential,

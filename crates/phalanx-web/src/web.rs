@@ -38,6 +38,8 @@ pub struct Web {
     origins: Vec<WebOrigin>,
 }
 
+phalanx_base::opaque_debug!(Web);
+
 impl Web {
     /// Creates the API for a node that runs in this process.
     ///

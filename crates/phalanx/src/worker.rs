@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use phalanx_base::{Boot, Labels, NodeId, NodeStatus, Role};
 use phalanx_broker::WorkerTopics;
 use phalanx_broker::internal::Remote;
@@ -20,6 +21,8 @@ use crate::{peers, services};
 
 /// The default listen address. A worker dials out, so any free port will do.
 const LISTEN: &str = "0.0.0.0:0";
+
+const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A running worker. It stops when the last clone is dropped.
 ///
@@ -44,6 +47,8 @@ const LISTEN: &str = "0.0.0.0:0";
 pub struct Worker {
     pub(crate) node: Arc<Running>,
 }
+
+phalanx_base::opaque_debug!(Worker, id);
 
 /// A builder for a [`Worker`].
 ///
@@ -71,6 +76,8 @@ pub struct WorkerBuilder {
     topics: Remote,
     store_files: Option<u64>,
 }
+
+phalanx_base::opaque_debug!(WorkerBuilder);
 
 impl Worker {
     /// Returns a builder for a worker in the named cluster. `credential` is the cluster's secret or a worker
@@ -179,6 +186,22 @@ impl Worker {
         self.operate(Operation::Standby).await;
     }
 
+    /// Like [`standby`](Self::standby), and then waits until no task or batch item is left. Unlike
+    /// [`stop_tasks`](Self::stop_tasks), it asks none to stop, so bound the wait with a timeout. Cancellation safe.
+    pub async fn finish_tasks(&self) {
+        self.standby().await;
+
+        let is_finished = async || {
+            // The runner starts no item once it has answered with this status in effect.
+            self.status() != NodeStatus::Ready
+                && self.task_count() == 0
+                && !self.runner().load().await.has_items
+        };
+        while self.stopped().now_or_never().is_none() && !is_finished().await {
+            tokio::time::sleep(FINISH_POLL_INTERVAL).await;
+        }
+    }
+
     /// Resumes accepting tasks after [`standby`](Self::standby) or [`stop_tasks`](Self::stop_tasks).
     pub async fn take_tasks(&self) {
         self.operate(Operation::Ready).await;
@@ -193,7 +216,7 @@ impl Worker {
         self.take_tasks().await;
     }
 
-    /// Stops accepting new tasks, asks all running tasks to stop, and kills those that remain after `grace`.
+    /// Stops accepting new tasks, asks all running tasks and [items](crate::TaskContext#batch-items) to stop, and kills those that remain after `grace`.
     /// The worker's status becomes `Stopping`, then `Stopped`, and it keeps serving requests. Returns when no
     /// task is left; [`stop_progress`](Self::stop_progress) lists the remaining ones until then. The tasks
     /// stop even if the future is dropped.

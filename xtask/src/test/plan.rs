@@ -151,6 +151,7 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
         step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
         step(Background, "mutants", run("xtask sim --mutants")),
         step(Background, "semver", semver(tools)),
+        step(Background, "package", run("xtask package")),
         step(
             Background,
             "macos",
@@ -457,6 +458,7 @@ pub(super) mod tests {
                 "sim",
                 "mutants",
                 "semver",
+                "package",
                 "macos",
                 "default",
                 "default",

@@ -94,16 +94,30 @@ fn edges<'a>(modules: &Modules<'a>) -> BTreeMap<ModulePath<'a>, Vec<Edge<'a>>> {
 /// Returns a map from the path of each re-export to the path that it refers to.
 fn exports<'a>(modules: &Modules<'a>) -> BTreeMap<ModulePath<'a>, ModulePath<'a>> {
     let mut exports = BTreeMap::new();
+    let mut globs = Vec::new();
     for (module_path, (_, paths)) in modules {
         for path in paths {
             if let Some(name) = path.exported_as
                 && let Some(named) = from_root(modules, module_path, &path.segments)
             {
-                exports.insert([module_path, &[name][..]].concat(), named);
+                match named.split_last() {
+                    Some((&"*", target)) => globs.push((module_path, target.to_vec())),
+                    _ => drop(exports.insert([module_path, &[name][..]].concat(), named)),
+                }
             }
         }
     }
-    exports
+
+    // A glob forwards the re-exports of its module.
+    let mut forwarded = BTreeMap::new();
+    for (path, origin) in &exports {
+        let Some((name, parent)) = path.split_last() else { continue };
+        for (module_path, _) in globs.iter().filter(|(_, target)| target == parent) {
+            forwarded.insert([&module_path[..], &[*name]].concat(), origin.clone());
+        }
+    }
+    forwarded.extend(exports);
+    forwarded
 }
 
 /// Resolves `path`, as written in the module `module_path`, to a path from the crate root. Returns `None` if
@@ -269,9 +283,11 @@ mod tests {
                 ("d.rs", "use crate::e::E;"),
                 ("e.rs", "use crate::f::F;"),
                 ("f.rs", "use crate::Renamed;"),
+                ("group.rs", "pub use crate::a::A as Renamed;"),
             ]
         };
         assert_eq!(found(&files("pub use a::A as Renamed;")).len(), 1);
+        assert_eq!(found(&files("pub use self::{b::*, group::*};")).len(), 1);
         assert_eq!(found(&files("pub use other::A as Renamed;")), []);
         assert_eq!(found(&files("pub use b::A as Renamed;")), [], "the cycle has only five modules");
         assert_eq!(found(&files("pub use self::Renamed;")), [], "a self-referential re-export terminates");

@@ -58,6 +58,8 @@ const INBOX_MAX: usize = 1_024;
 #[derive(Clone)]
 pub struct WorkerTopics(Route);
 
+phalanx_base::opaque_debug!(WorkerTopics);
+
 impl WorkerTopics {
     /// Subscribes to the topics that match `topic`'s filter, including their retained messages. Returns once
     /// the cluster knows of the subscription. Messages published anywhere after that are delivered.
@@ -125,6 +127,8 @@ pub(crate) struct WorkerContext {
 /// A handle to a worker's topics service, which starts on first use. Cheap to clone.
 #[derive(Clone)]
 pub struct Remote(Arc<Shared>);
+
+phalanx_base::opaque_debug!(Remote);
 
 struct Shared {
     /// Set when the worker starts. Applications can hold a handle before that.

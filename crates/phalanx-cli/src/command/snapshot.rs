@@ -9,11 +9,11 @@ use clap::{Args, Subcommand};
 use phalanx_operator::api::Context;
 use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
 
-use super::backup::manifest::{References, list_names};
 use crate::exit::Failure;
 use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, plural, print};
 use crate::target::Target;
+use phalanx_operator::{SnapshotReferences, list_names};
 
 #[derive(Debug, Args)]
 pub(crate) struct Arguments {
@@ -103,7 +103,7 @@ async fn save(cx: &Context, stale: bool, path: &Path) -> Result<SnapshotFileView
 }
 
 fn warn_of_omissions(path: &Path) {
-    let references = match References::read(path) {
+    let references = match SnapshotReferences::read(path) {
         Ok(references) => references,
         Err(error) => {
             errln!("warning: cannot determine which files and results the snapshot lacks: {error}");

@@ -41,6 +41,8 @@ pub struct SnapshotEncoder {
     keys: u64,
 }
 
+phalanx_base::opaque_debug!(SnapshotEncoder);
+
 impl SnapshotEncoder {
     /// Starts a file with this header.
     #[must_use]
@@ -94,6 +96,8 @@ pub struct SnapshotDecoder {
     pub(super) info: Option<SnapshotInfo>,
     is_complete: bool,
 }
+
+phalanx_base::opaque_debug!(SnapshotDecoder);
 
 impl SnapshotDecoder {
     /// Adds the next bytes of the file, and returns the entries that they complete. Those are unverified until

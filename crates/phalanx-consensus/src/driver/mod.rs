@@ -109,6 +109,8 @@ pub struct Settings {
     pub unix_ms: Box<dyn Fn() -> u64 + Send + Sync>,
 }
 
+phalanx_base::opaque_debug!(Settings);
+
 /// Starts the driver and the queues. Returns the shared state, and the queues of writes and of reads.
 pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>; 2]) {
     let Settings {

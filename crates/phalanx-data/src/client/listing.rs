@@ -54,6 +54,8 @@ pub struct Listing {
     incomplete: Vec<(Part, Vec<Refusal>)>,
 }
 
+phalanx_base::opaque_debug!(Listing);
+
 impl DataSet {
     /// Lists the objects whose names start with `prefix`. Read the list with [`Listing::try_next`].
     ///

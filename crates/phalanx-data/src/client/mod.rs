@@ -74,6 +74,8 @@ pub struct DataSet {
     clocks: WorkerClocks,
 }
 
+phalanx_base::opaque_debug!(DataSet);
+
 impl DataSet {
     /// Creates a client for the named set, without checking that the set exists.
     #[must_use]

@@ -53,6 +53,8 @@ pub struct Reading {
     progress_callback: Option<ProgressCallback>,
 }
 
+phalanx_base::opaque_debug!(Reading);
+
 impl DataSet {
     /// Returns the bytes of an object, as of the last acknowledged write or a later one. For large objects
     /// use [`open`](Self::open) or [`get_file`](Self::get_file).

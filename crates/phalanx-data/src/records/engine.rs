@@ -81,6 +81,8 @@ pub struct Stamped<W> {
 /// [`RecordServer`](super::RecordServer).
 pub struct Records<E>(PhantomData<fn() -> E>);
 
+phalanx_base::opaque_debug!(Records<E>);
+
 impl<E: Engine> JobClass for Records<E> {
     const NAME: &'static str = E::NAME;
     const VERSION: u32 = E::VERSION;

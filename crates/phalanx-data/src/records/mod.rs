@@ -31,6 +31,8 @@ pub struct RecordSet<E: Engine> {
     engine: PhantomData<fn() -> E>,
 }
 
+phalanx_base::opaque_debug!(RecordSet<E: Engine>);
+
 impl<E: Engine> Clone for RecordSet<E> {
     fn clone(&self) -> Self {
         Self { set: self.set.clone(), inserts: self.inserts.clone(), engine: PhantomData }

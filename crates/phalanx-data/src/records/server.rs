@@ -24,6 +24,8 @@ pub struct RecordServer<E: Engine> {
     engines: Arc<Engines<E>>,
 }
 
+phalanx_base::opaque_debug!(RecordServer<E: Engine>);
+
 impl<E: Engine> Clone for RecordServer<E> {
     fn clone(&self) -> Self {
         let Self { store, clock, directory, engines } = self;

@@ -49,6 +49,8 @@ pub struct DataServer {
     _background: Option<Arc<Background>>,
 }
 
+phalanx_base::opaque_debug!(DataServer);
+
 impl DataServer {
     /// Opens or creates the store in a directory. `clock` returns the milliseconds since the Unix epoch.
     ///

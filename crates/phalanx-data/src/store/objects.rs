@@ -239,6 +239,8 @@ pub struct Arrival {
     bytes: u64,
 }
 
+phalanx_base::opaque_debug!(Arrival);
+
 /// An error from starting an upload.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

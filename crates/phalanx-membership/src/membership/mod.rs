@@ -93,6 +93,8 @@ pub struct Membership {
     counters: Counters,
 }
 
+phalanx_base::opaque_debug!(Membership);
+
 impl Membership {
     /// Creates the state of a node that is about to join, and knows only the stored roster. All randomness
     /// comes from `seed`.

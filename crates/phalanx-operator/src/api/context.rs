@@ -34,6 +34,8 @@ pub struct State {
     nodes: NodeCache,
 }
 
+phalanx_base::opaque_debug!(State);
+
 /// A message that an operation sends before its response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -73,6 +75,8 @@ pub struct Context {
     body: Bytes,
     notices: Arc<dyn Fn(Notice) + Send + Sync>,
 }
+
+phalanx_base::opaque_debug!(Context);
 
 impl Context {
     /// Creates a context for the node that `client` is connected to. `state` serves the operations that run in
@@ -213,7 +217,8 @@ impl Context {
 
     /// Like [`service`](Self::service), but fails unless the node has authorized the running operation.
     pub(super) fn in_node(&self) -> Result<&Service, ApiError> {
-        let message = "this node is too old for the request: upgrade it, or connect to an upgraded one";
+        let message = "this node does not support the request: upgrade it, or, if it is part of an application, \
+                       enable the feature `json` of phalanx-operator";
         self.service()
             .filter(|it| it.caller.is_internal)
             .ok_or_else(|| ApiError::new(Code::Unsupported, message))

@@ -24,6 +24,8 @@ pub struct Snapshot {
     pub missing: Vec<MissingNode>,
 }
 
+phalanx_base::opaque_debug!(Snapshot);
+
 impl Snapshot {
     fn fetch(cx: &Context) -> BoxFuture<'_, Result<Arc<Self>, ApiError>> {
         Box::pin(async move {

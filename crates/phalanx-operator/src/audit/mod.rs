@@ -28,6 +28,8 @@ const SHARED_MAX: usize = 1_024;
 #[derive(Clone)]
 pub struct AuditLog(Arc<Inner>);
 
+phalanx_base::opaque_debug!(AuditLog);
+
 struct Inner {
     directory: Option<PathBuf>,
     is_required: bool,

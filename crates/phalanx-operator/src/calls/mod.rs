@@ -43,6 +43,8 @@ pub struct Calls {
     trace: Option<TraceParent>,
 }
 
+phalanx_base::opaque_debug!(Calls);
+
 #[derive(Clone)]
 enum Route {
     Gateway(Gateway),

@@ -7,6 +7,8 @@ pub struct EventStream {
     client: Client,
 }
 
+phalanx_base::opaque_debug!(EventStream);
+
 /// An item of an [`EventStream`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Told {

@@ -53,6 +53,8 @@ pub struct Client {
     pub(crate) target: Target,
 }
 
+phalanx_base::opaque_debug!(Client);
+
 /// The node that a client connects to, and the transport that reaches it.
 #[derive(Clone)]
 pub(crate) enum Target {

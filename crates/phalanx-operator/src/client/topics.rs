@@ -11,6 +11,8 @@ pub struct MessageStream {
     client: Client,
 }
 
+phalanx_base::opaque_debug!(MessageStream);
+
 impl MessageStream {
     /// Waits for the next message, with no timeout. Returns `None` once the node has closed the connection.
     /// Cancellation safe.

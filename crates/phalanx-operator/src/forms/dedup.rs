@@ -25,6 +25,8 @@ pub struct Deduplicator {
     order: VecDeque<String>,
 }
 
+phalanx_base::opaque_debug!(Deduplicator);
+
 #[derive(Default)]
 struct Occurrences {
     shown: u32,

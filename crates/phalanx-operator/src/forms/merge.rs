@@ -15,6 +15,8 @@ const REORDER_WINDOW: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub struct Merge(Vec<Source>);
 
+phalanx_base::opaque_debug!(Merge);
+
 struct Source {
     waiting: VecDeque<ToldEvent>,
     /// The timestamp of the last event taken from this source. If the source node's clock jumps back, its
@@ -73,6 +75,8 @@ pub struct ReorderBuffer {
     flush_at: Option<Instant>,
 }
 
+phalanx_base::opaque_debug!(ReorderBuffer);
+
 impl ReorderBuffer {
     /// Appends events that one node has reported.
     pub fn add(&mut self, reporter: &Boot, events: Vec<ToldEvent>) {
@@ -115,6 +119,8 @@ pub struct Window {
     /// event is inside the time window.
     missed: Option<ToldEvent>,
 }
+
+phalanx_base::opaque_debug!(Window);
 
 impl Window {
     /// Creates a window that starts at this time, in milliseconds since the Unix epoch.

@@ -21,6 +21,8 @@ pub struct Workers {
     seed: u64,
 }
 
+phalanx_base::opaque_debug!(Workers);
+
 impl Workers {
     /// Creates a snapshot from a worker list.
     pub fn new(nodes: Nodes) -> Self {

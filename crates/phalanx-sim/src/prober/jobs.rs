@@ -15,6 +15,7 @@ use crate::history::Entry;
 use crate::world::NodeSeams;
 
 /// The built-in job class whose calls, tasks, events and transfers are recorded in the history and checked.
+#[derive(Debug)]
 pub struct Probe;
 
 /// A probe request: the worker replies with `number` after `after_ms` milliseconds.
@@ -56,6 +57,8 @@ impl JobClass for Probe {
 pub struct ProbeJobs {
     seams: NodeSeams,
 }
+
+phalanx_base::opaque_debug!(ProbeJobs);
 
 impl ProbeJobs {
     /// Creates the job handler for the node that `seams` describes.
@@ -156,6 +159,8 @@ enum ItemKind {
 pub struct ProbeEvents {
     seams: NodeSeams,
 }
+
+phalanx_base::opaque_debug!(ProbeEvents);
 
 impl ProbeEvents {
     /// Creates the event handler for the node that `seams` describes.

@@ -56,6 +56,8 @@ pub struct NodeSeams {
     pub seed: u64,
 }
 
+phalanx_base::opaque_debug!(NodeSeams);
+
 /// The settings from which a [`World`] is built.
 pub(crate) struct Plan {
     pub(crate) controls: usize,

@@ -39,6 +39,8 @@ pub struct Otlp {
     export_task: JoinHandle<()>,
 }
 
+phalanx_base::opaque_debug!(Otlp);
+
 /// An error from setting up the export to a configured collector.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]

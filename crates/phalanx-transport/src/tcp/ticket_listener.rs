@@ -21,6 +21,8 @@ pub struct TicketListener {
     pub connections: mpsc::Receiver<Accepted>,
 }
 
+phalanx_base::opaque_debug!(TicketListener);
+
 /// The endpoint's side of a [`TicketListener`].
 pub(crate) struct TicketAcceptor {
     pub(crate) server: Arc<ServerConfig>,

@@ -63,6 +63,8 @@ pub struct EncryptionKey {
     pub bytes: Zeroizing<[u8; KEY_BYTES]>,
 }
 
+phalanx_base::opaque_debug!(EncryptionKey);
+
 /// A certificate together with its holder's role and key pair.
 pub(super) struct CertificateHolder {
     role: Role,

@@ -32,11 +32,15 @@ const TASKS_MAX: usize = 100;
 /// dashboard.
 pub struct Recorder(Arc<Shared>);
 
+phalanx_base::opaque_debug!(Recorder);
+
 /// The API's responses for a cluster at one point in time.
 pub struct Record {
     unix_ms: u64,
     responses: Map<String, Value>,
 }
+
+phalanx_base::opaque_debug!(Record);
 
 /// The responses that have been saved so far, by the URL at which the dashboard requests them.
 struct Responses<'a> {

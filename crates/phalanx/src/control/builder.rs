@@ -42,6 +42,8 @@ pub struct ControlBuilder {
     mqtt_limits: phalanx_mqtt::ClientSettings,
 }
 
+phalanx_base::opaque_debug!(ControlBuilder);
+
 impl Control {
     /// Returns a builder for a control node of the named cluster, which authenticates with `secret`.
     pub fn builder(cluster: impl Into<String>, secret: impl Into<Credential>) -> ControlBuilder {

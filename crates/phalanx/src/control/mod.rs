@@ -68,6 +68,8 @@ pub struct Control {
     pub(crate) node: Arc<Running>,
 }
 
+phalanx_base::opaque_debug!(Control, id);
+
 impl Control {
     /// Returns the node's name.
     #[must_use]

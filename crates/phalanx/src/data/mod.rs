@@ -1,7 +1,21 @@
-//! Replicated object storage: sets of objects that survive the loss of the workers that store them.
+//! Replicated object storage, which survives the loss of the workers that store it.
 //!
-//! Each set's policy and replica sets are in the cluster state. One control node is the set's repair
+//! [`Control::data`] returns a [`DataSet`], which reads and writes the objects of one set. [`Control::data_sets`]
+//! returns [`DataSets`], which creates and removes sets. Each set has a [`SetName`] and a replication policy,
+//! [`DataPolicy`]. Policies and replica sets are in the cluster state. One control node is a set's repair
 //! coordinator, and another takes over if it fails. Any control node can read and write objects.
+//!
+//! - Writing and reading: [`DataKept`] (an acknowledged write), [`DataReading`], [`DataProgress`], [`ObjectDigest`].
+//! - Listing: a [`DataListing`] yields an [`ObjectInfo`] for each object.
+//! - Storing replicas: a worker registers a [`DataServer`] for the job class [`DataClass`]. [`ReplicaStoreConfig`]
+//!   configures its store.
+//! - Append-only records: you implement an [`Engine`], which receives each record with its timestamp ([`Stamped`]).
+//!   Workers register a [`RecordServer`] for the [`Records`] class. A query on a [`RecordSet`] returns a
+//!   [`RecordsAnswer`].
+//! - Errors: [`DataError`], [`SetChangeError`], [`PolicyError`], [`DataNameError`], [`ReplicaStoreError`].
+//!
+//! [`Control::data`]: crate::Control::data
+//! [`Control::data_sets`]: crate::Control::data_sets
 
 mod catalog;
 mod context;
@@ -21,8 +35,7 @@ use phalanx_base::NodeId;
 use phalanx_consensus::internal::StateFault;
 use phalanx_data::sets::PartStatus;
 use phalanx_data::{
-    Cluster, DataSet, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, PolicyError, ReplicaHealth,
-    SetHealth, SetName, Stamp,
+    Cluster, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, ReplicaHealth, SetHealth, Stamp,
 };
 use phalanx_node::internal::{RecordError, Write};
 
@@ -32,6 +45,14 @@ use self::steps::ReplicaSetChanges;
 
 pub(crate) use locality::ObjectLocation;
 pub(crate) use replica_metrics::ReplicaMetrics;
+
+#[doc(inline)]
+pub use phalanx_data::{
+    Answer as RecordsAnswer, DataClass, DataError, DataNameError, DataProgress, DataServer, DataSet, Engine,
+    Kept as DataKept, Listing as DataListing, ObjectDigest, ObjectInfo, Policy as DataPolicy, PolicyError,
+    Reading as DataReading, RecordServer, RecordSet, Records, ReplicaStoreConfig, ReplicaStoreError, SetName,
+    Stamped,
+};
 
 /// The maximum number of sets in a cluster, including removed ones.
 const SETS_MAX: usize = 1_000;
@@ -153,6 +174,8 @@ impl From<RecordError> for SetChangeError {
 /// ```
 #[derive(Clone)]
 pub struct DataSets(Arc<DataContext>);
+
+phalanx_base::opaque_debug!(DataSets);
 
 impl DataSets {
     /// Returns a handle to the objects of a set, without checking that the set exists.

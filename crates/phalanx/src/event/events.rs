@@ -185,6 +185,8 @@ pub struct ClusterEvents {
     after: u64,
 }
 
+phalanx_base::opaque_debug!(ClusterEvents);
+
 impl ClusterEvents {
     pub(crate) fn new(log: EventLog, last: watch::Receiver<u64>, after: u64) -> Self {
         Self { log, last, after }

@@ -1,7 +1,17 @@
-//! Jobs: declarations that the cluster keeps a number of tasks running.
+//! Services: tasks that the cluster keeps running, with restarts and rolling updates.
 //!
-//! Job specs and the state of their instances are in the cluster state. One control
-//! node supervises each job, and another takes over if it fails.
+//! A job keeps a number of tasks running. [`Control::jobs`] returns [`Jobs`], which applies a [`JobSpec`] and reports
+//! the current state of each [`Job`]. Specs and instances are in the cluster state. One control node supervises each
+//! job, and another takes over if it fails.
+//!
+//! - Discovery of jobs with ports: [`Services`], [`ServiceInfo`], [`ServiceEndpoint`], [`ServiceWatch`].
+//! - Specification: [`JobName`], [`Count`], [`RestartPolicy`], [`RestartWhen`], [`LostPolicy`], [`UpdatePolicy`].
+//! - Job state: [`JobVersion`], [`JobState`], [`JobStatus`], [`UpdateState`], [`JobEvent`].
+//! - Instances (the tasks of a job) and attempts (each start of an instance): [`InstanceRecord`], [`InstanceName`],
+//!   [`InstanceState`], [`Instance`], [`Attempt`], [`EndedAttempt`], [`Tag`].
+//! - Errors: [`JobChangeError`], [`JobEditError`], [`SpecError`], [`NameError`], [`InstanceError`].
+//!
+//! [`Control::jobs`]: crate::Control::jobs
 
 mod artifacts;
 mod claims;
@@ -27,9 +37,6 @@ use phalanx_node::WallClock;
 use phalanx_node::internal::{Owned, Records};
 use phalanx_orchestrator::{leases, records, workers};
 use phalanx_placement::Class;
-use phalanx_supervision::{
-    Count, InstanceRecord, JobName, JobSpec, JobState, JobStatus, SpecError, UpdateState,
-};
 use tokio::sync::watch;
 
 use crate::event::event_log::EventLog;
@@ -38,6 +45,17 @@ pub(crate) use artifacts::TABLES;
 pub use edit::{JobEditError, JobVersion};
 pub(crate) use missing_tasks::placed_on;
 use records::StoredJob;
+
+#[doc(inline)]
+pub use phalanx_jobs::wire::{Instance, InstanceError};
+#[doc(inline)]
+pub use phalanx_orchestrator::{ServiceEndpoint, ServiceInfo, ServiceWatch, Services};
+#[doc(inline)]
+pub use phalanx_supervision::{
+    Attempt, Count, EndedAttempt, InstanceName, InstanceRecord, InstanceState, JobEvent, JobName, JobSpec,
+    JobState, JobStatus, LostPolicy, NameError, RestartPolicy, RestartWhen, SpecError, Tag, UpdatePolicy,
+    UpdateState,
+};
 
 /// A snapshot of a job's spec and instances.
 ///
@@ -130,6 +148,8 @@ pub enum JobChangeError {
 /// ```
 #[derive(Clone)]
 pub struct Jobs(Arc<Inner>);
+
+phalanx_base::opaque_debug!(Jobs);
 
 // The released type has these traits. A panic cannot leave the handle's channels in an inconsistent state.
 impl UnwindSafe for Jobs {}

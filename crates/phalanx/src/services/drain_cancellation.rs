@@ -43,6 +43,8 @@ pub struct DrainCancellations {
     view: watch::Receiver<Arc<ClusterView>>,
 }
 
+phalanx_base::opaque_debug!(DrainCancellations);
+
 impl Service for DrainCancellations {}
 
 impl DrainCancellations {

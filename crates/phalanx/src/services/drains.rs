@@ -25,6 +25,8 @@ pub struct DrainRecord {
 #[derive(Clone)]
 pub struct DrainTable(Records);
 
+phalanx_base::opaque_debug!(DrainTable);
+
 impl DrainTable {
     pub(crate) fn new(records: Records) -> Self {
         Self(records)

@@ -19,6 +19,8 @@ const DELAY: &str = "#delay";
 /// A handle to the recorded machines.
 pub struct MachineTable(Records);
 
+phalanx_base::opaque_debug!(MachineTable);
+
 impl MachineTable {
     pub(crate) fn new(records: Records) -> Self {
         Self(records)

@@ -106,6 +106,8 @@ pub struct MapTasks<'a, C: JobClass> {
     tracker: ProgressTracker,
 }
 
+phalanx_base::opaque_debug!(MapTasks<'a, C: JobClass>);
+
 work_options!(
     MapTasks<'_, C>,
     "Sets the time limit for each task, measured from its first start. By default there is no limit."

@@ -92,6 +92,8 @@ pub struct MapResults<'a, C: JobClass> {
     early: SortedMap<u64, Outcome<C>>,
 }
 
+phalanx_base::opaque_debug!(MapResults<'a, C: JobClass>);
+
 impl<'a, C: JobClass> MapResults<'a, C> {
     pub(super) fn new(in_flight: InFlight<'a, C>) -> Self {
         Self { in_flight, next: 0, early: SortedMap::new() }
@@ -134,6 +136,8 @@ impl<C: JobClass> Stream for MapResults<'_, C> {
 /// index. Dropping it stops the tasks in flight.
 #[must_use = "nothing runs until a result is awaited"]
 pub struct MapArrivals<'a, C: JobClass>(InFlight<'a, C>);
+
+phalanx_base::opaque_debug!(MapArrivals<'a, C: JobClass>);
 
 impl<'a, C: JobClass> MapArrivals<'a, C> {
     pub(super) fn new(in_flight: InFlight<'a, C>) -> Self {

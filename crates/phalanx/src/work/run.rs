@@ -76,6 +76,8 @@ pub struct RunTask<C: JobClass> {
     options: Options,
 }
 
+phalanx_base::opaque_debug!(RunTask<C: JobClass>);
+
 work_options!(
     RunTask<C>,
     "Sets the total time limit for finding a worker, running the task and any restarts. By default \

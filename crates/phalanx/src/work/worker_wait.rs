@@ -51,6 +51,8 @@ pub struct WaitForWorkers {
     within: Duration,
 }
 
+phalanx_base::opaque_debug!(WaitForWorkers);
+
 impl WaitForWorkers {
     /// Sets the timeout. The default is one minute.
     pub fn within(mut self, time: Duration) -> Self {

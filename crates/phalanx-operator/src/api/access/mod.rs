@@ -104,6 +104,8 @@ pub struct InvitationView {
     pub until: String,
 }
 
+phalanx_base::opaque_debug!(InvitationView);
+
 impl InvitationView {
     /// Generates a key, and has it signed. `request` takes the public key and the lifetime in milliseconds.
     async fn issue(
@@ -383,6 +385,8 @@ pub struct TokenView {
     pub classes: Option<Vec<String>>,
     pub until: String,
 }
+
+phalanx_base::opaque_debug!(TokenView);
 
 /// Has a token issued. `request` takes the lifetime in milliseconds.
 async fn issue_token(

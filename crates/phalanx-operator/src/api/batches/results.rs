@@ -55,6 +55,8 @@ pub struct OutputReader {
     store: Arc<dyn ChunkStore>,
 }
 
+phalanx_base::opaque_debug!(OutputReader);
+
 impl OutputReader {
     /// Opens the collected `file` of an item's latest attempt, or else its log if `is_log`, or else its output.
     /// The file of a failed attempt needs `is_partial`.

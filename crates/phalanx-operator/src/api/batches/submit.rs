@@ -14,6 +14,8 @@ use crate::forms::ApiError;
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct SubmitBatch(pub BatchForm);
 
+phalanx_base::opaque_debug!(SubmitBatch);
+
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SubmittedBatch {
     pub name: String,
@@ -61,6 +63,8 @@ pub struct AddBatchItems {
     /// Other items under the same key are a conflict.
     pub key: Option<String>,
 }
+
+phalanx_base::opaque_debug!(AddBatchItems);
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AddedItems {

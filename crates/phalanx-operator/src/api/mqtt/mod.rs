@@ -262,6 +262,8 @@ pub struct MqttCredentials {
     pub password: String,
 }
 
+phalanx_base::opaque_debug!(MqttCredentials);
+
 /// Get the password for an MQTT client ID.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

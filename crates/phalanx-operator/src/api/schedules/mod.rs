@@ -97,6 +97,8 @@ impl ApiOperation for DescribeSchedule {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct ApplySchedule(pub BatchForm);
 
+phalanx_base::opaque_debug!(ApplySchedule);
+
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct AppliedSchedule {
     /// The schedule, or null after a dry run.

@@ -79,6 +79,8 @@ pub struct RunTask {
     pub open_files: Option<u64>,
 }
 
+phalanx_base::opaque_debug!(RunTask);
+
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StartedTask {
     pub task: String,

@@ -56,6 +56,8 @@ pub struct Leaving {
     had_only_items: bool,
 }
 
+phalanx_base::opaque_debug!(Leaving);
+
 /// The state that a drain keeps between its checks.
 struct DrainState {
     /// The run of the worker that was last put on standby.

@@ -21,6 +21,8 @@ pub struct Staying {
     pub why: String,
 }
 
+phalanx_base::opaque_debug!(Staying);
+
 impl Staying {
     pub(super) fn describe(&self, node: &NodeId) -> String {
         let (task, why) = (shown(node, &self.task), &self.why);

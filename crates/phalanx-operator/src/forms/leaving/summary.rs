@@ -15,6 +15,8 @@ pub struct Account {
     moved: BTreeMap<TaskId, NodeId>,
 }
 
+phalanx_base::opaque_debug!(Account);
+
 impl Account {
     /// Creates the summary. `seen` holds every task that was observed on the worker. `left` holds the tasks
     /// that are still running, and `ended` holds the known exit statuses.

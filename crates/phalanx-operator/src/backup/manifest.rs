@@ -4,14 +4,15 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
+use crate::api::state::snapshots::{self, SnapshotFileView};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::FileHolder;
-use phalanx_operator::api::state::snapshots::{self, SnapshotFileView};
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
-use crate::output::plural;
-use crate::size::Size;
+use super::Messages;
+use crate::forms::ApiError;
+use crate::forms::Size;
+use crate::forms::plural;
 
 /// The number of names in a message.
 const NAMES_MAX: usize = 10;
@@ -35,18 +36,58 @@ pub(super) struct SavedHolder {
     pub(super) has_losses: bool,
 }
 
-/// The JSON view of a backup.
-#[derive(Serialize)]
-pub(super) struct Summary {
+/// The description of one backup. It displays as a sentence, and serializes as the JSON of `phalanx backup ls`.
+#[derive(Debug, Clone, Serialize)]
+pub struct Backup {
     pub(super) backup: u64,
     #[serde(flatten)]
     pub(super) snapshot: SnapshotFileView,
-    /// The size of the files, in which a shared one counts once for each holder.
     pub(super) bytes: u64,
     /// The holders of which the backup lacks files.
     pub(super) incomplete: BTreeSet<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) transferred_bytes: Option<u64>,
+}
+
+impl Backup {
+    /// Returns the number that identifies the backup in its directory.
+    #[must_use]
+    pub fn number(&self) -> u64 {
+        self.backup
+    }
+
+    /// Returns the name of the cluster.
+    #[must_use]
+    pub fn cluster(&self) -> &str {
+        &self.snapshot.cluster
+    }
+
+    /// Returns when the backup was taken, in the format of RFC 3339.
+    #[must_use]
+    pub fn taken(&self) -> &str {
+        &self.snapshot.taken
+    }
+
+    /// Returns the size of the files. A shared file counts once for each batch.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Returns whether the backup has the files of every batch and artifact.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.incomplete.is_empty()
+    }
+
+    pub(super) fn check_complete(&self) -> Result<(), ApiError> {
+        if self.is_complete() {
+            return Ok(());
+        }
+
+        let names = list_names(&self.incomplete);
+        Err(ApiError::failed(format!("backup {} is incomplete: it lacks files of {names}", self.backup)))
+    }
 }
 
 impl Manifest {
@@ -61,8 +102,8 @@ impl Manifest {
         serde_json::from_str(body).ok().filter(|_| blake3::hash(body.as_bytes()).to_hex().as_str() == hash)
     }
 
-    pub(super) fn summary(&self, backup: u64) -> Summary {
-        Summary {
+    pub(super) fn summary(&self, backup: u64) -> Backup {
+        Backup {
             backup,
             snapshot: self.snapshot.clone(),
             bytes: self.holders.iter().map(|it| it.bytes).sum(),
@@ -77,7 +118,7 @@ impl Manifest {
     }
 }
 
-impl std::fmt::Display for Summary {
+impl std::fmt::Display for Backup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let SnapshotFileView { cluster, taken, keys, .. } = &self.snapshot;
         let (backup, keys, size) = (self.backup, plural(keys, "key"), Size(self.bytes));
@@ -87,24 +128,27 @@ impl std::fmt::Display for Summary {
 }
 
 /// The parts of a snapshot that refer to data outside it.
-pub(crate) struct References {
+pub struct References {
     pub(super) snapshot: SnapshotFileView,
-    pub(crate) holders: Vec<FileHolder>,
+    /// The batches and other owners of stored files.
+    pub holders: Vec<FileHolder>,
     /// The names of the batches and pipelines of whose results the snapshot lacks some.
-    pub(crate) omitted_results: BTreeSet<String>,
+    pub omitted_results: BTreeSet<String>,
     pub(super) data_sets: SortedMap<String, phalanx_data::Policy>,
 }
 
+phalanx_base::opaque_debug!(References);
+
 impl References {
     /// Reads and verifies a snapshot file.
-    pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
+    pub fn read(path: &Path) -> Result<Self, ApiError> {
         let (mut holders, mut data_sets) = (SortedMap::new(), SortedMap::new());
         let mut omitted_results = BTreeSet::new();
         let mut current_name = String::new();
 
         let visit = |key: &str, value: &[u8]| {
             let holder = FileHolder::from_entry(key, value).map_err(|_| {
-                Failure::failed(format!("cannot decode {key}; use a CLI that is as new as the cluster"))
+                ApiError::failed(format!("cannot decode {key}; use a CLI that is as new as the cluster"))
             })?;
             if let Some(holder) = holder {
                 current_name.clone_from(&holder.name);
@@ -124,31 +168,30 @@ impl References {
             }
             Ok(())
         };
-        let read =
-            File::open(path).map_err(Failure::failed).and_then(|file| Ok(snapshots::scan(file, visit)?));
+        let read = File::open(path).map_err(ApiError::failed).and_then(|file| snapshots::scan(file, visit));
         let snapshot =
-            read.map_err(|error| Failure::failed(format!("cannot read {}: {error}", path.display())))?;
+            read.map_err(|error| ApiError::failed(format!("cannot read {}: {error}", path.display())))?;
         Ok(Self { snapshot, holders: holders.into_values().collect(), omitted_results, data_sets })
     }
 
     /// Reports the data that no backup has.
-    pub(super) fn print_omissions(&self) {
-        errln!(
+    pub(super) fn report_omissions(&self, messages: &Messages) {
+        messages.send(
             "note: a backup lacks the cluster's secret, the nodes' configuration, MQTT sessions, the result cache, \
              and what tasks and key-value stores keep on workers"
         );
         if !self.data_sets.is_empty() {
-            errln!(
+            messages.send(format_args!(
                 "warning: a backup has only the policies and the batches' files of these data sets: {}; copy their \
                  other objects with `phalanx data get -r` and `put -r`",
                 list_names(self.data_sets.keys())
-            );
+            ));
         }
     }
 }
 
 /// Joins the first of some names for a message.
-pub(crate) fn list_names(names: impl IntoIterator<Item: Ord + ToString>) -> String {
+pub fn list_names(names: impl IntoIterator<Item: Ord + ToString>) -> String {
     let names = SortedSet::from_iter(names);
     let first = Vec::from_iter(names.iter().take(NAMES_MAX).map(ToString::to_string)).join(", ");
     match names.len().saturating_sub(NAMES_MAX) {

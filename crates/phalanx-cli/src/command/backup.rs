@@ -1,22 +1,16 @@
 //! `phalanx backup`: save the cluster state with its files to a directory, and restore both.
 
-mod maintenance;
-pub(crate) mod manifest;
-mod repository;
-mod restore;
-mod save;
-mod session;
-mod workers;
-
-use std::fs::File;
 use std::num::NonZeroUsize;
+use std::pin::pin;
 
 use clap::{Args, Subcommand};
+use futures_util::FutureExt;
+use phalanx_operator::forms::ApiError;
+use phalanx_operator::{Backup, BackupError, BackupVerdict, Backups, Client};
+use tokio::sync::oneshot;
 
-use self::maintenance::{Pruned, Verdict, prune};
-use self::manifest::{Summary, list_names};
-use self::repository::Repository;
-use crate::exit::Failure;
+use super::interrupts::Interrupts;
+use crate::exit::{Exit, Failure};
 use crate::local_path::LocalPath;
 use crate::output::{FormatArguments, Table, plural, print, print_table};
 use crate::size::Size;
@@ -81,8 +75,12 @@ Example: phalanx backup restore /mnt/backups --forget-workers")]
         /// Restore this backup instead of the newest
         #[arg(long, value_name = "NUMBER")]
         backup: Option<u64>,
-        #[command(flatten)]
-        options: restore::RestoreOptions,
+        /// Accept a backup of a cluster with another name
+        #[arg(long)]
+        force: bool,
+        /// Skip files that are damaged in the backup; the items that need them fail
+        #[arg(long)]
+        skip_damaged: bool,
         /// Declare that the workers which are not connected are gone, so that their tasks and items run again
         #[arg(long)]
         forget_workers: bool,
@@ -100,82 +98,97 @@ Example: phalanx backup restore /mnt/backups --forget-workers")]
     },
 }
 
+impl From<BackupError> for Failure {
+    fn from(error: BackupError) -> Self {
+        ApiError::from(error).into()
+    }
+}
+
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self.command {
             Command::Save { common, keep, recheck, force, target } => {
-                let cx = target.context().await?;
-                let (repository, saved) =
-                    Box::pin(save::save(&cx, &common.directory, recheck, force)).await?;
-                common.format.print(&saved, |saved| print(&format!("saved {saved}\n")))?;
-                let pruned = prune(&repository, keep.get(), Some(saved.backup))?;
-                if !pruned.removed.is_empty() {
-                    errln!("{}", describe(&pruned));
-                }
-                check_complete(&saved).map_err(|error| {
-                    error.with_hint("the cluster has lost or cannot reach them; see `phalanx doctor`, and restore or remove each")
-                })
+                let backups = common.backups().keep(keep).recheck(recheck).force(force);
+                common.save(&backups, &target.connect().await?).await
             }
             Command::Ls(common) => common.list(),
             Command::Verify { common, backup } => common.verify(backup),
-            Command::Restore { common, backup, options, forget_workers, target } => {
-                let repository = common.open_shared()?;
-                let number = repository.select(backup)?.pop().unwrap_or_default();
-                let cx = target.context().await?;
-                let restored = Box::pin(restore::restore(&cx, &repository, number, options)).await?;
-                common.format.print(&restored, |restored| print(&format!("restored {restored}\n")))?;
-                let cx = cx.after_failover().await;
-                restore::warn_of_wrong_secret(&cx).await;
-                if forget_workers {
-                    let hint = "the backup is restored; see `phalanx doctor`, and run `phalanx node forget`";
-                    workers::forget(&cx).await.map_err(|error| error.with_hint(hint))?;
-                } else {
-                    workers::warn(&cx).await;
-                }
-                check_complete(&restored).map_err(|error| error.with_hint("everything else is restored"))
+            Command::Restore { common, backup, force, skip_damaged, forget_workers, target } => {
+                let backups =
+                    common.backups().force(force).skip_damaged(skip_damaged).forget_workers(forget_workers);
+                common.report("restored", backups.restore(&target.connect().await?, backup).await)
             }
             Command::Prune { common, keep } => {
-                let pruned = prune(
-                    &Repository::open(&common.directory, true)?.lock(File::try_lock)?,
-                    keep.get(),
-                    None,
-                )?;
-                common.format.print(&pruned, |pruned| print(&format!("{}\n", describe(pruned))))
+                let pruned = common.backups().keep(keep).prune()?;
+                common.format.print(&pruned, |pruned| print(&format!("{pruned}\n")))
             }
         }
     }
 }
 
 impl Common {
-    fn open_shared(&self) -> Result<Repository, Failure> {
-        Repository::open(&self.directory, false)?.lock(File::try_lock_shared)
+    fn backups(&self) -> Backups {
+        Backups::new(self.directory.to_path_buf()).on_message(|message| errln!("{message}"))
+    }
+
+    async fn save(&self, backups: &Backups, client: &Client) -> Result<(), Failure> {
+        let mut interrupts = Interrupts::listen()?;
+        let (interrupt, interrupted) = oneshot::channel::<()>();
+        let mut saving = pin!(backups.save_until(client, interrupted.map(drop).boxed()));
+        let signal = tokio::select! {
+            biased;
+            saved = &mut saving => return self.report("saved", saved),
+            signal = interrupts.next() => signal,
+        };
+
+        // The save still has to release its hold on the cluster's files.
+        drop(interrupt);
+        match saving.await {
+            Err(error) if error.backup().is_none() => {
+                Err(Failure::new(Exit::Program(128 + signal as u8), error))
+            }
+            saved => self.report("saved", saved),
+        }
+    }
+
+    /// Prints the backup that was saved or restored, also if the command fails after that.
+    fn report(&self, verb: &str, outcome: Result<Backup, BackupError>) -> Result<(), Failure> {
+        if let Some(backup) = outcome.as_ref().map_or_else(BackupError::backup, Some) {
+            self.format.print(backup, |backup| print(&format!("{verb} {backup}\n")))?;
+        }
+        Ok(outcome.map(drop)?)
     }
 
     fn list(&self) -> Result<(), Failure> {
-        let (repository, mut backups, mut outcome) =
-            (Repository::open(&self.directory, false)?, Vec::new(), Ok(()));
-        for number in repository.numbers()? {
-            outcome = outcome.and(repository.load(number).map(|(it, _)| backups.push(it.summary(number))));
+        let mut backups = Vec::new();
+        let mut outcome = Ok(());
+        for backup in self.backups().list()? {
+            outcome = outcome.and(backup.map(|backup| backups.push(backup)));
         }
+
         self.format.print(&backups, |backups| {
             let mut table = Table::new(&["BACKUP", "CLUSTER", "TAKEN", "FILES", "STATE"]);
-            for Summary { backup, snapshot, bytes, incomplete, .. } in backups {
-                let state = if incomplete.is_empty() { "complete" } else { "incomplete" };
-                let (cluster, taken) = (snapshot.cluster.clone(), snapshot.taken.clone());
-                table.row([backup.to_string(), cluster, taken, Size(*bytes).to_string(), state.to_owned()]);
+            for backup in backups {
+                table.row([
+                    backup.number().to_string(),
+                    backup.cluster().to_owned(),
+                    backup.taken().to_owned(),
+                    Size(backup.bytes()).to_string(),
+                    if backup.is_complete() { "complete" } else { "incomplete" }.to_owned(),
+                ]);
             }
             print_table(&table)
         })?;
-        outcome
+        Ok(outcome?)
     }
 
     fn verify(&self, backup: Option<u64>) -> Result<(), Failure> {
-        let repository = self.open_shared()?;
-        let verdicts = maintenance::verify(&repository, &repository.select(backup)?);
-        let line = |it: &Verdict| {
+        let verdicts = self.backups().verify(backup)?;
+        let line = |it: &BackupVerdict| {
             print(&format!("backup {}: {}\n", it.backup, it.problem.as_deref().unwrap_or("ok")))
         };
         self.format.print(&verdicts, |verdicts| verdicts.iter().try_for_each(line))?;
+
         match verdicts.iter().filter(|verdict| verdict.problem.is_some()).count() {
             0 => Ok(()),
             count => Err(Failure::failed(format!(
@@ -185,22 +198,4 @@ impl Common {
             ))),
         }
     }
-}
-
-fn describe(pruned: &Pruned) -> String {
-    format!(
-        "removed {} and {} of files",
-        plural(pruned.removed.len(), "old backup"),
-        Size(pruned.freed_bytes)
-    )
-}
-
-fn check_complete(Summary { backup, incomplete, .. }: &Summary) -> Result<(), Failure> {
-    if incomplete.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::failed(format!(
-        "backup {backup} is incomplete: it lacks files of {}",
-        list_names(incomplete)
-    )))
 }

@@ -21,7 +21,7 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash};
 
 use super::manifest::{Manifest, References};
-use crate::exit::{Exit, Failure};
+use crate::forms::{ApiError, Code};
 
 const MARKER: &str = "phalanx-backup-1";
 const SNAPSHOT: &str = "state.snap";
@@ -37,11 +37,15 @@ pub(super) struct Repository {
     next_temporary: Arc<AtomicU64>,
 }
 
-fn at<'a, T>(verb: &str, path: &'a Path, work: impl FnOnce(&'a Path) -> io::Result<T>) -> Result<T, Failure> {
-    work(path).map_err(|error| Failure::failed(format!("cannot {verb} {}: {error}", path.display())))
+fn at<'a, T>(
+    verb: &str,
+    path: &'a Path,
+    work: impl FnOnce(&'a Path) -> io::Result<T>,
+) -> Result<T, ApiError> {
+    work(path).map_err(|error| ApiError::failed(format!("cannot {verb} {}: {error}", path.display())))
 }
 
-fn create_directory(path: &Path) -> Result<(), Failure> {
+fn create_directory(path: &Path) -> Result<(), ApiError> {
     at("create", path, |path| DirBuilder::new().recursive(true).mode(0o700).create(path))
 }
 
@@ -49,19 +53,19 @@ fn create_file(path: &Path) -> io::Result<File> {
     File::options().write(true).create_new(true).mode(0o600).open(path)
 }
 
-fn write(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
+fn write(path: &Path, bytes: &[u8]) -> Result<(), ApiError> {
     at("write", path, |path| {
         let mut file = create_file(path)?;
         file.write_all(bytes).and_then(|()| file.sync_all())
     })
 }
 
-fn sync(path: &Path) -> Result<(), Failure> {
+fn sync(path: &Path) -> Result<(), ApiError> {
     at("sync", path, |path| File::open(path)?.sync_all())
 }
 
 /// Returns the names in a directory, which may be missing.
-fn names(path: &Path) -> Result<Vec<String>, Failure> {
+fn names(path: &Path) -> Result<Vec<String>, ApiError> {
     at("list", path, |path| match fs::read_dir(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect(),
@@ -70,7 +74,7 @@ fn names(path: &Path) -> Result<Vec<String>, Failure> {
 
 impl Repository {
     /// Opens a directory for writing, and initializes it if it is missing or empty.
-    pub(super) fn create(root: &Path) -> Result<Self, Failure> {
+    pub(super) fn create(root: &Path) -> Result<Self, ApiError> {
         if names(root)?.iter().all(|name| name == "lost+found") {
             create_directory(root)?;
             write(&root.join(MARKER), &[])?;
@@ -81,10 +85,10 @@ impl Repository {
     }
 
     /// Opens a directory without a lock. On NFS, an exclusive lock needs `is_writable`.
-    pub(super) fn open(root: &Path, is_writable: bool) -> Result<Self, Failure> {
+    pub(super) fn open(root: &Path, is_writable: bool) -> Result<Self, ApiError> {
         at("read", root, fs::metadata)?;
         if !at("read", root, |root| root.join(MARKER).try_exists())? {
-            return Err(Failure::usage(format!(
+            return Err(ApiError::usage(format!(
                 "{} is not a directory of backups that this version can read; `phalanx backup save` starts one in \
                  a new or empty directory",
                 root.display()
@@ -96,7 +100,7 @@ impl Repository {
     }
 
     /// Takes a lock, which ends with the process at the latest.
-    pub(super) fn lock(self, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Self, Failure> {
+    pub(super) fn lock(self, lock: fn(&File) -> Result<(), TryLockError>) -> Result<Self, ApiError> {
         at("lock", &self.root, |_| match lock(&self.marker) {
             Err(TryLockError::WouldBlock) => {
                 Err(io::Error::other("another `phalanx backup` uses it; retry later"))
@@ -109,14 +113,14 @@ impl Repository {
     /// Runs `work` on a thread that may block.
     pub(super) async fn run<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&Self) -> Result<T, Failure> + Send + 'static,
-    ) -> Result<T, Failure> {
+        work: impl FnOnce(&Self) -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
         let repository = self.clone();
-        tokio::task::spawn_blocking(move || work(&repository)).await.map_err(Failure::failed)?
+        tokio::task::spawn_blocking(move || work(&repository)).await.map_err(ApiError::failed)?
     }
 
     /// Returns the numbers of the backups, from the oldest.
-    pub(super) fn numbers(&self) -> Result<Vec<u64>, Failure> {
+    pub(super) fn numbers(&self) -> Result<Vec<u64>, ApiError> {
         let mut numbers =
             Vec::from_iter(names(&self.root.join("backups"))?.iter().flat_map(|it| it.parse::<u64>()));
         numbers.shared_sort();
@@ -124,12 +128,12 @@ impl Repository {
     }
 
     /// Returns the `wanted` number, or else all. Fails if there is none.
-    pub(super) fn select(&self, wanted: Option<u64>) -> Result<Vec<u64>, Failure> {
+    pub(super) fn select(&self, wanted: Option<u64>) -> Result<Vec<u64>, ApiError> {
         let mut numbers = self.numbers()?;
         numbers.retain(|number| wanted.is_none_or(|wanted| wanted == *number));
         if numbers.is_empty() {
             let backup = wanted.map_or("finished backup".to_owned(), |number| format!("backup {number}"));
-            return Err(Failure::new(Exit::NotFound, format!("{} has no {backup}", self.root.display())));
+            return Err(ApiError::new(Code::NotFound, format!("{} has no {backup}", self.root.display())));
         }
         Ok(numbers)
     }
@@ -142,17 +146,17 @@ impl Repository {
         self.backup(number).join(SNAPSHOT)
     }
 
-    pub(super) fn manifest(&self, number: u64) -> Result<Manifest, Failure> {
+    pub(super) fn manifest(&self, number: u64) -> Result<Manifest, ApiError> {
         at("read", &self.backup(number).join(MANIFEST), |path| {
             Manifest::decode(&fs::read(path)?).ok_or_else(|| io::Error::other("it is damaged"))
         })
     }
 
     /// Reads a backup's manifest and snapshot, and checks that they belong together.
-    pub(super) fn load(&self, number: u64) -> Result<(Manifest, References), Failure> {
+    pub(super) fn load(&self, number: u64) -> Result<(Manifest, References), ApiError> {
         let (manifest, references) = (self.manifest(number)?, References::read(&self.snapshot(number))?);
         if manifest.snapshot != references.snapshot {
-            return Err(Failure::failed(format!(
+            return Err(ApiError::failed(format!(
                 "{} belongs to another backup",
                 self.snapshot(number).display()
             )));
@@ -186,7 +190,7 @@ impl Repository {
     }
 
     /// Returns a verified chunk.
-    pub(super) fn get(&self, hash: ChunkHash) -> Result<Vec<u8>, Failure> {
+    pub(super) fn get(&self, hash: ChunkHash) -> Result<Vec<u8>, ApiError> {
         at("read", &self.chunk(hash), |path| {
             let file = File::open(path)?;
             let mut chunk = Vec::with_capacity(file.metadata()?.len().min(CHUNK_BYTES as u64) as usize);
@@ -195,12 +199,12 @@ impl Repository {
         })
     }
 
-    pub(super) fn page(&self, hash: ChunkHash) -> Result<Vec<ChunkHash>, Failure> {
+    pub(super) fn page(&self, hash: ChunkHash) -> Result<Vec<ChunkHash>, ApiError> {
         Ok(self.get(hash)?.as_chunks().0.to_vec())
     }
 
     /// Stores a chunk unless an intact copy exists, and returns its hash.
-    pub(super) fn put(&self, chunk: &[u8]) -> Result<ChunkHash, Failure> {
+    pub(super) fn put(&self, chunk: &[u8]) -> Result<ChunkHash, ApiError> {
         let hash: ChunkHash = blake3::hash(chunk).into();
         if self.get(hash).is_err() {
             let number = self.next_temporary.fetch_add(1, Ordering::Relaxed);
@@ -213,7 +217,7 @@ impl Repository {
     }
 
     /// Deletes the unfinished files of earlier commands.
-    pub(super) fn clean(&self) -> Result<(), Failure> {
+    pub(super) fn clean(&self) -> Result<(), ApiError> {
         at("delete", &self.root.join(PARTIAL), |path| match fs::remove_dir_all(path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -221,7 +225,7 @@ impl Repository {
     }
 
     /// Starts a backup, and returns the file for its snapshot.
-    pub(super) fn begin(&self) -> Result<(PathBuf, File), Failure> {
+    pub(super) fn begin(&self) -> Result<(PathBuf, File), ApiError> {
         self.clean()?;
         ["backups", "chunks", NEW_BACKUP]
             .iter()
@@ -231,7 +235,7 @@ impl Repository {
     }
 
     /// Makes the new backup durable and visible, and returns its number.
-    pub(super) fn publish(&self, manifest: &Manifest) -> Result<u64, Failure> {
+    pub(super) fn publish(&self, manifest: &Manifest) -> Result<u64, ApiError> {
         let (new, chunks) = (self.root.join(NEW_BACKUP), self.root.join("chunks"));
         write(&new.join(MANIFEST), &manifest.encode())?;
         names(&chunks)?.iter().try_for_each(|shard| sync(&chunks.join(shard)))?;
@@ -242,14 +246,18 @@ impl Repository {
     }
 
     /// Removes a backup durably and in one step. Its chunks stay.
-    pub(super) fn remove(&self, number: u64) -> Result<(), Failure> {
+    pub(super) fn remove(&self, number: u64) -> Result<(), ApiError> {
         self.clean()?;
         at("delete", &self.backup(number), |path| fs::rename(path, self.root.join(PARTIAL)))?;
         sync(&self.root.join("backups"))
     }
 
     /// Deletes the unused chunks whose hashes have this first byte, and returns their size.
-    pub(super) fn sweep(&self, first_byte: u8, is_used: impl Fn(&ChunkHash) -> bool) -> Result<u64, Failure> {
+    pub(super) fn sweep(
+        &self,
+        first_byte: u8,
+        is_used: impl Fn(&ChunkHash) -> bool,
+    ) -> Result<u64, ApiError> {
         let hashes = names(&self.shard(first_byte))?.into_iter().flat_map(blake3::Hash::from_hex);
         let delete = |hash| {
             let size = self.size(hash).unwrap_or(0);

@@ -1,10 +1,12 @@
 //! Saves a snapshot, and then the chunks of its holders that the directory lacks.
 
 use std::cell::RefCell;
-use std::path::Path;
 use std::rc::Rc;
 use std::time::SystemTime;
 
+use crate::AskError;
+use crate::api::Context;
+use crate::api::state::snapshots;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::BatchErrorKind;
 use phalanx_base::sorted::{SortedMap, SortedSet};
@@ -13,16 +15,13 @@ use phalanx_batch::internal::{
     StorageResponse,
 };
 use phalanx_jobs::items::ChunkHash;
-use phalanx_operator::AskError;
-use phalanx_operator::api::Context;
-use phalanx_operator::api::state::snapshots;
 use tokio::sync::{OnceCell, Semaphore};
 
-use super::manifest::{Manifest, References, SavedHolder, Summary};
+use super::Backups;
+use super::manifest::{Backup, Manifest, References, SavedHolder};
 use super::repository::Repository;
-use super::session::{CHUNKS_IN_FLIGHT, Session, failure};
-use crate::command::interrupts::Interrupts;
-use crate::exit::{Exit, Failure};
+use super::session::{CHUNKS_IN_FLIGHT, Session};
+use crate::forms::ApiError;
 
 /// The number of holders that are saved concurrently. A node keeps only a few of their databases open.
 const HOLDERS_IN_FLIGHT: usize = 4;
@@ -35,7 +34,7 @@ enum Unsaved {
     /// The cluster no longer needed the chunk when the backup began.
     Deleted,
     Lost,
-    Failed(Failure),
+    Failed(ApiError),
 }
 
 struct Saver<'a> {
@@ -43,7 +42,7 @@ struct Saver<'a> {
     session: &'a Session,
     /// The chunks that were written from this time on are verified. `None` stands for all.
     trusted_until: Option<SystemTime>,
-    is_forced: bool,
+    options: &'a Backups,
     permits: Semaphore,
     /// The sizes of the chunks in flight, so that holders which share one download it once.
     in_flight: RefCell<SortedMap<ChunkHash, Rc<OnceCell<u64>>>>,
@@ -51,31 +50,34 @@ struct Saver<'a> {
 
 pub(super) async fn save(
     cx: &Context,
-    directory: &Path,
-    rechecks: bool,
-    is_forced: bool,
-) -> Result<(Repository, Summary), Failure> {
-    let repository = Repository::create(directory)?;
-    let session = Session::begin(cx.batches(), None).await?;
-    let mut interrupts = Interrupts::listen()?;
-    let (permits, in_flight) = (Semaphore::new(CHUNKS_IN_FLIGHT), RefCell::default());
-    let trusted_until = if rechecks { None } else { repository.last_saved() };
-    let saver =
-        Saver { repository: &repository, session: &session, trusted_until, is_forced, permits, in_flight };
+    options: &Backups,
+    interrupt: impl Future<Output = ()>,
+) -> Result<(Repository, Backup), ApiError> {
+    let repository = Repository::create(&options.directory)?;
+    let session = Session::begin(cx.batches(), options.messages.clone(), None).await?;
+    let saver = Saver {
+        repository: &repository,
+        session: &session,
+        trusted_until: if options.rechecks { None } else { repository.last_saved() },
+        options,
+        permits: Semaphore::new(CHUNKS_IN_FLIGHT),
+        in_flight: RefCell::default(),
+    };
+
     let manifest = tokio::select! {
         biased;
-        signal = interrupts.next() => Err(Failure::new(Exit::Program(128 + signal as u8), "the save was interrupted")),
+        () = interrupt => Err(ApiError::failed("the save was interrupted")),
         manifest = session.run(Box::pin(saver.save(cx))) => manifest,
     };
     session.end().await;
     let manifest =
         manifest.map_err(|it| it.with_hint("no backup was added, and the earlier ones are unchanged"))?;
     let summary = manifest.summary(repository.publish(&manifest)?);
-    Ok((repository, Summary { transferred_bytes: Some(session.transferred_bytes.get()), ..summary }))
+    Ok((repository, Backup { transferred_bytes: Some(session.transferred_bytes.get()), ..summary }))
 }
 
 impl Saver<'_> {
-    async fn save(&self, cx: &Context) -> Result<Manifest, Failure> {
+    async fn save(&self, cx: &Context) -> Result<Manifest, ApiError> {
         let (path, file) = self.repository.begin()?;
         let snapshot = snapshots::save(&cx.after_failover().await, false, &file).await?;
         let references = self.repository.run(move |_| References::read(&path)).await?;
@@ -89,14 +91,14 @@ impl Saver<'_> {
             })
         });
         let holders = saves.buffer_unordered(HOLDERS_IN_FLIGHT).try_collect().await?;
-        references.print_omissions();
+        references.report_omissions(&self.options.messages);
         Ok(Manifest { snapshot, holders, group })
     }
 
     /// Checks that the state continues that of the newest backup, and returns its Raft group.
-    async fn check_origin(&self, references: &References) -> Result<Option<u64>, Failure> {
+    async fn check_origin(&self, references: &References) -> Result<Option<u64>, ApiError> {
         let Response::Storage(StorageResponse::Group(group)) =
-            self.session.call(BackupRequest::Group).await.map_err(failure)?
+            self.session.call(BackupRequest::Group).await?
         else {
             return Err(AskError::Unexpected.into());
         };
@@ -106,23 +108,23 @@ impl Saver<'_> {
         let (other, ids) =
             (&previous.snapshot.cluster, SortedSet::from_iter(references.holders.iter().map(|it| it.id)));
         if *other != references.snapshot.cluster {
-            return Err(Failure::usage(format!(
+            return Err(ApiError::usage(format!(
                 "the directory has backups of the cluster {other}; choose another"
             )));
         }
-        if self.is_forced
+        if self.options.is_forced
             || previous.group == group
             || previous.holders.iter().any(|it| ids.contains(&it.holder.id))
         {
             return Ok(group);
         }
-        Err(Failure::failed(
+        Err(ApiError::failed(
             "the cluster state was created again after the newest backup, and has none of its batches; restore that \
              backup first, or pass --force once to let this state displace the old backups",
         ))
     }
 
-    async fn save_holder(&self, holder: &FileHolder) -> Result<SavedHolder, Failure> {
+    async fn save_holder(&self, holder: &FileHolder) -> Result<SavedHolder, ApiError> {
         let mut saved =
             SavedHolder { holder: holder.clone(), pages: Vec::new(), chunks: 0, bytes: 0, has_losses: false };
         let mut after = None;
@@ -132,7 +134,7 @@ impl Saver<'_> {
                 Err(error) if error.kind() == BatchErrorKind::Storage => {
                     return Ok(SavedHolder { has_losses: true, ..saved });
                 }
-                hashes => hashes.map_err(failure)?,
+                hashes => hashes?,
             };
             after = hashes.last().copied().filter(|_| hashes.len() >= HASHES_MAX);
             let copies =
@@ -164,7 +166,7 @@ impl Saver<'_> {
     }
 
     /// Returns whether a batch may refer to files that no node has.
-    async fn lacks_files(&self, holder: &FileHolder) -> Result<bool, Failure> {
+    async fn lacks_files(&self, holder: &FileHolder) -> Result<bool, ApiError> {
         let (mut cursor, mut attempt) = (AuditCursor::default(), 1);
         loop {
             let request = Request::Storage(StorageRequest::Audit(holder.id, cursor));
@@ -172,7 +174,7 @@ impl Saver<'_> {
                 Ok(Response::Storage(StorageResponse::Audit(audit))) => audit,
                 Ok(_) => return Err(AskError::Unexpected.into()),
                 Err(error) if error.kind() == BatchErrorKind::NotFound => return Ok(false),
-                Err(error) => return Err(failure(error)),
+                Err(error) => return Err(error.into()),
             };
             match audit {
                 Audit::Continue(next) => (cursor, attempt) = (next, 1),
@@ -180,7 +182,10 @@ impl Saver<'_> {
                 _ if attempt < AUDIT_ATTEMPTS => attempt += 1,
                 Audit::Missing => return Ok(true),
                 Audit::Unknown => {
-                    errln!("warning: the cluster cannot confirm that it has all files of {}", holder.name);
+                    self.options.messages.send(format_args!(
+                        "warning: the cluster cannot confirm that it has all files of {}",
+                        holder.name
+                    ));
                     return Ok(true);
                 }
             }
@@ -209,7 +214,7 @@ impl Saver<'_> {
             Ok(Response::Done) => return Err(Unsaved::Deleted),
             Ok(_) => return Err(Unsaved::Failed(AskError::Unexpected.into())),
             Err(error) if error.kind() == BatchErrorKind::Storage => return Err(Unsaved::Lost),
-            Err(error) => return Err(Unsaved::Failed(failure(error))),
+            Err(error) => return Err(Unsaved::Failed(error.into())),
         };
         let size = chunk.len() as u64;
         self.session.transferred_bytes.update(|bytes| bytes + size);
@@ -217,7 +222,7 @@ impl Saver<'_> {
         if stored == hash {
             Ok(size)
         } else {
-            Err(Unsaved::Failed(Failure::failed("a chunk was corrupted in transit")))
+            Err(Unsaved::Failed(ApiError::failed("a chunk was corrupted in transit")))
         }
     }
 }

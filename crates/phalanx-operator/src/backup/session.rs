@@ -8,11 +8,11 @@ use phalanx::{BatchError, BatchErrorKind, Batches, SystemEntropy};
 use phalanx_base::Entropy;
 use phalanx_batch::internal::{BackupRequest, Hold, Request, Response, StorageRequest};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use phalanx_operator::forms::ApiError;
 use tokio::time::{sleep, timeout};
 
-use crate::exit::Failure;
-use crate::size::Size;
+use super::Messages;
+use crate::forms::ApiError;
+use crate::forms::Size;
 
 /// The number of chunks in flight.
 pub(super) const CHUNKS_IN_FLIGHT: usize = 64;
@@ -28,6 +28,7 @@ const HOLDERS_MAX: usize = 16_384;
 
 pub(super) struct Session {
     pub(super) batches: Batches,
+    messages: Messages,
     id: u64,
     is_restore: bool,
     /// The holders that the next renewal covers, or `None` for all.
@@ -37,20 +38,18 @@ pub(super) struct Session {
     pub(super) progress: Cell<(usize, usize)>,
 }
 
-pub(super) fn failure(error: BatchError) -> Failure {
-    ApiError::from(error).into()
-}
-
 impl Session {
     /// Takes a hold for a restore of the `restored` holders, or else for a save.
     pub(super) async fn begin(
         batches: Batches,
+        messages: Messages,
         restored: Option<BTreeSet<BatchId>>,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self, ApiError> {
         let (id, is_restore) = (SystemEntropy::new().bits64(), restored.is_some());
         let (transferred_bytes, progress) = Default::default();
-        let session = Self { batches, id, is_restore, held: restored.into(), transferred_bytes, progress };
-        session.call(BackupRequest::Begin(session.hold())).await.map_err(failure)?;
+        let session =
+            Self { batches, messages, id, is_restore, held: restored.into(), transferred_bytes, progress };
+        session.call(BackupRequest::Begin(session.hold())).await?;
         Ok(session)
     }
 
@@ -66,20 +65,24 @@ impl Session {
     pub(super) async fn hashes(&self, request: BackupRequest) -> Result<Vec<ChunkHash>, BatchError> {
         match self.call(request).await? {
             Response::Hashes(hashes) => Ok(hashes),
-            _ => Err(BatchError::new(BatchErrorKind::Invalid, phalanx_operator::AskError::Unexpected)),
+            _ => Err(BatchError::new(BatchErrorKind::Invalid, crate::AskError::Unexpected)),
         }
     }
 
     /// Runs `work` while it renews the hold. Succeeds only if the hold has lasted until the end.
-    pub(super) async fn run<T>(&self, work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    pub(super) async fn run<T>(
+        &self,
+        work: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
         let renew = || self.call(BackupRequest::Renew(self.hold()));
         let renewals = async {
             loop {
                 sleep(INTERVAL).await;
                 let ((done, all), size) = (self.progress.get(), Size(self.transferred_bytes.get()));
-                errln!("{done} of {all} batches and artifacts are done; {size} transferred");
+                self.messages
+                    .send(format_args!("{done} of {all} batches and artifacts are done; {size} transferred"));
                 match renew().await {
-                    Err(error) if error.kind() != BatchErrorKind::Unavailable => return failure(error),
+                    Err(error) if error.kind() != BatchErrorKind::Unavailable => return error.into(),
                     _ => {}
                 }
             }
@@ -89,7 +92,7 @@ impl Session {
             error = renewals => return Err(error),
             value = work => value?,
         };
-        renew().await.map(|_| value).map_err(failure)
+        renew().await.map(|_| value).map_err(ApiError::from)
     }
 
     pub(super) async fn end(&self) {

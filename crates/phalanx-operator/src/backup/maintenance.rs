@@ -1,19 +1,21 @@
 //! Verifies and prunes a directory of backups, without a cluster.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::ChunkHash;
 use serde::Serialize;
 
+use super::Messages;
 use super::manifest::{Manifest, list_names};
 use super::repository::Repository;
-use crate::exit::Failure;
+use crate::forms::{ApiError, Size, plural};
 
 /// The number of hashes in memory, above which the chunks are processed in several passes.
 const PASS_HASHES: u64 = 1 << 20;
 
-/// The number of damaged chunks whose errors are printed.
+/// The number of damaged chunks whose errors are reported.
 const ERRORS_MAX: usize = 10;
 
 /// The distinct pages of some backups, each with the approximate number of its hashes.
@@ -37,12 +39,12 @@ impl Pages {
     }
 
     /// Reads each chunk once, and returns the pages that are damaged or list a damaged chunk.
-    fn damaged(&self, repository: &Repository) -> SortedSet<ChunkHash> {
+    fn damaged(&self, repository: &Repository, messages: &Messages) -> SortedSet<ChunkHash> {
         let (mut damaged, mut errors) = (SortedSet::new(), 0);
-        let mut report = |error: Failure| {
+        let mut report = |error: ApiError| {
             errors += 1;
             if errors <= ERRORS_MAX {
-                errln!("{error}");
+                messages.send(error);
             }
         };
         for pass in self.passes() {
@@ -61,16 +63,19 @@ impl Pages {
 }
 
 /// The outcome of verifying one backup.
-#[derive(Serialize)]
-pub(super) struct Verdict {
-    pub(super) backup: u64,
-    pub(super) problem: Option<String>,
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct BackupVerdict {
+    /// The backup's number.
+    pub backup: u64,
+    /// Why the backup cannot be restored completely, or `None` if it can.
+    pub problem: Option<String>,
 }
 
-pub(super) fn verify(repository: &Repository, numbers: &[u64]) -> Vec<Verdict> {
+pub(super) fn verify(repository: &Repository, numbers: &[u64], messages: &Messages) -> Vec<BackupVerdict> {
     let mut pages = Pages::default();
     numbers.iter().flat_map(|number| repository.manifest(*number)).for_each(|it| pages.add(&it));
-    let damaged = pages.damaged(repository);
+    let damaged = pages.damaged(repository, messages);
     let check = |number| {
         let (manifest, _) = repository.load(number).map_err(|error| error.to_string())?;
         let is_bad = |page| damaged.contains(page) || !pages.0.contains_key(page);
@@ -84,21 +89,41 @@ pub(super) fn verify(repository: &Repository, numbers: &[u64]) -> Vec<Verdict> {
             names => Err(format!("the cluster had already lost files of {}", list_names(&names))),
         }
     };
-    numbers.iter().map(|&backup| Verdict { backup, problem: check(backup).err() }).collect()
+    numbers.iter().map(|&backup| BackupVerdict { backup, problem: check(backup).err() }).collect()
 }
 
-#[derive(Default, Serialize)]
-pub(super) struct Pruned {
-    pub(super) removed: Vec<u64>,
-    pub(super) freed_bytes: u64,
+/// The outcome of pruning a directory of backups. It displays as a sentence.
+#[derive(Debug, Clone, Default, Serialize)]
+#[non_exhaustive]
+pub struct PrunedBackups {
+    /// The numbers of the removed backups.
+    pub removed: Vec<u64>,
+    /// The size of the deleted files.
+    pub freed_bytes: u64,
+}
+
+impl fmt::Display for PrunedBackups {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "removed {} and {} of files",
+            plural(self.removed.len(), "old backup"),
+            Size(self.freed_bytes)
+        )
+    }
 }
 
 /// Keeps the newest `keep` backups and the newest complete one, and deletes everything that those do not need.
 ///
 /// A backup counts as complete only if it passes [`verify`], or has just been `saved` without losses.
-pub(super) fn prune(repository: &Repository, keep: usize, saved: Option<u64>) -> Result<Pruned, Failure> {
-    let (mut pruned, mut pages, mut has_complete) = (Pruned::default(), Pages::default(), false);
-    let unknown = |error: Failure| {
+pub(super) fn prune(
+    repository: &Repository,
+    keep: usize,
+    saved: Option<u64>,
+    messages: &Messages,
+) -> Result<PrunedBackups, ApiError> {
+    let (mut pruned, mut pages, mut has_complete) = (PrunedBackups::default(), Pages::default(), false);
+    let unknown = |error: ApiError| {
         error.with_hint(
             "old backups were not pruned; delete those that `phalanx backup verify` reports as damaged",
         )
@@ -109,7 +134,7 @@ pub(super) fn prune(repository: &Repository, keep: usize, saved: Option<u64>) ->
             let is_complete = manifest.summary(number).incomplete.is_empty()
                 && (has_complete
                     || saved == Some(number)
-                    || verify(repository, &[number])[0].problem.is_none());
+                    || verify(repository, &[number], messages)[0].problem.is_none());
             // Without an intact backup, a damaged one may be the only one that has some file.
             if age < keep || manifest.summary(number).incomplete.is_empty() {
                 has_complete |= is_complete;

@@ -4,20 +4,20 @@ use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::fs::File;
 
+use crate::api::Context;
+use crate::api::state::snapshots;
+use crate::api::vault::ListSecrets;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::SetName;
 use phalanx_base::sorted::SharedSort;
 use phalanx_batch::internal::{BackupRequest, FileHolder};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use phalanx_operator::api::Context;
-use phalanx_operator::api::state::snapshots;
-use phalanx_operator::api::vault::ListSecrets;
-use phalanx_operator::forms::ApiError;
 
-use super::manifest::{References, SavedHolder, Summary, list_names};
+use super::manifest::{Backup, References, SavedHolder, list_names};
 use super::repository::Repository;
-use super::session::{CHUNKS_IN_FLIGHT, Session, failure};
-use crate::exit::Failure;
+use super::session::{CHUNKS_IN_FLIGHT, Session};
+use super::{Backups, Messages};
+use crate::forms::ApiError;
 
 /// The number of holders in which the nodes search for a chunk, and the number of chunks that they verify at once.
 const SOURCES_MAX: usize = 1_024;
@@ -26,20 +26,10 @@ const LINKS_MAX: usize = 256;
 /// The number of concurrent reads. Each takes a thread, for which the allocator keeps megabytes.
 const READS_IN_FLIGHT: usize = 4;
 
-#[derive(Debug, Clone, Copy, clap::Args)]
-pub(super) struct RestoreOptions {
-    /// Accept a backup of a cluster with another name
-    #[arg(long)]
-    force: bool,
-    /// Skip files that are damaged in the backup; the items that need them fail
-    #[arg(long)]
-    skip_damaged: bool,
-}
-
 struct Uploader<'a> {
     repository: &'a Repository,
     session: &'a Session,
-    options: RestoreOptions,
+    options: &'a Backups,
     /// The names of the holders whose damaged chunks were skipped.
     skipped: RefCell<BTreeSet<String>>,
 }
@@ -48,14 +38,14 @@ pub(super) async fn restore(
     cx: &Context,
     repository: &Repository,
     number: u64,
-    options: RestoreOptions,
-) -> Result<Summary, Failure> {
+    options: &Backups,
+) -> Result<Backup, ApiError> {
     let loaded = repository.run(move |it| it.load(number)).await;
     let (mut manifest, references) =
         loaded.map_err(|it| it.with_hint("choose another backup with --backup"))?;
     let (mut summary, cluster) = (manifest.summary(number), &manifest.snapshot.cluster);
-    if !options.force && cx.client().await?.status().await?.cluster != *cluster {
-        return Err(Failure::failed(format!(
+    if !options.is_forced && cx.client().await?.status().await?.cluster != *cluster {
+        return Err(ApiError::failed(format!(
             "the backup comes from another cluster, {cluster:?}; pass --force to restore it into this one"
         )));
     }
@@ -64,7 +54,12 @@ pub(super) async fn restore(
     // Large holders come first, because they are the most valuable sources of links.
     holders
         .shared_sort_by_cached_key(|it| (it.holder.owner.clone(), std::cmp::Reverse(it.bytes), it.holder.id));
-    let session = Session::begin(cx.batches(), Some(holders.iter().map(|it| it.holder.id).collect())).await?;
+    let session = Session::begin(
+        cx.batches(),
+        options.messages.clone(),
+        Some(holders.iter().map(|it| it.holder.id).collect()),
+    )
+    .await?;
     let uploader = Uploader { repository, session: &session, options, skipped: RefCell::default() };
     let upload = Box::pin(async {
         create_data_sets(cx, &references, holders).await?;
@@ -73,27 +68,27 @@ pub(super) async fn restore(
     let restore = async {
         let uploaded = session.run(upload).await;
         uploaded.map_err(|it| it.with_hint("the state was not restored; repeat the command to continue"))?;
-        let file = File::open(repository.snapshot(number)).map_err(Failure::failed)?;
-        Ok::<_, Failure>(snapshots::restore_backup(&cx.after_failover().await, options.force, file).await?)
+        let file = File::open(repository.snapshot(number)).map_err(ApiError::failed)?;
+        snapshots::restore_backup(&cx.after_failover().await, options.is_forced, file).await
     };
     if let Err(error) = restore.await {
         session.end().await;
         return Err(error);
     }
-    references.print_omissions();
+    references.report_omissions(&options.messages);
     summary.incomplete.extend(uploader.skipped.take());
-    Ok(Summary { transferred_bytes: Some(session.transferred_bytes.get()), ..summary })
+    Ok(Backup { transferred_bytes: Some(session.transferred_bytes.get()), ..summary })
 }
 
-pub(super) async fn warn_of_wrong_secret(cx: &Context) {
+pub(super) async fn warn_of_wrong_secret(cx: &Context, messages: &Messages) {
     match cx.invoke(ListSecrets {}).await {
         Ok(secrets) if secrets.iter().all(|it| it.readable) => {}
-        Ok(secrets) => errln!(
+        Ok(secrets) => messages.send(format_args!(
             "warning: the cluster's secret cannot decrypt these values in the vault: {}; add the secret from the \
              time of the backup as the second line of the secret file",
             list_names(secrets.iter().filter(|it| !it.readable).map(|it| &it.name))
-        ),
-        Err(error) => errln!("warning: cannot check whether the vault is readable: {}", error.message),
+        )),
+        Err(error) => messages.send(format_args!("warning: cannot check whether the vault is readable: {error}")),
     }
 }
 
@@ -122,7 +117,7 @@ async fn create_data_sets(
 }
 
 impl Uploader<'_> {
-    async fn upload(&self, holders: &[SavedHolder]) -> Result<(), Failure> {
+    async fn upload(&self, holders: &[SavedHolder]) -> Result<(), ApiError> {
         self.session.progress.set((0, holders.len()));
         // Only the batches of one user share chunks.
         for own in holders.chunk_by(|a, b| a.holder.owner.is_some() && a.holder.owner == b.holder.owner) {
@@ -146,19 +141,19 @@ impl Uploader<'_> {
         holder: &FileHolder,
         sources: &[BatchId],
         page: ChunkHash,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ApiError> {
         let put = |chunk: Option<Vec<u8>>| async move {
             let Some(chunk) = chunk else { return Ok(()) };
             let size = chunk.len() as u64;
-            self.session.call(BackupRequest::Put(holder.clone(), chunk.into())).await.map_err(failure)?;
+            self.session.call(BackupRequest::Put(holder.clone(), chunk.into())).await?;
             self.session.transferred_bytes.update(|bytes| bytes + size);
-            Ok::<_, Failure>(())
+            Ok::<_, ApiError>(())
         };
         for hashes in self.read(holder, page).await?.unwrap_or_default().as_chunks().0.chunks(LINKS_MAX) {
             let mut missing = hashes.to_vec();
             if holder.data_set.is_none() {
                 let link = BackupRequest::Link(holder.id, sources.to_vec(), missing);
-                missing = self.session.hashes(link).await.map_err(failure)?;
+                missing = self.session.hashes(link).await?;
             }
             let chunks = stream::iter(missing).map(|hash| self.read(holder, hash)).buffered(READS_IN_FLIGHT);
             chunks.try_for_each_concurrent(CHUNKS_IN_FLIGHT, put).await?;
@@ -167,10 +162,10 @@ impl Uploader<'_> {
     }
 
     /// Returns a chunk of the backup, or `None` if it is skipped.
-    async fn read(&self, holder: &FileHolder, hash: ChunkHash) -> Result<Option<Vec<u8>>, Failure> {
+    async fn read(&self, holder: &FileHolder, hash: ChunkHash) -> Result<Option<Vec<u8>>, ApiError> {
         match self.repository.run(move |it| it.get(hash)).await {
             Ok(chunk) => Ok(Some(chunk)),
-            Err(_) if self.options.skip_damaged => {
+            Err(_) if self.options.skips_damaged => {
                 self.skipped.borrow_mut().insert(holder.name.clone());
                 Ok(None)
             }

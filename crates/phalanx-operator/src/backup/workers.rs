@@ -3,26 +3,25 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::AskError;
+use crate::api::Context;
+use crate::api::nodes::ForgetNode;
 use phalanx::{BatchState, NodeId};
 use phalanx_batch::internal::{Request, Response};
-use phalanx_operator::AskError;
-use phalanx_operator::api::Context;
-use phalanx_operator::api::nodes::ForgetNode;
-use phalanx_operator::forms::Code;
 use tokio::time::{Instant, sleep};
 
+use super::Messages;
 use super::manifest::list_names;
-use super::session::failure;
-use crate::exit::Failure;
+use crate::forms::{ApiError, Code};
 
 /// How long the supervisors may take to claim the restored jobs. Before that, forgetting a worker has no effect.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Returns workers that batches wait for, and whether the schedulers of all running batches have responded.
-async fn awaited(cx: &Context) -> Result<(BTreeSet<NodeId>, bool), Failure> {
+async fn awaited(cx: &Context) -> Result<(BTreeSet<NodeId>, bool), ApiError> {
     let (mut workers, mut is_known, mut after) = (BTreeSet::new(), true, String::new());
     loop {
-        let Response::List(page) = cx.batches().call(Request::List(after)).await.map_err(failure)? else {
+        let Response::List(page) = cx.batches().call(Request::List(after)).await? else {
             return Err(AskError::Unexpected.into());
         };
         let Some(last) = page.last() else { return Ok((workers, is_known)) };
@@ -35,7 +34,7 @@ async fn awaited(cx: &Context) -> Result<(BTreeSet<NodeId>, bool), Failure> {
 }
 
 /// Returns the absent ones among `workers` and the workers of jobs.
-async fn absent(cx: &Context, mut workers: BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, Failure> {
+async fn absent(cx: &Context, mut workers: BTreeSet<NodeId>) -> Result<BTreeSet<NodeId>, ApiError> {
     let mut client = cx.client().await?;
     for job in client.jobs().await? {
         let live = client.job(job.name).await?.instances.into_iter().filter(|it| it.state.is_live());
@@ -43,24 +42,26 @@ async fn absent(cx: &Context, mut workers: BTreeSet<NodeId>) -> Result<BTreeSet<
     }
     let listed = client.nodes().await?;
     if let Some(node) = listed.silent.first().filter(|_| !workers.is_empty()) {
-        return Err(Failure::failed(format!("the control node {node} does not respond")));
+        return Err(ApiError::failed(format!("the control node {node} does not respond")));
     }
     Ok(&workers - &listed.nodes.into_iter().map(|it| it.node).collect())
 }
 
-pub(super) async fn warn(cx: &Context) {
+pub(super) async fn warn(cx: &Context, messages: &Messages) {
     match absent(cx, BTreeSet::new()).await {
         Ok(workers) if workers.is_empty() => {}
-        Ok(workers) => errln!(
+        Ok(workers) => messages.send(format_args!(
             "warning: jobs wait for workers that are not connected: {}; if those are gone for good, run \
              `phalanx node forget` for each, or repeat the restore with --forget-workers",
             list_names(&workers)
-        ),
-        Err(error) => errln!("warning: cannot check whether jobs wait for old workers: {error}"),
+        )),
+        Err(error) => {
+            messages.send(format_args!("warning: cannot check whether jobs wait for old workers: {error}"))
+        }
     }
 }
 
-pub(super) async fn forget(cx: &Context) -> Result<(), Failure> {
+pub(super) async fn forget(cx: &Context) -> Result<(), ApiError> {
     let deadline = Instant::now() + CLAIM_TIMEOUT;
     loop {
         let (workers, is_known) = awaited(cx).await?;
@@ -69,7 +70,7 @@ pub(super) async fn forget(cx: &Context) -> Result<(), Failure> {
             return Ok(());
         }
         if Instant::now() >= deadline {
-            return Err(Failure::failed(match workers.is_empty() {
+            return Err(ApiError::failed(match workers.is_empty() {
                 true => "a batch has no scheduler yet".to_owned(),
                 false => format!("jobs or batches still wait for {}", list_names(&workers)),
             }));
@@ -77,7 +78,7 @@ pub(super) async fn forget(cx: &Context) -> Result<(), Failure> {
         for worker in workers {
             match cx.invoke(ForgetNode { name: worker.into() }).await {
                 // The supervisors are notified even if the new cluster has never seen the worker.
-                Err(error) if error.code != Code::NotFound => return Err(error.into()),
+                Err(error) if error.code != Code::NotFound => return Err(error),
                 _ => {}
             }
         }
