@@ -13,6 +13,7 @@ const PROGRAMS: &[(&str, &str)] = &[
     ("rsync", "rsync"),
     ("parallel", "parallel"),
     ("etcd", "etcd-server"),
+    ("pg_ctlcluster", "postgresql"),
     ("sshd", "openssh-server"),
 ];
 

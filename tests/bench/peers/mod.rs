@@ -8,6 +8,7 @@ mod nats;
 mod network;
 mod ours;
 mod pair;
+mod postgres;
 mod stream_echo;
 mod tcp;
 mod tls;
@@ -16,8 +17,10 @@ mod tonic;
 pub(crate) use etcd::Etcd;
 pub(crate) use mqtt::{Broker, Clients, RunningBroker};
 pub(crate) use network::without_udp;
+pub(crate) use ours::queue::{Backlog, Queue};
 pub(crate) use ours::{Cluster, Fleet, Runner, Stores, Supervisors, Voters};
 pub(crate) use pair::{Pair, Peer};
+pub(crate) use postgres::Postgres;
 
 use ours::Callers;
 use phalanx::Config;
@@ -38,6 +41,8 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["runner", rest @ ..] => ours::runner(rest).await,
         ["store", rest @ ..] => ours::store(rest).await,
         ["voter", rest @ ..] => ours::voter(rest).await,
+        ["queue-control", backlog, store, rest @ ..] => ours::queue::control(backlog, store, rest).await,
+        ["queue-worker", secret, address] => ours::queue::worker(secret, address).await,
         ["workers", rest @ ..] => ours::workers(rest, Config::default()).await,
         ["workers-calm", rest @ ..] => ours::workers(rest, ours::slow_heartbeats()).await,
         ["workers-quiet", rest @ ..] => ours::workers(rest, ours::rare_heartbeats()).await,
@@ -52,6 +57,7 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["tonic-server"] => tonic::serve().await,
         ["tonic-client", greetings @ ..] => tonic::run_client(greetings).await,
         ["etcd-client", addresses] => etcd::run_client(addresses).await,
+        ["postgres-client", port] => postgres::run_client(port).await,
         ["nats-responder", address, subject] => nats::serve(address, subject).await,
         ["nats-client", address, subjects @ ..] => nats::run_client(address, subjects).await,
         _ => Err(format!("unknown role {args:?}").into()),

@@ -18,6 +18,7 @@ mod no_udp;
 mod pages;
 mod plan;
 mod python;
+mod queue;
 mod records;
 mod rounds;
 mod routes;
@@ -71,6 +72,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "data_10k", measure: data::data_10k },
     Group { name: "records_64", measure: records::records_64 },
     Group { name: "state", measure: state::state },
+    Group { name: "queue_", measure: queue::queue },
     Group { name: "batch", measure: batch::batch },
     Group { name: "files", measure: files::files },
     Group { name: "python", measure: python::python },

@@ -12,6 +12,7 @@ mod items;
 mod jobs;
 mod pages;
 mod programs;
+pub(super) mod queue;
 mod records;
 pub(super) mod spread;
 mod stores;

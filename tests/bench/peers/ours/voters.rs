@@ -15,7 +15,7 @@ use crate::client::{Caller, Client, reply, serve_orders};
 use crate::helper::Helper;
 use crate::order::{Measurement, Order};
 
-const VOTERS: usize = 3;
+pub(super) const VOTERS: usize = 3;
 
 /// How long the nodes may take to reach quorum mode.
 const QUORUM_MAX: Duration = Duration::from_secs(30);
@@ -88,6 +88,18 @@ pub(crate) async fn voter(arguments: &[&str]) -> Result<(), Failure> {
     serve_orders(Writers { control, next: Arc::default() }).await
 }
 
+pub(super) async fn wait_for_voters(control: &Control) -> Result<(), Failure> {
+    let deadline = Instant::now() + QUORUM_MAX;
+    while control.consensus().local_status().members.iter().filter(|member| member.is_voter).count() < VOTERS
+    {
+        if Instant::now() >= deadline {
+            return Err("timed out waiting for three voters".into());
+        }
+        sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
+}
+
 struct Writers {
     control: Control,
     /// The counter that makes each key unique.
@@ -98,14 +110,8 @@ impl Client for Writers {
     type Caller = Writer;
 
     async fn callers(&self, count: usize) -> Result<Vec<Writer>, Failure> {
-        let (consensus, deadline) = (self.control.consensus(), Instant::now() + QUORUM_MAX);
-        while consensus.local_status().members.iter().filter(|member| member.is_voter).count() < VOTERS {
-            if Instant::now() >= deadline {
-                return Err("timed out waiting for three voters".into());
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-        if consensus.local_status().leader.as_ref() == Some(self.control.id()) {
+        wait_for_voters(&self.control).await?;
+        if self.control.consensus().local_status().leader.as_ref() == Some(self.control.id()) {
             return Err(IS_LEADER.into());
         }
         Ok(vec![Writer { state: self.control.state(), next: self.next.clone() }; count])
