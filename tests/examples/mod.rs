@@ -1,5 +1,7 @@
 //! Runs the examples that finish quickly and checks their output.
 
+mod queue_service;
+
 use std::process::Command;
 
 /// Runs an example, asserts that it succeeds and returns its stdout.

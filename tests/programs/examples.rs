@@ -9,6 +9,8 @@ mod double;
 mod labels;
 #[path = "../../examples/leader_election.rs"]
 mod leader_election;
+#[path = "../../examples/queue_service/main.rs"]
+mod queue_service;
 #[path = "../../examples/resize.rs"]
 mod resize;
 #[path = "../../examples/task_and_commands.rs"]
@@ -26,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "double" => double::main(),
         "labels" => labels::main(),
         "leader_election" => leader_election::main(),
+        "queue_service" => Ok(queue_service::main()?),
         "resize" => resize::main(),
         "task_and_commands" => task_and_commands::main(),
         "time_series" => time_series::main(),

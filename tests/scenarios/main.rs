@@ -34,6 +34,7 @@ mod pipelines;
 #[cfg(target_os = "linux")]
 mod process;
 mod protocol_violations;
+mod queues;
 mod quorum_reads;
 mod ready;
 mod refusals;
