@@ -6,7 +6,9 @@ use phalanx_jobs::items::{BatchId, Item};
 use serde::{Deserialize, Serialize};
 
 use super::edits::{Edit, FED_STEP, FIXED_BYTES, total_items};
-use super::layout::{ADDED, ITEMS, ItemPage, KEY_BYTES, Settings, child_key, decode, encode, numbered_key};
+use super::layout::{
+    ADDED, ADDITION_BYTES, ITEMS, ItemPage, KEY_BYTES, Settings, child_key, decode, encode, numbered_key,
+};
 use super::{Catalog, Stored};
 use crate::error::BatchError;
 use crate::model::Items;
@@ -104,7 +106,7 @@ impl Catalog {
                 transaction = transaction.put(key_of(id, *key), encode(&record));
                 append(&mut page, items);
                 settings.items += items.count();
-                settings.bytes += hash.len() as u64 + KEY_BYTES;
+                settings.bytes += ADDITION_BYTES;
             }
             outcomes.push(outcome);
         }

@@ -62,6 +62,9 @@ pub(super) const STOPPED: char = 'x';
 /// The most bytes that a key and the envelope of its page count for toward the quota.
 pub(super) const KEY_BYTES: u64 = 96;
 
+/// The same for an idempotency key with its hash.
+pub(super) const ADDITION_BYTES: u64 = 32 + KEY_BYTES;
+
 pub(super) fn root_key(id: BatchId) -> String {
     format!("{BATCHES}{id}")
 }

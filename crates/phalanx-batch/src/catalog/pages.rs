@@ -7,8 +7,8 @@ use serde::Serialize;
 
 use super::archive::Series;
 use super::layout::{
-    CHECKPOINT, KEY_BYTES, Node, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key, damaged, decode,
-    encode, numbered_key,
+    ADDITION_BYTES, CHECKPOINT, KEY_BYTES, Node, PROGRESS, RESULTS, Recorded, ResultPage, Stored, child_key,
+    damaged, decode, encode, numbered_key,
 };
 use super::{Catalog, Commit};
 use crate::backend::Filter;
@@ -16,7 +16,7 @@ use crate::entry::{Header, Progress};
 use crate::error::BatchError;
 use crate::feature::Feature;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
-use crate::options::FinalCheck;
+use crate::options::{AwaitsClass, FinalCheck};
 use crate::pipeline::step_id;
 
 /// The space in the cluster state above which a batch's pages are stored as chunks.
@@ -47,7 +47,14 @@ impl Catalog {
     /// Returns the space in the cluster state for further pages of a batch. They leave a quarter of the quota to new batches.
     pub(super) fn page_space(&self, stored: &Stored) -> u64 {
         let free = self.free_bytes().saturating_sub(self.0.state.local_status().quota / 4);
-        BATCH_BYTES_MAX.saturating_sub(stored.bytes()).min(free).min(TRANSACTION_BYTES_MAX)
+
+        // Each pushed item has a key until it expires. Those must not push a queue's small pages into chunks, which are slower.
+        let keys = match stored.root.spec.has::<AwaitsClass>() {
+            true => stored.settings.items.saturating_sub(stored.archive.floors[Series::Items as usize]),
+            false => 0,
+        };
+        let limit = BATCH_BYTES_MAX + keys * ADDITION_BYTES;
+        limit.saturating_sub(stored.bytes()).min(free).min(TRANSACTION_BYTES_MAX)
     }
 
     /// Returns `bytes` inline if they fit into `space`, which shrinks. Otherwise stores them durably as chunks.

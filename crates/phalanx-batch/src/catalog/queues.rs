@@ -9,7 +9,9 @@ use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
 
 use super::archive::number_of;
-use super::layout::{ADDED, Archive, ITEMS, KEY_BYTES, RESULTS, SETTINGS, STOPPED, child_key, decode};
+use super::layout::{
+    ADDED, ADDITION_BYTES, Archive, ITEMS, KEY_BYTES, RESULTS, SETTINGS, STOPPED, child_key, decode,
+};
 use super::losses::disputed_additions;
 use super::{Catalog, Group, Stored};
 use crate::backend::Filter;
@@ -151,7 +153,7 @@ impl Catalog {
             let (mut archive, mut transaction) = (stored.archive.clone(), None::<Transaction>);
             for entry in entries {
                 let (position, bytes) = match kind {
-                    ADDED => (decode::<(u64, [u8; 32])>(&entry.value)?.0, 32 + KEY_BYTES),
+                    ADDED => (decode::<(u64, [u8; 32])>(&entry.value)?.0, ADDITION_BYTES),
                     STOPPED => (number_of(&entry)?, 0),
                     _ => (number_of(&entry)?, entry.value.len() as u64 + KEY_BYTES),
                 };

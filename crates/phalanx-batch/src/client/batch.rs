@@ -11,6 +11,7 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::builder::{Source, encode_queued_task, encode_tasks};
+use super::watch::ResultWatch;
 use super::{ALL_ITEMS, Addition, BatchResults, BatchSettings, BatchSummary, Batches, Writer};
 use crate::backend::Change;
 use crate::error::{BatchError, BatchErrorKind};
@@ -44,6 +45,7 @@ pub struct Batch<C> {
     pub(super) batches: Batches,
     pub(super) id: BatchId,
     name: String,
+    pub(super) watch: ResultWatch,
     class: PhantomData<fn() -> C>,
 }
 
@@ -68,7 +70,7 @@ pub struct BatchProgress {
 impl<C> Batch<C> {
     #[doc(hidden)]
     pub fn new(batches: Batches, id: BatchId, name: String) -> Self {
-        Self { batches, id, name, class: PhantomData }
+        Self { batches, id, name, watch: ResultWatch::default(), class: PhantomData }
     }
 
     #[doc(hidden)]
@@ -270,7 +272,7 @@ impl Batches {
 
 impl<C> Clone for Batch<C> {
     fn clone(&self) -> Self {
-        Self::new(self.batches.clone(), self.id, self.name.clone())
+        Self { watch: self.watch.clone(), ..Self::new(self.batches.clone(), self.id, self.name.clone()) }
     }
 }
 

@@ -11,7 +11,7 @@ use phalanx_jobs::items::Item;
 
 use super::builder::encode_queued_task;
 use super::results::decode;
-use super::{Batch, Chunks, ItemError, ResultReader, unexpected};
+use super::{Batch, Chunks, ItemError, ResultReader, Until, unexpected};
 use crate::backend::{Filter, Request, Response};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Status};
@@ -145,7 +145,7 @@ impl<C: JobClass> BatchItem<C> {
         // In this order, an item that ends meanwhile is not taken for a waiting one.
         let batch = self.batch_status().await?;
         let running = self.batch.batches.running_indexes(batch.id).await?;
-        let result = match self.reader().item_result(false).await {
+        let result = match self.reader().item_result(Until::CaughtUp).await {
             Err(error) if error.is_expired() => return Ok(ItemState::Expired),
             result => result?,
         };
@@ -171,7 +171,8 @@ impl<C: JobClass> BatchItem<C> {
             self.batch_status().await?;
         }
 
-        let Some(result) = self.reader().item_result(true).await? else {
+        let Batch { batches, id, watch, .. } = &self.batch;
+        let Some(result) = watch.wait(batches, *id, self.index, self.cursor.unwrap_or(0)).await? else {
             let name = self.batch.name();
             let end = if self.batch_status().await?.state == BatchState::Cancelled {
                 "was cancelled"
@@ -181,7 +182,7 @@ impl<C: JobClass> BatchItem<C> {
             let message = format!("batch {name} {end} before the item at index {} had a result", self.index);
             return Err(BatchError::new(BatchErrorKind::Failed, message));
         };
-        let store = Arc::new(Chunks::new(&self.batch.batches, self.batch.id(), |_| ()));
+        let store = Arc::new(Chunks::new(batches, *id, |_| ()));
         Ok(decode::<C>(store, Ok(result)).await?.1)
     }
 

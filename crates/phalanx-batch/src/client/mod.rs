@@ -16,6 +16,7 @@ mod results;
 mod schedules;
 mod settings;
 mod summary;
+mod watch;
 mod writer;
 
 use std::fmt;

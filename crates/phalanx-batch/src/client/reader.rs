@@ -215,27 +215,28 @@ impl ResultReader {
         }
     }
 
-    /// Returns the result of the item that the filter selects, if it has one. If `waits`, it has none only once the batch
-    /// is finished.
-    pub(super) async fn item_result(mut self, waits: bool) -> Result<Option<ItemResult>, BatchError> {
-        if waits {
-            self.batches = self.batches.persistent();
-        }
-
+    /// Returns the result of the item that the filter selects, unless it has none in the pages up to `until`.
+    pub(super) async fn item_result(&mut self, until: Until) -> Result<Option<ItemResult>, BatchError> {
         let mut current = None;
         loop {
-            let wait = if waits && current.is_none() { WAIT_MAX } else { Duration::ZERO };
-            let (mut page, next) = self.request(self.filter, wait).await?;
+            let waits = until != Until::CaughtUp && current.is_none();
+            let (mut page, next) =
+                self.request(self.filter, if waits { WAIT_MAX } else { Duration::ZERO }).await?;
             if let Some(last) = page.results.pop() {
                 let is_current =
                     last.is_final && (last.end.failure.is_none() || !self.is_superseded(&last).await?);
                 current = is_current.then_some(last);
             }
 
-            if page.is_end || (page.is_caught_up && (current.is_some() || !waits)) {
+            self.cursor = next;
+            let is_far_enough = match until {
+                Until::CaughtUp => true,
+                Until::Pages(count) => next >= count,
+                Until::Finished => false,
+            };
+            if page.is_end || (page.is_caught_up && (current.is_some() || is_far_enough)) {
                 return Ok(current);
             }
-            self.cursor = next;
         }
     }
 

@@ -5,6 +5,7 @@
 //! themselves only if that node does not answer. The idempotency keys make it safe to do both.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use phalanx_jobs::items::BatchId;
 use phalanx_jobs::{CallOptions, ControlService};
 use phalanx_node::internal::ControlContext;
 use tokio::sync::oneshot;
+use tokio::time::sleep;
 
 use super::protocol::encode;
 use super::{Call, SchedulerClass};
@@ -24,6 +26,11 @@ use crate::model::{PAGE_BYTES_MAX, encoded_len};
 
 /// The number of items at which a commit takes no further addition.
 const GROUP_ITEMS_MAX: u64 = 2_048;
+
+/// After a commit with this many additions, the next burst gets some time to gather. Otherwise its first addition would have
+/// a commit of its own, for which the others must wait.
+const CROWD_MIN: usize = 4;
+const GATHER_TIME: Duration = Duration::from_micros(500);
 
 /// How long a node waits for the scheduler's node to commit its additions.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(2);
@@ -46,6 +53,8 @@ struct Inner {
     catalog: Catalog,
     service: ControlService,
     spawn: Arc<dyn Spawn>,
+    /// Whether the last commit had many additions.
+    was_crowded: AtomicBool,
     /// The queue of each batch for which a task commits additions. Each addition has a caller that waits.
     queues: Mutex<SortedMap<BatchId, VecDeque<Waiting>>>,
 }
@@ -57,6 +66,7 @@ impl Intake {
             catalog,
             service: cx.control.service.clone(),
             spawn: cx.node.spawn.clone(),
+            was_crowded: AtomicBool::new(false),
             queues: Mutex::default(),
         }))
     }
@@ -118,7 +128,12 @@ impl Intake {
     }
 
     async fn commit_all(self, id: BatchId) {
+        if self.0.was_crowded.load(Ordering::Relaxed) {
+            sleep(GATHER_TIME).await;
+        }
+
         while let Some(group) = self.next_group(id) {
+            self.0.was_crowded.store(group.len() >= CROWD_MIN, Ordering::Relaxed);
             let may_forward = group.iter().all(|waiting| !waiting.is_forwarded);
             let (additions, replies): (Vec<_>, Vec<_>) =
                 group.into_iter().map(|it| (it.addition, it.reply)).unzip();

@@ -31,6 +31,9 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while further items wait, so that the end of the batch is not near.
 const BUSY_COMMIT_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The same while clients wait for single results, and those of running items may soon share the commit.
+const AWAITED_COMMIT_INTERVAL: Duration = Duration::from_millis(5);
+
 /// The size at which a commit takes no further result.
 const COMMIT_BYTES: usize = 512 << 10;
 
@@ -233,6 +236,7 @@ pub(super) type Receipt = (NodeId, Generation, u64);
 #[derive(Clone, Copy)]
 pub(super) enum Pace {
     Immediate,
+    Awaited,
     Prompt,
     Busy,
 }
@@ -396,6 +400,7 @@ impl Journal {
         } else {
             let interval = match pace {
                 Pace::Immediate => Duration::ZERO,
+                Pace::Awaited => AWAITED_COMMIT_INTERVAL,
                 Pace::Prompt => COMMIT_INTERVAL,
                 Pace::Busy => BUSY_COMMIT_INTERVAL,
             };

@@ -45,7 +45,7 @@ use crate::backend::DELAY_MAX;
 use crate::catalog::Commit;
 use crate::entry::{Header, Phase, Progress};
 use crate::model::{ItemResult, Items};
-use crate::options::KillWhenLost;
+use crate::options::{AwaitsClass, KillWhenLost};
 use crate::quota_model::Amount;
 use crate::quota_monitor::Allowance;
 
@@ -245,16 +245,18 @@ impl Batch {
     }
 
     pub(super) fn commit_due(&self, now: Instant) -> Option<Instant> {
-        // A client with a lease waits for each result. Those that arrive during a commit still share the next one.
-        let is_client_waiting = self.header.spec.lease.is_some() && self.pool.len() == 0;
-        let is_last =
-            is_client_waiting || self.journal.live.done.len() >= self.header.items || !self.is_active();
-        let pace = if is_last {
-            Pace::Immediate
-        } else if self.has_ready_items(now) && self.header.spec.lease.is_none() {
-            Pace::Busy
-        } else {
-            Pace::Prompt
+        let Header { spec, is_open, items, .. } = &*self.header;
+        let done = self.journal.live.done.len();
+        let has_lease = spec.lease.is_some();
+
+        // A client with a lease waits for each result, and so may one that has pushed an item to a Rust queue.
+        let is_awaited = has_lease || (*is_open && spec.has::<AwaitsClass>());
+        let pace = match (is_awaited, self.has_ready_items(now)) {
+            _ if done >= *items || !self.is_active() => Pace::Immediate,
+            (true, false) if has_lease || done + self.pool.len() >= *items => Pace::Immediate,
+            (true, false) => Pace::Awaited,
+            (false, true) => Pace::Busy,
+            _ => Pace::Prompt,
         };
         self.journal.due(now, self.header.items, pace)
     }
