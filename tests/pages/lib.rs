@@ -30,6 +30,10 @@ mod jobs {}
 mod resources {}
 
 #[cfg(doctest)]
+#[doc = include_str!("../../docs/guides/rust-queues.md")]
+mod rust_queues {}
+
+#[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/secret.md")]
 mod secret {}
 

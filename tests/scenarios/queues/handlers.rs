@@ -166,9 +166,9 @@ impl Fixture {
 
     async fn run(&self, route: Route, step: Step) -> Started {
         let started = match route {
-            Route::Task => Started::Task(
-                self.control.worker(self.worker().id()).start::<Work>(step).await.unwrap().into(),
-            ),
+            Route::Task => {
+                Started::Task(self.control.worker(self.worker().id()).start::<Work>(step).await.unwrap())
+            }
             Route::Item => {
                 let queue = self.control.batch::<Work>([]).name("queue").open().await.unwrap();
                 Started::Item(queue.push(step).await.unwrap())
