@@ -7,7 +7,7 @@
 //!   distinguishes an invitation from a certificate. HTTP clients use a token instead, which [`OperatorToken`]
 //!   describes. [`CredentialStatus`] is the record of a token or an invitation, with its [`CredentialState`].
 //! - Permissions: [`Permissions`] holds a role ([`OperatorRole`]) and the job classes to which it applies.
-//! - Workers: an [invited](Worker::invited) worker obtains a certificate for its own key. [`kept_login`] loads that
+//! - Workers: an [invited](crate::Worker::invited) worker obtains a certificate for its own key. [`kept_login`] loads that
 //!   certificate from the worker's store.
 //! - Serving operators, as `phalanx-operator` does: [`Control::operators`] returns an [`OperatorListener`], which
 //!   accepts each [`OperatorStream`] that an [`Operator`] opens. An [`OperatorQuestion`] is a request that another
