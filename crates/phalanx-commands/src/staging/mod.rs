@@ -35,5 +35,6 @@ pub mod upload_paths;
 pub mod uploads;
 mod user_records;
 pub mod uv;
+mod uv_lock;
 pub mod walk;
 pub mod warnings;

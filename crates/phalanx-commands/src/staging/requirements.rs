@@ -8,6 +8,7 @@ use phalanx_batch::BatchError;
 use toml::{Table, Value};
 
 use super::upload_paths::Root;
+use super::uv_lock;
 use super::warnings::WarningSink;
 use crate::error::{invalid, storage_error, unreadable};
 use crate::form::{BatchForm, FormError};
@@ -21,13 +22,19 @@ const HASHED_BYTES_MAX: usize = 128 << 10;
 /// The package that workers never install. The name may belong to another project on an index.
 const OWN_PACKAGE: &str = "phalanx";
 
+/// The start of a line that names a package's page in an index.
+const INDEX_PAGE: &str = "--find-links http";
+
 /// The limit on nested `-r` lines.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
 /// Returns the lines that pin `sources` for the interpreter `python`. If its packages suffice, the first line is
 /// `# installed`, and nothing is pinned. With `has_wheels`, a directory of wheels decides the versions.
 pub fn pin_for(python: &str, sources: &[String], has_wheels: bool) -> Result<Vec<String>, BatchError> {
-    let mut list = Requirements::read(Path::new("."), sources)?;
+    let mut list = Requirements::read(Path::new("."), sources, Some(python))?;
+    if has_wheels {
+        list.remove_index_pages();
+    }
     if !list.is_locked() {
         if list.are_installed(python) {
             list.lines.insert(0, "# installed".to_owned());
@@ -49,8 +56,10 @@ pub(super) fn pin(
     if form.requirements.is_empty() {
         return Ok(form);
     }
-    let mut list = Requirements::read(&Path::new(".").join(directory), &form.requirements).map_err(refuse)?;
+    let mut list =
+        Requirements::read(&Path::new(".").join(directory), &form.requirements, None).map_err(refuse)?;
     if let Some(wheels) = &form.local.wheels {
+        list.remove_index_pages();
         let root = Root::new(directory, wheels, true).map_err(|error| FormError::new("wheels", error))?;
         // A worker reads the requirements from `in/`.
         list.lines.extend(["--no-index".to_owned(), format!("--find-links ../{}", root.name.display())]);
@@ -79,11 +88,14 @@ struct Requirements {
     python: Vec<String>,
     /// The directory in which uv finds its settings.
     directory: PathBuf,
+    /// The interpreter whose installed packages select the extras of a `uv.lock`.
+    client: Option<String>,
 }
 
 impl Requirements {
-    fn read(directory: &Path, sources: &[String]) -> Result<Self, BatchError> {
-        let mut this = Self { directory: directory.to_owned(), ..Self::default() };
+    fn read(directory: &Path, sources: &[String], client: Option<&str>) -> Result<Self, BatchError> {
+        let mut this =
+            Self { directory: directory.to_owned(), client: client.map(str::to_owned), ..Self::default() };
         for source in sources {
             let path = directory.join(source);
             let kind = path.extension().and_then(|it| it.to_str()).filter(|_| !source.contains("://"));
@@ -115,8 +127,7 @@ impl Requirements {
         self.python.extend(table.get("requires-python").and_then(Value::as_str).map(str::to_owned));
         let list = |key| table.get(key).and_then(Value::as_array).into_iter().flatten();
         if path.ends_with("uv.lock") {
-            let export = "export --frozen --no-emit-local --prune";
-            self.add(&stdout(&self.uv(export, &[OWN_PACKAGE])?)?, true);
+            self.export(&file)?;
         } else if table.get("lock-version").is_some() {
             let pins = list("packages").filter(|it| it.get("directory").is_none()).map(locked_package);
             let pins = pins.collect::<Option<String>>();
@@ -130,6 +141,33 @@ impl Requirements {
             return Err(refuse("lists no dependencies: use a uv.lock, pylock.toml or requirements.txt"));
         }
         Ok(())
+    }
+
+    /// Adds the packages of the `uv.lock` in the current directory.
+    fn export(&mut self, lock: &Value) -> Result<(), BatchError> {
+        let mut arguments = vec![OWN_PACKAGE];
+        for (extra, lines) in uv_lock::extras(lock) {
+            let needed = Self { lines, directory: self.directory.clone(), ..Self::default() };
+            if self.client.as_ref().is_some_and(|python| needed.are_installed(python)) {
+                arguments.extend(["--extra", extra]);
+            }
+        }
+        let pins = stdout(&self.uv("export --frozen --no-emit-local --prune", &arguments)?)?;
+
+        let project =
+            read_text(&self.directory.join("pyproject.toml")).ok().and_then(|it| it.parse::<Table>().ok());
+        for page in uv_lock::index_pages(lock, &project.unwrap_or_default().into(), &pins) {
+            self.add(&format!("--find-links {page}"), true);
+        }
+        self.add(&pins, true);
+        Ok(())
+    }
+
+    /// Keeps a worker that gets wheels from contacting the indexes of a lock file.
+    fn remove_index_pages(&mut self) {
+        let count = self.lines.len();
+        self.lines.retain(|line| !line.starts_with(INDEX_PAGE));
+        self.locked = self.locked.saturating_sub(count - self.lines.len());
     }
 
     /// Adds a `requirements.txt` and the files that it includes, which workers do not have.
@@ -196,7 +234,9 @@ impl Requirements {
         // The client's own index may be unreachable for workers, and its URL may have a password.
         let names_index = self.lines.iter().any(|line| line.starts_with("-i") || line.contains("index-url"));
         let index = if names_index { " --emit-index-url" } else { "" };
-        self.uv(&format!("pip compile --universal --no-python-downloads -{index}"), &python)
+        let has_pages = self.lines.iter().any(|line| line.starts_with(INDEX_PAGE));
+        let pages = if has_pages { " --emit-find-links" } else { "" };
+        self.uv(&format!("pip compile --universal --no-python-downloads -{index}{pages}"), &python)
     }
 
     /// Runs uv with the requirements as its input.
@@ -282,7 +322,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let read = |name: &str, text| {
             std::fs::write(directory.path().join(name), text).unwrap();
-            let list = Requirements::read(directory.path(), &[name.to_owned()]).ok()?;
+            let list = Requirements::read(directory.path(), &[name.to_owned()], None).ok()?;
             Some((list.lines.join("|"), list.is_locked()))
         };
         for (name, text, lines, is_locked) in [
