@@ -25,6 +25,9 @@ pub const WAIT_MAX: Duration = Duration::from_secs(20);
 /// The limit on the indexes of one [`Request::CancelItems`].
 pub const CANCELLED_MAX: usize = 4_096;
 
+/// The limit on the ranges in the response to a [`Request::Expired`].
+pub(crate) const EXPIRED_RANGES_MAX: usize = 4_096;
+
 /// The limit on the delay of a [`Request::Push`].
 pub(crate) const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3_600);
 
@@ -227,6 +230,8 @@ pub enum Request {
         /// The time before which the item does not start.
         delay: Duration,
     },
+    /// Returns the `Indexes` of those of these items whose results have expired.
+    Expired(BatchId, Range<u64>),
 }
 
 /// The end of a batch's submission.

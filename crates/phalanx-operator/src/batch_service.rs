@@ -118,6 +118,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::Route(_)
         | Request::Renew(_)
         | Request::Running(_)
+        | Request::Expired(..)
         | Request::RunningItems(..)
         | Request::WorkerItems(_)
         | Request::Output { .. }

@@ -3,7 +3,7 @@
 //! A job takes two commits: its insertion, and the transaction that claims it and stores its result. The consumers share
 //! the pushers' process, and both wake each other in memory, which spares the baseline polling and `NOTIFY`.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::os::unix::fs::{MetadataExt, chown};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -92,7 +92,7 @@ struct Queue {
     next: AtomicI64,
     /// Has a permit for each job that no consumer has claimed.
     unclaimed: Semaphore,
-    waiting: Mutex<HashMap<i64, oneshot::Sender<()>>>,
+    waiting: Mutex<BTreeMap<i64, oneshot::Sender<()>>>,
 }
 
 impl Queue {

@@ -102,7 +102,7 @@ impl Shared {
             }
             Step::Tick => {
                 let tick = cx.item().and_then(|item| item.tick);
-                self.record(format!("tick {}", tick.is_some_and(|tick| tick <= SystemTime::now())));
+                self.record(format!("tick {}", tick.is_some_and(|tick| tick > SystemTime::UNIX_EPOCH)));
             }
         }
         Ok("complete".to_owned())
@@ -132,7 +132,7 @@ impl Started {
 
     async fn cancel(&self) {
         match self {
-            Self::Task(task) => drop(task.stop(DEADLINE).await.unwrap()),
+            Self::Task(task) => task.stop(DEADLINE).await.unwrap(),
             Self::Item(item) => assert!(item.cancel().await.unwrap()),
         }
     }

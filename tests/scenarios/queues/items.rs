@@ -1,6 +1,6 @@
 //! Pushing one item, and following it from any control node.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use phalanx::prelude::*;
 use phalanx::{Batch, BatchErrorKind, ItemError, ItemState, StateMode};
+use phalanx_commands::results::{ItemLister, ItemQuery};
 use tests::{Cluster, soon};
 use tokio::time::Instant;
 
@@ -76,6 +77,8 @@ async fn any_node_sees_and_cancels_an_item() {
     here.cancel().await.unwrap();
     assert_eq!(soon("the wait ends", orphan.output()).await.unwrap_err().kind(), BatchErrorKind::Failed);
     assert_eq!(orphan.status().await.unwrap(), ItemState::Cancelled);
+    let reopened = cluster.control("a").batch::<Halve>([]).name("queue").open().await;
+    assert_eq!(reopened.unwrap_err().kind(), BatchErrorKind::Conflict);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -138,14 +141,15 @@ async fn key_decides_alone_and_unreadable_items_are_refused() {
     enum Tagged {
         Welcome { user: u32 },
     }
-    job_class! { struct Hashed = "hashed", version 1 { task: HashMap<u32, u32> => () } }
+    job_class! { struct Order = "order", version 1 { task: u32 => () } }
     job_class! { struct Notify = "notify", version 1 { task: Tagged => () } }
 
     let cluster = Cluster::start(&["a"], &["worker"]).await;
-    let queue = cluster.control("a").batch::<Hashed>([]).open().await.unwrap();
-    for _ in 0..5 {
-        assert_eq!(queue.push((0..9).zip(0..).collect()).key("order").await.unwrap().index(), 0);
+    let queue = cluster.control("a").batch::<Order>([]).open().await.unwrap();
+    for amount in 0..3 {
+        assert_eq!(queue.push(amount).key("order").await.unwrap().index(), 0);
     }
+    assert_eq!(queue.push(0).key("").await.unwrap_err().kind(), BatchErrorKind::Invalid);
 
     let queue = cluster.control("a").batch::<Notify>([]).open().await.unwrap();
     let error = queue.push(Tagged::Welcome { user: 1 }).await.unwrap_err();
@@ -168,4 +172,28 @@ async fn open_applies_its_settings_or_says_why_it_cannot() {
     queue.close().await.unwrap();
     assert_eq!(builder().open().await.unwrap_err().kind(), BatchErrorKind::Conflict);
     assert_eq!(queue.push(2).await.unwrap_err().kind(), BatchErrorKind::Conflict);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn item_expires_with_its_key_although_an_earlier_one_waits() {
+    let mut fixture = Fixture::start(&["a"]).await;
+    add_halver(&mut fixture.cluster).await;
+    let batches = fixture.control("a").batches();
+    let queue = batches.batch::<Halve>([]).retention(Duration::from_secs(10)).open().await.unwrap();
+    let delayed = queue.push(2).delay(HOUR).await.unwrap();
+    let first = queue.push(4).key("report").await.unwrap();
+    wait_for(&first, ItemState::Expired).await;
+
+    let error = first.output().await.unwrap_err();
+    assert!(error.is_expired() && error.to_string().contains("index 1 "), "{error}");
+    assert_eq!(delayed.status().await.unwrap(), ItemState::Waiting);
+
+    let query = ItemQuery { states: Vec::new(), worker: None, first: 0, limit: None };
+    let status = batches.find(queue.name()).await.unwrap();
+    let listed = ItemLister::new(batches, status, query).await.unwrap().next_page().await.unwrap();
+    assert_eq!(Vec::from_iter(listed.iter().map(|item| (item.index, item.state.name()))), [(0, "waiting")]);
+
+    let second = queue.push(6).key("report").await.unwrap();
+    assert_eq!(soon("the item ends", second.output()).await.unwrap().unwrap(), 3);
+    assert_eq!(queue.push(8).key("report").await.unwrap().index(), second.index());
 }

@@ -16,6 +16,9 @@ use crate::model::Items;
 /// The space in the cluster state at which a batch with a lease accepts no more items.
 const LEASED_BYTES_MAX: u64 = 64 << 20;
 
+/// The hash of every pushed item.
+const PUSH_HASH: [u8; 32] = [0; 32];
+
 /// The index of the first item that a key has added, and the hash that a repetition must have.
 type KeyRecord = (u64, [u8; 32]);
 
@@ -35,7 +38,7 @@ impl NewItems {
 
     /// Returns an addition whose key alone identifies it.
     pub(crate) fn push(key: u128, item: Item) -> Self {
-        Self { key, hash: [0; 32], items: Items::List(vec![item]) }
+        Self { key, hash: PUSH_HASH, items: Items::List(vec![item]) }
     }
 
     /// Returns whether the items may share a page. A missing input file must fail only its own addition.
@@ -78,6 +81,12 @@ impl Catalog {
         let stored = self.get(id)?;
         let keys = Vec::from_iter(additions.iter().map(|addition| addition.key));
         let mut known = self.known_keys(id, keys).await?;
+
+        // A key is deleted only once all earlier items have expired, which a long delay can postpone.
+        if stored.entry.header.expired.pages > 0 && known.values().any(|(_, hash)| *hash == PUSH_HASH) {
+            let expired = self.expired_items(id, &stored).await?;
+            known.retain(|_, (index, hash)| *hash != PUSH_HASH || !expired.contains(*index));
+        }
 
         let first = stored.settings.items;
         let mut settings = stored.settings;

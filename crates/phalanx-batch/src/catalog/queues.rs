@@ -15,6 +15,7 @@ use super::layout::{
 use super::losses::disputed_additions;
 use super::{Catalog, Group, Stored};
 use crate::backend::Filter;
+use crate::engine::Ranges;
 use crate::error::BatchError;
 use crate::model::BatchState;
 
@@ -77,10 +78,15 @@ impl Catalog {
     ) -> Result<u64, BatchError> {
         let header = &stored.entry.header;
         let (Filter::Item(index), true) = (filter, cursor < header.expired.pages) else { return Ok(cursor) };
-        match self.expired_checkpoint(id, stored).await?.tally.in_round(header).is_done(index) {
+        match self.expired_items(id, stored).await?.contains(index) {
             true => Err(stored.expiry_error(&format!("the results of item {}", index + 1))),
             false => Ok(header.expired.pages),
         }
+    }
+
+    /// Returns the items whose results have expired.
+    pub(crate) async fn expired_items(&self, id: BatchId, stored: &Stored) -> Result<Ranges, BatchError> {
+        Ok(self.expired_checkpoint(id, stored).await?.tally.in_round(&stored.entry.header).into_done())
     }
 
     /// Counts the time that has `elapsed` since the archive's clock showed `clock_ms`.
@@ -159,7 +165,9 @@ impl Catalog {
                 };
                 if position < end && !disputed.contains(&entry.key) {
                     archive.freed_bytes += bytes;
-                    transaction = Some(transaction.unwrap_or_default().delete(entry.key));
+                    // A push may reuse the key of an expired item meanwhile.
+                    let guarded = transaction.unwrap_or_default().if_revision(&entry.key, entry.revision);
+                    transaction = Some(guarded.delete(entry.key));
                 } else if kind != ADDED {
                     next = None;
                 }

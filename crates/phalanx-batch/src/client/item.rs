@@ -104,6 +104,11 @@ impl<C> PushItem<C> {
     /// Sets an idempotency key. Until its item has expired, a push with the same key adds nothing, and returns that item,
     /// whatever its own task and delay. These keys are separate from those of [`Batch::add_once`].
     pub fn key(mut self, key: impl AsRef<str>) -> Self {
+        if key.as_ref().is_empty() {
+            self.item =
+                Err(BatchError::invalid("an item's key is empty; omit the key, or pass a unique one"));
+        }
+
         let hash = blake3::derive_key("phalanx pushed item", key.as_ref().as_bytes());
         self.key = u128::from_le_bytes(std::array::from_fn(|at| hash[at]));
         self
@@ -161,7 +166,8 @@ impl<C: JobClass> BatchItem<C> {
         })
     }
 
-    /// Waits for the item's result. The inner error is that of its last attempt, or its cancellation. Cancellation safe.
+    /// Waits for the item's result. The inner error is that of its last attempt, or its cancellation, which
+    /// [`status`](Self::status) distinguishes. Cancellation safe.
     ///
     /// # Errors
     /// Returns [`BatchErrorKind::Failed`] if the batch has ended without the item, and an error that
@@ -172,7 +178,18 @@ impl<C: JobClass> BatchItem<C> {
         }
 
         let Batch { batches, id, watch, .. } = &self.batch;
-        let Some(result) = watch.wait(batches, *id, self.index, self.cursor.unwrap_or(0)).await? else {
+        let result = match watch.wait(batches, *id, self.index, self.cursor.unwrap_or(0)).await {
+            // The control node's message has the CLI's number for the item.
+            Err(error) if error.is_expired() => {
+                return Err(BatchError::expired(format!(
+                    "the result at index {} of batch {} has expired; read results sooner, or raise the retention",
+                    self.index,
+                    self.batch.name()
+                )));
+            }
+            result => result?,
+        };
+        let Some(result) = result else {
             let name = self.batch.name();
             let end = if self.batch_status().await?.state == BatchState::Cancelled {
                 "was cancelled"
@@ -187,6 +204,8 @@ impl<C: JobClass> BatchItem<C> {
     }
 
     /// Cancels the item. A running handler gets a request to stop, for which this does not wait.
+    ///
+    /// The item then counts as failed, also for `max_failures`, and [`Batch::retry`] runs it again.
     ///
     /// Returns whether the item is now cancelled. Otherwise it, or its batch, had already ended.
     pub async fn cancel(&self) -> Result<bool, BatchError> {

@@ -25,7 +25,7 @@ impl<C: JobClass> BatchBuilder<'_, C> {
     ///
     /// # Errors
     /// Returns [`BatchErrorKind::Invalid`] if the queue has another class or class version, and
-    /// [`BatchErrorKind::Conflict`] if it is closed, or differs in `cache`, `kill_when_lost` or `data_set`, which cannot
+    /// [`BatchErrorKind::Conflict`] if it is closed or has ended, or differs in `cache`, `kill_when_lost` or `data_set`, which cannot
     /// change. Choose a new name then.
     pub async fn open(self) -> Result<Batch<C>, BatchError> {
         let retention = self.spec.retention().unwrap_or(DEFAULT_RETENTION);
@@ -53,8 +53,10 @@ impl<C: JobClass> BatchBuilder<'_, C> {
     }
 }
 
-fn check_compatible(Status { spec, is_open, .. }: &Status, wanted: &Spec) -> Result<(), BatchError> {
-    let problem = if !is_open {
+fn check_compatible(Status { spec, is_open, state, .. }: &Status, wanted: &Spec) -> Result<(), BatchError> {
+    let problem = if state.is_finished() {
+        "has ended, but `phalanx batch retry` continues a cancelled or failed one"
+    } else if !is_open {
         "is not an open queue"
     } else if spec.fields.get::<CacheSalt>().ok() != wanted.fields.get::<CacheSalt>().ok() {
         "has another `cache`, which cannot change"

@@ -10,7 +10,7 @@ use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, InputRequest, Item};
 
 use super::{Batches, unexpected};
-use crate::backend::{Change, Request, Response, WAIT_MAX};
+use crate::backend::{Change, EXPIRED_RANGES_MAX, Request, Response, WAIT_MAX};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{ItemResult, LiveAttempt, RunId, RunningItem, RunningItems, Spec, Status};
 use crate::revision::{Amendment, Patch};
@@ -146,6 +146,24 @@ impl Batches {
         match self.call(Request::Running(id)).await? {
             Response::Indexes(running) => Ok(running),
             _ => Err(unexpected()),
+        }
+    }
+
+    /// Returns the items among `indexes` whose results have expired, unless the control node is too old to list them. The
+    /// list is complete up to the index that comes with it.
+    pub async fn expired_items(
+        &self,
+        id: BatchId,
+        indexes: Range<u64>,
+    ) -> Result<Option<(Vec<Range<u64>>, u64)>, BatchError> {
+        match self.call(Request::Expired(id, indexes.clone())).await {
+            Ok(Response::Indexes(expired)) => {
+                let end = expired.get(EXPIRED_RANGES_MAX - 1).map_or(indexes.end, |last| last.end);
+                Ok(Some((expired, end)))
+            }
+            Ok(_) => Err(unexpected()),
+            Err(error) if error.kind() == BatchErrorKind::Unsupported => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

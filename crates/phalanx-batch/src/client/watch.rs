@@ -160,8 +160,10 @@ impl State {
             followed.end_index = followed.end_index.max(result.index + 1);
             let waiters = self.waiters.range((result.index, 0)..=(result.index, u64::MAX));
             for key in Vec::from_iter(waiters.map(|(key, _)| *key)) {
-                // The waiter may be in the middle of being dropped.
-                let _ = self.waiters.remove(&key).map(|sender| sender.send(result.clone()));
+                if let Some(waiter) = self.waiters.remove(&key) {
+                    // The waiter may be in the middle of being dropped.
+                    let _ = waiter.send(result.clone());
+                }
             }
         }
     }

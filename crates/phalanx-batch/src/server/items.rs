@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::session::Session;
 use super::validation::check_items;
-use crate::backend::{CANCELLED_MAX, DELAY_MAX, Filter, Response};
+use crate::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Response};
 use crate::catalog::{Added, NewItems};
 use crate::engine::{INPUT_WAIT, Ranges, single};
 use crate::error::BatchError;
@@ -109,6 +109,12 @@ impl Session {
     pub(super) async fn running(&self, id: BatchId) -> Result<Response, BatchError> {
         self.batch(id, |_| true).await?;
         Ok(Response::Indexes(self.parts.schedulers.running(id).await))
+    }
+
+    pub(super) async fn expired(&self, id: BatchId, indexes: Range<u64>) -> Result<Response, BatchError> {
+        let stored = self.batch(id, |_| false).await?;
+        let expired = self.parts.catalog.expired_items(id, &stored).await?;
+        Ok(Response::Indexes(expired.within(indexes).take(EXPIRED_RANGES_MAX).collect()))
     }
 
     pub(super) async fn retry_items(

@@ -91,6 +91,7 @@ impl Session {
                 Box::pin(self.cancel_items(id, indexes, kills, cursor)).await
             }
             Request::SharesFiles => Ok(Response::SharesFiles(self.parts.schedulers.supply.is_slurm())),
+            Request::Expired(id, indexes) => self.expired(id, indexes).await,
             Request::Running(id) => self.running(id).await,
             Request::InputRequests(id) => self.input_requests(id).await,
             Request::InputRoute(id, worker, token) => self.input_route(id, &worker, token).await,

@@ -2,6 +2,9 @@
 //!
 //! Results are recorded in any order. So the list is read in windows, each of which is one pass over the pages.
 
+use std::collections::VecDeque;
+use std::ops::Range;
+
 use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{Filter, ItemResult, ResultReader, RunningItem, Status};
@@ -123,6 +126,8 @@ pub struct ItemLister {
     /// The items of the window that have attempts, and the state of the others.
     window: SortedMap<u64, ListedItem>,
     idle_state: ItemState,
+    /// The items of the window that are omitted, because their results have expired.
+    expired: VecDeque<Range<u64>>,
     is_complete: bool,
 }
 
@@ -145,6 +150,7 @@ impl ItemLister {
             end: next,
             window: SortedMap::new(),
             idle_state: ItemState::Unknown,
+            expired: VecDeque::new(),
             is_complete: true,
         })
     }
@@ -170,6 +176,9 @@ impl ItemLister {
             if self.next == self.end {
                 self.load_window().await?;
             }
+            if self.skip_expired() {
+                continue;
+            }
 
             let item =
                 self.window.remove(&self.next).unwrap_or(ListedItem::new(self.next, self.idle_state, None));
@@ -192,6 +201,20 @@ impl ItemLister {
         Ok(page)
     }
 
+    /// Moves past the next item if its result has expired, and returns whether it has.
+    fn skip_expired(&mut self) -> bool {
+        while self.expired.front().is_some_and(|expired| expired.end <= self.next) {
+            self.expired.pop_front();
+        }
+        let Some(expired) = self.expired.front().filter(|expired| expired.contains(&self.next)) else {
+            return false;
+        };
+
+        self.next = expired.end.min(self.end);
+        self.window.retain(|index, _| *index >= self.next);
+        true
+    }
+
     async fn load_window(&mut self) -> Result<(), BatchError> {
         let first = self.next;
         let query = &self.query;
@@ -205,8 +228,16 @@ impl ItemLister {
 
         // Below this index, an item without a retained attempt may have had a result.
         let intact_from = self.batch.totals.expired().intact_from;
+        let mut may_have_expired = false;
         if first < intact_from {
             self.end = self.end.min(intact_from);
+            match self.batches.expired_items(self.batch.id, first..intact_from).await? {
+                Some((expired, end)) => {
+                    self.end = self.end.min(end);
+                    self.expired = expired.into();
+                }
+                None => may_have_expired = true,
+            }
         }
 
         // The results are read last, so that an item that ends meanwhile is not taken for waiting.
@@ -214,7 +245,7 @@ impl ItemLister {
         let needs_running = query.wants(ItemState::Running) || query.wants(ItemState::Waiting);
         self.is_complete &= running.is_known || is_dense || !needs_running;
         self.idle_state = match (self.batch.state.is_finished(), running.is_known) {
-            _ if first < intact_from => ItemState::Unknown,
+            _ if may_have_expired => ItemState::Unknown,
             (true, _) => ItemState::Unfinished,
             (false, true) => ItemState::Waiting,
             (false, false) => ItemState::Unknown,

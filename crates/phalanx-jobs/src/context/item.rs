@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
-use async_channel::WeakSender;
+use async_channel::{Sender, WeakSender};
 
-use super::TaskContext;
+use super::{FromUser, TaskContext};
 use crate::class::JobClass;
 
 /// The attempt of a batch item that a handler runs, from [`TaskContext::item`].
@@ -19,6 +19,21 @@ pub struct ItemInfo {
     pub attempt: u32,
     /// The tick of the schedule that has started the batch. A batch that uses the result cache has none.
     pub tick: Option<SystemTime>,
+}
+
+/// The way to a worker's outbox of events. The default discards them.
+#[derive(Clone, Default)]
+pub struct EventSink(pub(crate) Option<Sender<FromUser>>);
+
+phalanx_base::opaque_debug!(EventSink);
+
+impl EventSink {
+    pub(crate) async fn send(&self, message: FromUser) {
+        if let Some(driver) = &self.0 {
+            // A worker that has shut down delivers no events.
+            let _ = driver.send(message).await;
+        }
+    }
 }
 
 /// The state that an item's context shares with its launcher.

@@ -19,8 +19,8 @@ use phalanx_base::{NodeStatus, Spawn, TraceParent};
 
 pub(crate) use self::deadlines::Deadlines;
 pub use self::deadlines::Lease;
-pub use self::item::ItemInfo;
 pub(crate) use self::item::ItemShared;
+pub use self::item::{EventSink, ItemInfo};
 pub use self::request::RequestContext;
 #[cfg(feature = "tokio")]
 pub(crate) use self::request::RequestShared;

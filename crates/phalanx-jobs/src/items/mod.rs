@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::outcome::truncate_reason;
 
 #[cfg(feature = "tokio")]
-pub use crate::task_launcher::EventSink;
+pub use crate::context::EventSink;
 pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, INLINE_BYTES_MAX,

@@ -12,7 +12,6 @@ use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Generation, NodeId, Spawn};
 use tokio::time::{Instant, sleep_until};
 
-pub use self::reports::EventSink;
 use self::reports::Reports;
 use crate::context::{Deadlines, FromUser, ItemInfo, ItemShared, TaskShared, ToTask};
 use crate::extensions::Extensions;

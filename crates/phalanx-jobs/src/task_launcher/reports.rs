@@ -2,30 +2,14 @@
 
 use std::sync::Arc;
 
-use async_channel::Sender;
 use phalanx_base::Spawn;
 
-use crate::context::FromUser;
+use crate::context::{EventSink, FromUser};
 use crate::outcome::TaskEnd;
 use crate::wire::{ClassId, TaskId};
 
 /// The size after which an item's log lines are discarded.
 const LOG_BYTES_MAX: usize = 64 << 10;
-
-/// The way to a worker's outbox of events. The default discards them.
-#[derive(Clone, Default)]
-pub struct EventSink(pub(crate) Option<Sender<FromUser>>);
-
-phalanx_base::opaque_debug!(EventSink);
-
-impl EventSink {
-    async fn send(&self, message: FromUser) {
-        if let Some(driver) = &self.0 {
-            // A worker that has shut down delivers no events.
-            let _ = driver.send(message).await;
-        }
-    }
-}
 
 /// The reports of one attempt.
 pub(super) struct Reports<'a> {

@@ -151,7 +151,7 @@ async fn takeover_and_retry_never_reopen_an_expired_item() {
     for _ in 0..2 {
         let entry = queue.catalog.claim(QUEUE).await.unwrap().entry;
         let tally = queue.catalog.restore(QUEUE, &entry, None).await.unwrap().tally.in_round(&entry.header);
-        assert!((0..5).filter(|index| tally.is_done(*index)).eq(0..2));
+        assert!(tally.into_done().iter().flatten().eq(0..2));
         assert_eq!((entry.failed(), entry.unfinished(), entry.header.expired.items), (1, 3, 2));
         queue.pass(11).await;
     }
@@ -219,7 +219,7 @@ async fn run_expires_only_once_its_schedule_no_longer_keeps_it() {
     for run in runs {
         apply(
             catalog
-                .instantiate(Transaction::new(), template, run, (&run.to_string(), ""), "ada")
+                .instantiate(Transaction::new(), template, run, (&run.to_string(), 0, ""), "ada")
                 .await
                 .unwrap(),
         )

@@ -274,7 +274,7 @@ async fn template_is_hidden_and_outlives_its_runs() {
     assert!(catalog.hold_template(Transaction::new(), template, "eve").is_err());
     apply(catalog.hold_template(Transaction::new(), template, "ada").unwrap(), 26).await;
     assert!(catalog.change(template, Change::Remove).await.is_err());
-    apply(catalog.instantiate(Transaction::new(), template, run, ("night", ""), "ada").await.unwrap(), 0)
+    apply(catalog.instantiate(Transaction::new(), template, run, ("night", 0, ""), "ada").await.unwrap(), 0)
         .await;
     assert_eq!(Vec::from_iter(catalog.groups(|_| true).iter().map(Group::name)), ["b", "night"]);
 

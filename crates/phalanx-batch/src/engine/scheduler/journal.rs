@@ -145,8 +145,8 @@ impl Tally {
         self.failed.0.len() + self.failed.1
     }
 
-    pub(crate) fn is_done(&self, index: u64) -> bool {
-        self.done.contains(index)
+    pub(crate) fn into_done(self) -> Ranges {
+        self.done
     }
 
     /// Returns the lowest index without a result.
