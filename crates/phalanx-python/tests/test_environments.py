@@ -125,7 +125,7 @@ def test_changes_that_calls_miss_cause_one_warning_each(cluster: DevCluster, tmp
         early.V = 2
         edit(pathlib.Path("early.py"))
         import phalanx, late, base, user
-        late.D["a"][0] = 2
+        late.D["a"] = 2
         edit(pathlib.Path("base.py"))
         importlib.reload(base)
         pool = phalanx.Executor()

@@ -58,3 +58,14 @@ def test_first_import_is_enough_for_a_call(tmp_path: Path) -> None:
             print(pool.submit(own.double, 21).result())
     """
     assert run(tmp_path, script) == "42"
+
+
+def test_hook_leaves_no_trace_in_a_module(tmp_path: Path) -> None:
+    (tmp_path / "old.py").write_text("import warnings; warnings.warn('old', stacklevel=2)")
+    script = """
+        import phalanx, warnings
+        with warnings.catch_warnings(record=True) as caught:
+            import old
+        print(type(old.__loader__).__name__, type(old.__spec__.loader).__name__, caught[0].filename)
+    """
+    assert run(tmp_path, script) == "SourceFileLoader SourceFileLoader <string>"

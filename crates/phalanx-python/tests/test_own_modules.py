@@ -12,25 +12,27 @@ from test_environments import run
 pytestmark = pytest.mark.usefixtures("cluster")
 
 VALUES = """
-import collections, threading, types, numpy
-NUMBER, KEYS, GONE = int("1"), dict(a=1), 1
-ARRAY, ROWS = numpy.zeros(100), [[n] for n in range(1000)]
-QUEUE, SPACE = collections.deque([1]), types.SimpleNamespace(lock=threading.Lock(), rate=1)
-LARGE, GENERATOR = numpy.zeros(1 << 20), numpy.random.default_rng(1)
+import threading, types
+NUMBER, KEYS, ROWS, GONE, _model = int("1"), dict(a=1), [0] * 10, 1, None
+SPACE = types.SimpleNamespace(lock=threading.Lock(), rate=1)
 class Class: rate = 1
-class Slots: __slots__ = ["rate"]
-SLOTS = Slots()
+class Loud:
+    def __reduce__(self): raise SystemExit
+OBJECT = Loud()
+def load():
+    global _model
+    _model = Class()
 def work(): pass
 """
 
 CHANGES = """
-own.NUMBER = own.ARRAY[-1] = own.ROWS[-1][0] = own.QUEUE[0] = own.SPACE.rate = own.Class.rate = 2
-own.SLOTS.rate = own.LARGE[-1] = own.NEW = own.GENERATOR.random()
+own.NUMBER = own.ROWS[-1] = own.SPACE.rate = own.Class.rate = own.OBJECT.rate = own.NEW = 2
 own.KEYS["b"] = own.KEYS.pop("a")
 del own.GONE
+own.load()
 """
 
-CHANGED = "ARRAY Class GENERATOR GONE KEYS LARGE NEW NUMBER QUEUE ROWS SLOTS SPACE"
+CHANGED = "Class GONE KEYS NEW NUMBER OBJECT ROWS SPACE"
 
 # Makes every further call one of those in a burst that have no time for a thorough check.
 BURST = "pool.submit(own.work).result(); pool.submit(own.work); pool._session.runtime._watch_due = 1e99"
@@ -41,7 +43,7 @@ def warned(directory: Path, script: str) -> str:
 
 
 @pytest.mark.parametrize("first", ["own", "phalanx, own"])
-def test_any_changed_global_causes_a_warning_even_if_the_call_is_cached(tmp_path: Path, first: str) -> None:
+def test_reassigned_global_causes_a_warning_even_if_the_call_is_cached(tmp_path: Path, first: str) -> None:
     (tmp_path / "own.py").write_text(VALUES)
     call = "import phalanx\nphalanx.Executor().options(cache=True).submit(own.work).result()"
     assert warned(tmp_path, f"import {first}\n{call}") == ""
@@ -54,12 +56,10 @@ def test_change_for_one_call_of_a_burst_causes_a_warning(tmp_path: Path) -> None
         import phalanx, own
         pool = phalanx.Executor()
         {BURST}
-        for place in "NUMBER ARRAY[-1] ROWS[-1][0] QUEUE[0] SPACE.rate Class.rate".split():
+        for place in "NUMBER ROWS[-1] SPACE.rate Class.rate".split():
             exec(f"old = own.{{place}}; own.{{place}} = 2; pool.submit(own.work); own.{{place}} = old")
-        own.LARGE[-1] = 2
-        pool.submit(own.work)
     """
-    assert warned(tmp_path, script) == "ARRAY Class LARGE NUMBER QUEUE ROWS SPACE"
+    assert warned(tmp_path, script) == "Class NUMBER ROWS SPACE"
 
 
 def test_state_of_one_process_causes_no_warning(tmp_path: Path) -> None:

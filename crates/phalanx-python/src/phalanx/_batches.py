@@ -101,9 +101,13 @@ class Template:
         options = dataclasses.replace(self.options, needs=needs, timeout=None, name=None, cache=False)
         query = dataclasses.replace(self, options=options, function=None)
         modules = sorted(self.runtime.own_modules & _imports.pickled)
-        if (key := (query.identity.hex, needs)) not in bridge.worker_packages:
+
+        # A call's key has those of the imported packages that it can reach, so the salt must have none.
+        pinned = self.runtime.packages.installed_names
+        if (key := (query.identity.hex, needs, pinned)) not in bridge.worker_packages:
             function = FunctionType(installed_packages.__code__, {})
-            call = _wire.pack(_wire.CALL, [_wire.dump((function, modules, {}), cloudpickle.Pickler)])
+            pickled = _wire.dump((function, (modules, pinned), {}), cloudpickle.Pickler)
+            call = _wire.pack(_wire.CALL, [pickled])
             bridge.worker_packages[key] = Fingerprint(query._run(bridge, b"".join(call))).hex()
         bridge.has_cached_work = True
         return self.identity.hex + bridge.worker_packages[key]

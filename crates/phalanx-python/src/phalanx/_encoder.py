@@ -8,11 +8,13 @@ from __future__ import annotations
 import collections
 import hashlib
 import marshal
+import operator
 import pickle
 import pkgutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FunctionType
 from typing import Any
@@ -46,12 +48,33 @@ _LOAD_MESSAGE, _NAMESPACE, _SET_STATE, _REFRESH, _LASTING_CACHE = (
 )
 
 
+@dataclass
+class InitializerState:
+    """The relation between an executor's initializer and the script. The executor's encoders share it."""
+
+    uses: Sequence[type | str] = ()
+    """The classes and globals that the objects which the initializer has created may use."""
+    assigned: frozenset[str] = frozenset()
+    """The globals that it assigns, and that calls therefore do not bring."""
+
+
+class _Refreshed:
+    """Pickles as `value`, and brings the current values of `uses` along."""
+
+    def __init__(self, value: object, uses: Sequence[type | str]) -> None:
+        self.reduced = operator.getitem, ((value,), 0), _script_state(uses), None, None, _REFRESH
+
+
 class _Pickler(_script.Pickler):
+    def __init__(self, *args: Any, omitted: frozenset[str] = frozenset(), **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._omitted = omitted
+
     def reducer_override(self, obj: Any) -> Any:
-        if type(obj) is Reduction:
+        if type(obj) is Reduction or type(obj) is _Refreshed:
             return obj.reduced
         if isinstance(obj, (SharedValue, Future)):
-            state = _script_state(getattr(obj, "_uses", ()))
+            state = _script_state([it for it in getattr(obj, "_uses", ()) if it not in self._omitted])
             return _LOAD_MESSAGE, (pickle.PickleBuffer(_wire.Placeholder(obj)),), state, None, None, _REFRESH
         _imports.note(obj)
         if type(obj) is CodeType:
@@ -66,7 +89,7 @@ class _Pickler(_script.Pickler):
         reduced = super().reducer_override(obj)
         if is_new_class and reduced is not NotImplemented:
             _sent_classes.append(obj)
-        return _into_script(obj, reduced) if _script.has_setter(obj, reduced) else reduced
+        return _into_script(obj, reduced, self._omitted) if _script.has_setter(obj, reduced) else reduced
 
     def cache_decorator(self, cached: Any) -> Reduction:
         decorator = super().cache_decorator(cached)
@@ -97,6 +120,23 @@ class _TracingPickler(_Pickler):
         return super().reducer_override(obj)
 
 
+class _InitializerPickler(_TracingPickler):
+    """Omits from `uses` what only the body of the initializer uses, because that does not run again."""
+
+    def __init__(self, function: object, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._function = function
+
+    def reducer_override(self, obj: Any) -> Any:
+        if obj is not self._function or type(obj) is not FunctionType:
+            return super().reducer_override(obj)
+
+        if obj.__globals__ is vars(sys.modules["__main__"]):
+            nested = (it for it in obj.__code__.co_consts if type(it) is CodeType)
+            self._uses.update(dict.fromkeys(name for it in nested for name in _script.used_globals(it)))
+        return _Pickler.reducer_override(self, obj)
+
+
 class _PutPickler(_TracingPickler):
     """Also collects the imports of the caller's modules to which the pickle refers by name."""
 
@@ -122,11 +162,13 @@ def _script_state(uses: Sequence[type | str]) -> object:
     return names, values, sorted((it for it in uses if isinstance(it, type)), key=_name)
 
 
-def _into_script(obj: Any, reduced: Any) -> Any:
+def _into_script(obj: Any, reduced: Any, omitted: frozenset[str]) -> Any:
     """Changes cloudpickle's reduction of a function or class of the script to use the worker's `__main__`."""
     (make, args, state, *_), main = reduced, vars(sys.modules["__main__"])
     if type(obj) is FunctionType and obj.__globals__ is main:
         args = args[0], Reduction(_NAMESPACE, args[1]), *args[2:]
+        for name in omitted:
+            state[1]["__globals__"].pop(name, None)
     elif not isinstance(obj, type) or obj.__module__ != "__main__":
         return reduced
     return make, args, (*state, main.get(obj.__name__) is obj), None, None, _SET_STATE
@@ -161,9 +203,7 @@ def _unpicklable(error: Exception, function: object, arguments: Mapping[str, obj
     if function is not None:
         culprit = f"the function {_name(function)}, or a variable that it uses"
     for name, value in arguments.items():
-        try:
-            _wire.dump(value, _Pickler)
-        except Exception:
+        if not _is_picklable(value):
             culprit = f"argument {name} (of type {type(value).__qualname__})"
             break
     return (
@@ -172,12 +212,20 @@ def _unpicklable(error: Exception, function: object, arguments: Mapping[str, obj
     )
 
 
+def _is_picklable(value: object) -> bool:
+    try:
+        _wire.dump(value, _Pickler)
+    except Exception:
+        return False
+    return True
+
+
 def _numbered(args: Sequence[object]) -> dict[str, object]:
     return {str(number): value for number, value in enumerate(args, 1)}
 
 
 def _dump(
-    value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], pickler: Any = _Pickler
+    value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], pickler: Any
 ) -> _wire.Pickled:
     try:
         return _wire.dump(value, pickler)
@@ -193,8 +241,15 @@ def pack_call(capture: Capture) -> Message:
 class Encoder:
     """With `is_eager`, a large argument is shared at once, so its encoding does not depend on other calls."""
 
-    def __init__(self, sharing: Sharing, is_eager: bool) -> None:
-        self._sharing, self._is_eager = sharing, is_eager
+    def __init__(self, sharing: Sharing, is_eager: bool, initializer: InitializerState) -> None:
+        self._sharing, self._is_eager, self._initializer = sharing, is_eager, initializer
+
+    def _pickler(self, kind: Callable[..., Any], *args: object) -> Any:
+        return partial(kind, *args, omitted=self._initializer.assigned)
+
+    def _with_initializer(self, value: object) -> object:
+        """The initializer's objects outlive calls, so each call brings the globals that they use."""
+        return _Refreshed(value, self._initializer.uses) if self._initializer.uses else value
 
     def _capture(self, pickled: _wire.Pickled, is_eager: bool) -> Capture:
         capture = Capture(pickled)
@@ -211,7 +266,8 @@ class Encoder:
     def put(self, value: object) -> SharedValue:
         uses: dict[type | str, None] = {}
         snapshots: set[_snapshots.Snapshot] = set()
-        capture = self._capture(_dump(value, None, [value], {}, partial(_PutPickler, snapshots, uses)), True)
+        pickler = self._pickler(_PutPickler, snapshots, uses)
+        capture = self._capture(_dump(value, None, [value], {}, pickler), True)
         for dependency in capture.dependencies.values():
             uses.update(dict.fromkeys(dependency.wait()._uses))
             snapshots |= dependency.wait()._snapshots
@@ -221,19 +277,38 @@ class Encoder:
 
     def function(self, function: Callable[..., Any]) -> Message:
         """Encodes the function that the chunks of a batch call."""
-        return pack_call(self._capture(_dump(function, function, (), {}), True))
+        pickled = _dump(self._with_initializer(function), function, (), {}, self._pickler(_Pickler))
+        return pack_call(self._capture(pickled, True))
+
+    def initializer(self, function: Any, args: Sequence[Any]) -> Message:
+        """Encodes the executor's initializer, and records how it relates to the script."""
+        main = vars(sys.modules["__main__"])
+        is_in_script = type(function) is FunctionType and function.__globals__ is main
+        assigned = _script.stored_globals(function.__code__) if is_in_script else frozenset[str]()
+
+        # A trial in this process may have left objects in those globals that only a worker can create.
+        omitted = frozenset(it for it in assigned if not _is_picklable(main.get(it)))
+        uses: dict[type | str, None] = {}
+        pickler = partial(_InitializerPickler, function, uses, omitted=omitted)
+        capture = self._capture(_dump((function, args), function, args, {}, pickler), True).resolve()
+
+        self._initializer.assigned = assigned
+        self._initializer.uses = [it for it in uses if it not in assigned]
+        names = _wire.dump(sorted(it for it in self._initializer.uses if isinstance(it, str)), pickle.Pickler)
+        return Message(_wire.pack(_wire.CALL, [capture.pickled, names]), capture.blobs)
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Capture:
         """Pickles one call with its function. The result refers to the memory of large arguments."""
         uses: dict[type | str, None] = {}
-        pickled = _dump((function, args, kwargs), function, args, kwargs, partial(_TracingPickler, uses))
+        call = self._with_initializer((function, args, kwargs))
+        pickled = _dump(call, function, args, kwargs, self._pickler(_TracingPickler, uses))
         capture = self._capture(pickled, self._is_eager)
         capture.classes = [it for it in uses if isinstance(it, type)]
         return capture
 
     def calls(self, calls: Iterable[tuple[Any, ...]]) -> Iterator[_wire.Entry]:
         """Copies each call's arguments before it reads the next. An unpicklable call fails alone."""
-        record, scalars = _wire.Recorder(_Pickler).record, _wire.SCALARS
+        record, scalars = _wire.Recorder(self._pickler(_Pickler)).record, _wire.SCALARS
         for args in calls:
             try:
                 if len(args) == 1:

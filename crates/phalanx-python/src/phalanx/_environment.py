@@ -9,9 +9,11 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
+from urllib.parse import unquote, urlsplit
 
 from . import _imports, _packages, _wheels
 from ._program import StrPath, find_program
@@ -42,6 +44,25 @@ def _default_source() -> Path | None:
     return next(filter(os.path.isfile, locks), None)
 
 
+@dataclass(frozen=True)
+class ImportedPackages:
+    """The packages that workers get because the caller's code imports them."""
+
+    pins: Mapping[str, str] = field(default_factory=dict)
+    """The requirement of each package."""
+    by_module: Mapping[str, frozenset[str]] = field(default_factory=dict)
+    """The packages that a top-level module can use, including the optional ones."""
+    installed_names: tuple[str, ...] = ()
+    """The names of their metadata directories, without the suffix."""
+
+    def reachable(self, modules: Iterable[str] | None) -> list[str]:
+        """Returns the requirements that can affect code which imports `modules`, or any module."""
+        if modules is None:
+            return sorted(self.pins.values())
+        tops = {it.partition(".")[0] for it in modules}
+        return sorted({self.pins[name] for it in tops for name in self.by_module.get(it, ())})
+
+
 class Environment:
     """The requirements that the caller has declared, or else those that follow from its imports."""
 
@@ -57,6 +78,7 @@ class Environment:
         self._markers: dict[str, set[frozenset[str]]] = {}
         self._extras: dict[tuple[str, frozenset[str]], set[str]] = {}
         self._modules: set[str] = set()
+        self._providers: dict[str, list[str]] = {}
         if declaration is None:
             self._declare_default()
         elif isinstance(declaration, str | os.PathLike):
@@ -117,7 +139,7 @@ class Environment:
             return True
         known.add(markers)
         self._extras.setdefault((name, markers), set()).update(extras)
-        for line in re.findall(r"(?m)^Requires-Dist: *(.*)", _read(self._installed[name][1], "METADATA")):
+        for line in re.findall(r"(?m)^Requires-Dist: *(.*)", self._metadata(name)):
             # A library behaves differently with an optional dependency, as pandas does with pyarrow.
             is_loaded = (
                 not self._is_declared and re.split(r"[^\w-]", line)[0].replace("-", "_") in sys.modules
@@ -145,8 +167,51 @@ class Environment:
         # Interpreters restart after any change, so a dependency that shows up in a later pickle makes none.
         if not providers or not self._markers.keys() >= set(providers) or module in _imports.in_main():
             self._modules.add(module)
+        self._providers[module] = providers
         for name in [] if self._is_declared else providers:
             self._require(name, frozenset())
+
+    def editable_metadata(self, root: Path) -> dict[str, Path]:
+        """Returns the metadata of the editable projects that contain `root`, by its path on a worker."""
+        files: dict[str, Path] = {}
+        for name, (_, directory) in self._installed.items():
+            origin = self._origin(name)
+            project = unquote(urlsplit(origin.get("url", "")).path)
+            if origin.get("dir_info", {}).get("editable") and root.resolve().is_relative_to(project):
+                paths = (Path(directory, it) for it in ("METADATA", "entry_points.txt"))
+                files |= {f"{it.parent.name}/{it.name}": it for it in paths if it.is_file()}
+        return files
+
+    def imported_packages(self) -> ImportedPackages:
+        """Returns no packages if they were declared, or come from a directory of wheels."""
+        if self._is_declared or self._wheels:
+            return ImportedPackages()
+        pins = {name: self._pin(name) for name in self._pinned()}
+
+        def usable(providers: list[str]) -> frozenset[str]:
+            names = [it for it in providers if it in pins]
+            for name in names:
+                lines = re.findall(r"(?m)^Requires-Dist: *([\w.-]+)", self._metadata(name))
+                names += sorted({*map(_packages.normalized, lines)}.intersection(pins) - {*names})
+            return frozenset(names)
+
+        by_module = {module: usable(it) for module, it in self._providers.items()}
+        installed_names = tuple(Path(self._installed[it][1]).stem.lower() for it in pins)
+        return ImportedPackages(pins, by_module, installed_names)
+
+    def declared(self) -> bytes:
+        """Returns the requirements, of which all can affect any call."""
+        return bytes(self.uploads().get("requirements.txt", b""))
+
+    def _metadata(self, name: str) -> str:
+        return _read(self._installed[name][1], "METADATA")
+
+    def _contents(self) -> dict[str, str]:
+        """Hashes the packages that come from local files, which can change without a new version."""
+        if self._repacks or self._wheels:
+            return {}
+        local = (it for it in self._pinned() if self._origin(it).get("url", "").startswith("file:"))
+        return {name: _packages.code_digest(self._installed[name][1]) for name in local}
 
     def _pinned(self) -> list[str]:
         """Returns the installed packages that workers need. Editable ones are the caller's own modules."""
@@ -175,10 +240,10 @@ class Environment:
                     versions[name] = version
         return versions, is_complete
 
-    def check_arguments(self) -> tuple[dict[str, str], list[str], bool, bool]:
+    def check_arguments(self) -> tuple[dict[str, str], dict[str, str], list[str], bool, bool]:
         """Returns the arguments of `_packages.check`."""
         versions, is_complete = self._versions()
-        return versions, sorted(self._modules), is_complete, self._is_strict
+        return versions, self._contents(), sorted(self._modules), is_complete, self._is_strict
 
     def uploads(self) -> dict[str, Any]:
         """Returns the files from which a worker builds the environment."""
@@ -193,6 +258,8 @@ class Environment:
                     )
             lines = [f"{name}=={self._version(name)}" for name in versions]
             wheels = [_wheels.repack(Path(self._installed[name][1])) for name in versions]
+        # A worker builds a new environment whenever these lines change.
+        lines += [f"# {name} {digest}" for name, digest in self._contents().items()]
         if wheels:
             # A worker reads the requirements from `in/`.
             lines += ["--no-index", "--find-links ../wheels", *(f"# {it.name} {it.digest}" for it in wheels)]

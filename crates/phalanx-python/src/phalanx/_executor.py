@@ -93,9 +93,7 @@ class Executor(concurrent.futures.Executor):
             return
         if not callable(initializer):
             raise TypeError("initializer must be a callable")
-        self._session.set_initializer(
-            pack_call(self._session.eager_encoder.call(initializer, [*initargs], {}))
-        )
+        self._session.set_initializer(self._session.eager_encoder.initializer(initializer, [*initargs]))
 
     @classmethod
     def local(
@@ -118,6 +116,7 @@ class Executor(concurrent.futures.Executor):
         flags = ["--local"] if max_workers is None else ["--local", f"--cores={max_workers}"]
         executor = cls.__new__(cls)
         executor._attach(Bridge(flags, environment), None, trust_workers=True)
+        executor._session.runtime.shares_disk = True
         executor._set_initializer(initializer, initargs)
         if max_workers is None:
             return executor
@@ -250,7 +249,11 @@ class Executor(concurrent.futures.Executor):
             future._uses = call.classes
             # A module may be reloaded while the call waits for futures.
             template = session.template(options)
-            session.when_ready(future, call, send)
+            # Named work must be stored when this returns.
+            if options.name is not None and _all_succeed(call):
+                send()
+            else:
+                session.when_ready(future, call, send)
         return future
 
     def _bind(self, fn: Callable[..., T]) -> Callable[..., Future[T]]:
@@ -307,7 +310,9 @@ class Executor(concurrent.futures.Executor):
         deadline = None if timeout is None else time.monotonic() + timeout
         function = session.eager_encoder.function(fn)
         # A named map keeps its blobs in memory until its input ends, so it shares only what it repeats.
-        encoder = session.encoder(options) if name is None else Encoder(Sharing(session.bridge), False)
+        encoder = session.encoder(options)
+        if name is not None:
+            encoder = Encoder(Sharing(session.bridge), False, session.initializer)
         calls, total = encoder.calls(zip(*iterables, strict=False)), None
         if buffersize is None:
             head, is_all = _read_ahead(calls)
@@ -409,6 +414,15 @@ class _Map:
     def abandon(self, error: BaseException) -> None:
         self._session.defer(self._lane.close)
         self._session.defer(partial(cancel_all, self._futures, kills=isinstance(error, KeyboardInterrupt)))
+
+
+def _all_succeed(call: Capture) -> bool:
+    """Waits for the futures among a call's arguments."""
+    try:
+        call.resolve()
+    except (Exception, concurrent.futures.CancelledError):  # noqa: BLE001
+        return False
+    return True
 
 
 def _split_if_dependent(chunk: list[Entry]) -> list[list[Entry]]:

@@ -13,8 +13,10 @@ import hashlib
 import io
 import marshal
 import pickle
+import re
 import weakref
 from collections.abc import Iterable
+from dataclasses import dataclass, field
 from types import CodeType
 from typing import Any
 
@@ -35,11 +37,50 @@ _STATE_SETTERS = [
 # The keys of states that differ between runs without affecting a result, by the state's setter or class.
 _VOLATILE_KEYS: dict[tuple[str, str], tuple[str, ...]] = {
     **dict.fromkeys(_STATE_SETTERS, ("__firstlineno__", "__slotnames__", "_cloudpickle_submodules")),
+    ("pydantic._internal._decorators", "Decorator"): ("cls_ref",),
     ("sklearn.callback._callback_context", "CallbackContext"): ("init_time", "root_uuid"),
 }
 _SORT_DEPTH = 6
 
+# The attributes that pydantic derives from a model's fields, and in which it has the addresses of classes.
+_PYDANTIC_SCHEMAS = ("__pydantic_core_schema__", "__pydantic_validator__", "__pydantic_serializer__")
+
+# The functions that import by a computed name, as unpickling a file does, or start another interpreter.
+_DYNAMIC = """__import__ import_module resolve_name locate eval exec run_module run_path modules entry_points
+    __subclasses__ load loads load_model from_pretrained read_pickle Unpickler instantiate executable"""
+_DYNAMIC_NAMES = frozenset(_DYNAMIC.split())
+
 _shared_values: weakref.WeakKeyDictionary[Blob, Fingerprint] = weakref.WeakKeyDictionary()
+
+
+@dataclass
+class References:
+    """The signs of the modules that some code and values may import."""
+
+    modules: set[str] = field(default_factory=set)
+    words: set[str] = field(default_factory=set)
+    """The first words of the code's strings, as in `"module.Class"`."""
+    is_dynamic: bool = False
+    """Whether the code can import modules that it does not name."""
+
+    def update(self, other: References) -> None:
+        self.modules |= other.modules
+        self.words |= other.words
+        self.is_dynamic |= other.is_dynamic
+
+    def add_global(self, module: str, name: str) -> None:
+        self.modules.add(module)
+        # This package's own pickles use `marshal` and `pkgutil`, whose arguments the loader reads.
+        self.is_dynamic |= name in _DYNAMIC_NAMES and module not in ("marshal", "pkgutil")
+
+    def add_code(self, code: CodeType) -> None:
+        self.modules.update(it.argval for it in dis.get_instructions(code) if it.opname == "IMPORT_NAME")
+        self.is_dynamic |= not _DYNAMIC_NAMES.isdisjoint(code.co_names)
+        for constant in code.co_consts:
+            if type(constant) is CodeType:
+                self.add_code(constant)
+            elif type(constant) is str:
+                self.words.update(re.findall(r"^\w+", constant))
 
 
 class _Term:
@@ -55,8 +96,10 @@ class _Term:
             return {key: value for key, value in state.items() if key not in self.volatile}
         return state
 
-    def __setstate__(self, state: object) -> None:
-        self.steps += ("state", self.stable(state))
+    def __setstate__(self, state: Any) -> None:
+        # An object with slots has a pair of dictionaries.
+        is_pair = self.volatile and type(state) is tuple
+        self.steps += ("state", tuple(map(self.stable, state)) if is_pair else self.stable(state))
 
     def __setitem__(self, key: object, value: object) -> None:
         self.steps += ("item", key, value)
@@ -76,7 +119,7 @@ class _Loader(pickle._Unpickler):
         self.discarded: list[object] = []
 
     def find_class(self, module: str, name: str) -> _Term:
-        self.fingerprint.modules.add(module)
+        self.fingerprint.references.add_global(module, name)
         return _Term(name=(module, name))
 
     def get_extension(self, code: int) -> None:
@@ -90,8 +133,8 @@ class _Loader(pickle._Unpickler):
     def apply(self, function: _Term, args: tuple[Any, ...]) -> object:
         module, name = function.name
         if function.name == ("marshal", "loads") and type(args[0]) is bytes:
-            digest, modules = _read_code(args[0])
-            self.fingerprint.modules.update(modules)
+            digest, references = _read_code(args[0])
+            self.fingerprint.references.update(references)
             return _Term(name=("<code>", digest))
         if function.name == ("pkgutil", "resolve_name"):
             return self.find_class(*args[0].partition(":")[::2])
@@ -101,9 +144,9 @@ class _Loader(pickle._Unpickler):
             # The version is private to a process. The cached function follows in the pickle.
             args = args[1:]
         if module == _CLOUDPICKLE and name == "subimport":
-            self.fingerprint.modules.add(args[0])
+            self.fingerprint.references.modules.add(args[0])
         elif function.name in _STATE_SETTERS:
-            args[0].steps += ("set", function, tuple(map(function.stable, args[1])))
+            args[0].steps += ("set", function, tuple(_without_derived(function.stable(it)) for it in args[1]))
             return None
         elif module == _CLOUDPICKLE and name.startswith(("_make_skeleton_", "_make_typevar")):
             classes = {it: _wire.CLASSES[it] for it in args if type(it) is str and it in _wire.CLASSES}
@@ -129,17 +172,24 @@ class _Loader(pickle._Unpickler):
     }
 
 
+def _without_derived(attributes: Any) -> Any:
+    """Drops the generated attributes of a class that contain addresses, or depend on the order of a set."""
+    if type(attributes) is not dict:
+        return attributes
+
+    derived: tuple[str, ...] = _PYDANTIC_SCHEMAS
+    name = str(attributes.get("__qualname__")).rpartition(".")[2]
+    if "__dataclass_fields__" in attributes and str(attributes.get("__doc__")).startswith(f"{name}("):
+        derived += ("__doc__",)
+    return {key: it for key, it in attributes.items() if key not in derived}
+
+
 @functools.lru_cache(maxsize=1024)
-def _read_code(data: bytes) -> tuple[str, set[str]]:
-    """Returns the hash of a marshalled code object, and the modules that it imports."""
-    fingerprint = Fingerprint(marshal.loads(data))
-    return fingerprint.hex(), fingerprint.modules
-
-
-def imports_of(code: CodeType) -> set[str]:
-    """Returns the modules in the import statements of some code, including those in its functions."""
-    names = {it.argval for it in dis.get_instructions(code) if it.opname == "IMPORT_NAME"}
-    return names.union(*(imports_of(it) for it in code.co_consts if type(it) is CodeType))
+def _read_code(data: bytes) -> tuple[str, References]:
+    """Returns the hash of a marshalled code object, and what it refers to."""
+    fingerprint = Fingerprint(code := marshal.loads(data))
+    fingerprint.references.add_code(code)
+    return fingerprint.hex(), fingerprint.references
 
 
 def _sort_key(value: Any, depth: int = _SORT_DEPTH) -> str:
@@ -161,8 +211,7 @@ class Fingerprint:
 
     def __init__(self, *values: object) -> None:
         self._hash = hashlib.sha256()
-        self.modules: set[str] = set()
-        """The modules that the messages import."""
+        self.references = References()
         self.classes: dict[str, type] = {}
         """The classes that the messages contain by value, by their IDs."""
         self._blobs: dict[bytes, Blob] = {}
@@ -184,7 +233,7 @@ class Fingerprint:
             inner = Fingerprint()
             inner.add_message(blob.data if blob else buffer, self._blobs.values())
             _shared_values.update({blob: inner} if blob else {})
-        self.modules |= inner.modules
+        self.references.update(inner.references)
         self.classes |= inner.classes
         return inner.hex()
 
@@ -239,6 +288,5 @@ class Fingerprint:
         if kind in (bytearray, memoryview):
             return [hashlib.sha256(value).digest()]
         if kind is CodeType:
-            self.modules |= imports_of(value)
             return (getattr(value, f"co_{name}", None) for name in _CODE_FIELDS.split())
         return (value.start, value.stop, value.step) if kind is slice else value  # type: ignore[no-any-return, unused-ignore]

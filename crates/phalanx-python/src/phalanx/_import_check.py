@@ -8,8 +8,7 @@ import sys
 from collections.abc import Callable, Iterable
 from types import ModuleType
 
-from . import _import_hook
-from ._digest import Globals
+from . import _globals, _import_hook
 
 
 def warning(module: str, names: Iterable[str], cause: str) -> str:
@@ -21,28 +20,29 @@ def warning(module: str, names: Iterable[str], cause: str) -> str:
 
 
 class ImportCheck:
-    """`expected` is the archive's file `globals`. An empty digest there matches any value."""
+    """`expected` is the archive's file `globals`. A digest of `None` there matches any value."""
 
     def __init__(self, expected: bytes) -> None:
-        version, self._own, self._modules = marshal.loads(expected)
-        # Another patch release may compile the same source to other bytecode.
-        self._hashes = 2 if version == sys.hexversion else 1
-        self._suspects: list[tuple[Globals, set[str]]] = []
-        _import_hook.install(lambda spec: spec.name in self._modules, self._observe)
+        self._modules = marshal.loads(expected)
+        self._suspects: list[tuple[ModuleType, set[str]]] = []
+        _import_hook.install(
+            lambda spec: spec.name in self._modules or spec.origin in _import_hook.sources, self._observe
+        )
 
     def _observe(self, module: ModuleType) -> Callable[[], None]:
-        scope = Globals(module, self._own, self._modules[module.__name__][0])
-        return lambda: self._suspects.append((scope, self._differences(scope)))
+        return lambda: self._suspects.append((module, self._differences(module)))
 
-    def _differences(self, scope: Globals) -> set[str]:
-        ours, theirs, count = scope.digests(), self._modules[scope.name][1], self._hashes
-        names = (it for it in ours | theirs if theirs.get(it) != "")
-        return {it for it in names if ours.get(it, "").split()[:count] != theirs.get(it, "").split()[:count]}
+    def _differences(self, module: ModuleType) -> set[str]:
+        if module.__name__ not in self._modules:
+            return set()
+        root, theirs = self._modules[module.__name__]
+        ours = _globals.digests(module, [root, _globals.import_root(module)])
+        return {it for it in ours | theirs if theirs.get(it, 0) not in (None, ours.get(it))}
 
     def report(self) -> None:
         """Warns of the differences that neither the initializer nor a further import has removed."""
         while self._suspects:
-            scope, names = self._suspects.pop()
-            if names and scope.name in sys.modules and (names := names & self._differences(scope)):
-                text = warning(scope.name, names, "a worker's import gives another one")
+            module, names = self._suspects.pop()
+            if names and module.__name__ in sys.modules and (names := names & self._differences(module)):
+                text = warning(module.__name__, names, "a worker's import gives another one")
                 os.write(2, f"phalanx: warning: {text}\n".encode())

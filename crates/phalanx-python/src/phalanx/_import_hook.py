@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
-from types import ModuleType
+from types import CodeType, ModuleType
 from typing import Any
 
 Observer = Callable[[ModuleType], Callable[[], object]]
@@ -15,11 +15,18 @@ Observer = Callable[[ModuleType], Callable[[], object]]
 
 _pending: list[Callable[[], object]] = []
 
+sources: dict[str, bytes] = {}
+"""On a worker that shares the client's disk: the sources that replace the files at these paths."""
+
 
 class Loader(SourceFileLoader):
     observe: Observer
 
     def exec_module(self, module: ModuleType) -> None:
+        # The module keeps no trace of the hook.
+        if (spec := getattr(module, "__spec__", None)) and spec.loader is self:
+            spec.loader = vars(module)["__loader__"] = SourceFileLoader(self.name, self.path)
+
         is_outermost = not _pending
         with suppress(OSError, AttributeError):
             _pending.append(self.observe(module))
@@ -30,6 +37,14 @@ class Loader(SourceFileLoader):
             with suppress(IndexError):
                 while is_outermost:
                     _pending.pop()()
+
+    # A warning's `stacklevel` skips the frames of such a file, like those of the standard loader.
+    exec_module.__code__ = exec_module.__code__.replace(co_filename="<phalanx importlib._bootstrap>")
+
+    def get_code(self, fullname: str) -> CodeType | None:
+        if (source := sources.get(self.path)) is None:
+            return super().get_code(fullname)
+        return compile(source, self.path, "exec", dont_inherit=True)
 
 
 class _Finder:

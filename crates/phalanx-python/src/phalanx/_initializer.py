@@ -36,9 +36,12 @@ def _variables() -> dict[_script.Variable, object]:
     return {(it, name): value for it in owners for name, value in vars(it).items() if name[:2] != "__"}
 
 
-def initialize(function: Callable[..., object], args: Sequence[object]) -> None:
+def initialize(
+    function: Callable[..., object], args: Sequence[object], finish: Callable[[object], object]
+) -> None:
+    """`finish` takes the function's result, and runs it if it is a coroutine."""
     before = {variable: (value, _version(value)) for variable, value in _variables().items()}
-    function(*args)
+    finish(function(*args))
     for variable, value in _variables().items():
         if (
             variable not in before

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import hashlib
 import os
 import re
 import sys
@@ -30,13 +31,32 @@ def installed() -> dict[str, tuple[str, str]]:
     return found
 
 
-def check(versions: dict[str, str], modules: list[str], is_complete: bool, is_strict: bool) -> None:
+def code_digest(directory: str) -> str:
+    """Hashes the Python files of the installed package whose metadata is in `directory`."""
+    digest, site = hashlib.sha256(), os.path.dirname(directory)
+    with contextlib.suppress(OSError), open(f"{directory}/RECORD", encoding="utf-8") as record:
+        for name in sorted(re.findall(r'(?m)^"?([^.].*?\.py)"?,', record.read())):
+            with open(f"{site}/{name}", "rb") as file:
+                digest.update(name.encode() + hashlib.sha256(file.read()).digest())
+    return digest.hexdigest()[:16]
+
+
+def check(
+    versions: dict[str, str], contents: dict[str, str], modules: list[str], is_complete: bool, is_strict: bool
+) -> None:
     """Exits or warns unless this interpreter has the client's packages.
 
-    An empty version matches any. `is_complete` says whether `versions` covers all requirements.
+    An empty version matches any. `contents` has the code digests of the packages from local files.
+    `is_complete` says whether `versions` covers all requirements.
     """
     client_modules.update(modules)
     source = os.environ.pop("PHALANX_PACKAGES", None)
+    found = installed() if contents else {}
+    for name in contents.keys() & found.keys():
+        if found[name][0] == versions.get(name) and code_digest(found[name][1]) != contents[name]:
+            text = f"the worker has other code than the client in {name} {versions[name]}"
+            print(f"{text}: reinstall it on one of them, or pass wheels=True", file=sys.stderr)
+            sys.exit(_OTHER_PACKAGES)
     if source == "built":
         return
     # The archive has the client's own copy.

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import io
 import itertools
 import logging
 import marshal
 import os
+import re
 import sys
 import threading
 import time
@@ -18,17 +20,18 @@ from types import ModuleType
 
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
-from . import _imports, _snapshots, _unpickler
-from ._environment import Environment
+from . import _globals, _imports, _snapshots, _unpickler
+from ._environment import Environment, ImportedPackages
 from ._file_watch import FileWatch
 from ._import_check import warning
+from ._reach import OwnModules
 from ._snapshots import GlobalsWatch
 from ._wire import Buffer
 
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The version that a worker must have, because pickled functions contain bytecode."""
 
-_SHIPPED = "digest import_check import_hook initializer packages script values wire worker"
+_SHIPPED = "globals import_check import_hook initializer packages script values wire worker"
 
 _UPLOAD_BYTES_MAX = 256 << 20
 # The limits on a package that is uploaded automatically.
@@ -63,6 +66,10 @@ class Archive(bytes):
 
     uploads: Mapping[str, Buffer] = {}
     own_modules: frozenset[str] = frozenset()
+    modules = OwnModules({}, ())
+    base: Mapping[str, bytes] = {}
+    """The files that affect every call."""
+    packages = ImportedPackages()
 
 
 class Runtime:
@@ -70,10 +77,14 @@ class Runtime:
         # Interpreters are shared by equal archives. Another executor must not see this one's global state.
         self._token = os.urandom(16).hex()
         self.environment = Environment()
+        self.shares_disk = False
+        """Whether the workers import from this process's `sys.path`, and so need only the sources."""
         self._keep_wheels = keep_wheels
         self._lock = threading.RLock()
         self._entries: dict[str, bytes] = {}
         self._modules: dict[str, dict[str, bytes]] = {}
+        self._paths: dict[str, Path] = {}
+        """The origin of each file in `_modules`."""
         self._explicit: dict[str, list[Path]] = {}
         self._examined: set[str] = set()
         self._loaded: dict[Path, _snapshots.Snapshot] = {}
@@ -90,6 +101,10 @@ class Runtime:
         self._built: tuple[set[_snapshots.Snapshot], dict[str, dict[str, bytes]]] = set(), {}
         self._needs_build = True
         self._archive = Archive()
+
+    @property
+    def _sends_modules(self) -> bool:
+        return self.environment.is_enabled or self.shares_disk
 
     @property
     def archive(self) -> Archive:
@@ -149,7 +164,7 @@ class Runtime:
         before, self._loaded = self._loaded, {it.path: it for it in _snapshots.loaded()}
         names = _snapshots.reloads[self._reloads :]
         self._reloads += len(names)
-        if self.environment.is_enabled:
+        if self._sends_modules:
             names += [it.spec.name for path, it in self._loaded.items() if path not in before]
             self._follow_imports((outdated | {it.partition(".")[0] for it in names}) & self._examined)
         elif names:
@@ -159,7 +174,7 @@ class Runtime:
         self._globals = [
             watches.get(it) or GlobalsWatch(it)
             for it in self._loaded.values()
-            if not self.environment.is_enabled or it.spec.name.partition(".")[0] in self._examined
+            if not self._sends_modules or it.spec.name.partition(".")[0] in self._examined
         ]
         self._needs_build = True
 
@@ -182,7 +197,8 @@ class Runtime:
         if any(self._modules.get(name) != files for name, files in modules.items()):
             # A removed file has no timestamp.
             suspects |= snapshots & before
-        if names := ", ".join(sorted({name for it in suspects for name in it.filled_caches()})):
+        filled = {name for it in suspects for name in _globals.filled_caches(it.module)}
+        if names := ", ".join(sorted(filled)):
             self._warn(
                 f"calls may not get this process's cached results of {names}, because your modules' files "
                 "have changed: clear each cache after an edit, or pass its result as an argument"
@@ -191,13 +207,13 @@ class Runtime:
     def _expected_globals(self) -> bytes:
         """Returns the input of a worker's `ImportCheck`."""
         modules = {
-            it.spec.name: (it.globals.roots, it.digests | dict.fromkeys(watch.changed, ""))
+            it.spec.name: (it.root, {**it.digests, **dict.fromkeys(watch.changed)})
             for watch in self._globals
             if (it := watch.snapshot).is_reproducible and it.digests is not None
             # An explicit upload asks for the current file.
             if not (it.spec.name.partition(".")[0] in self._explicit and it.is_edited())
         }
-        return marshal.dumps((sys.hexversion, {it.spec.name for it in self._loaded.values()}, modules))
+        return marshal.dumps(modules)
 
     def add(self, name: str, content: bytes) -> None:
         """Adds a file to the archive."""
@@ -222,6 +238,7 @@ class Runtime:
                 "the workers, or pass its data as arguments"
             )
         self._watch_files(name, roots, files)
+        self._paths |= files
         return {target: path.read_bytes() for target, path in files.items()}
 
     def _watch_files(self, name: str, roots: list[Path], files: dict[str, Path]) -> None:
@@ -234,6 +251,9 @@ class Runtime:
         """Adds the caller's modules and the packages that the script and the pickles lead to."""
         self._examined -= reloaded
         pickled = {name.partition(".")[0] for name in _imports.pickled.copy()}
+        if self.shares_disk:
+            # Sources cost little here, and each module that is added later restarts the interpreters.
+            pickled |= {it.spec.name.partition(".")[0] for it in self._loaded.values()}
         pending = sorted(_imports.in_main() | pickled | self._modules.keys())
         for name in pending:
             if name in self._examined:
@@ -254,58 +274,84 @@ class Runtime:
 
     def _examine(self, name: str, roots: list[Path]) -> None:
         providers = self.environment.providers(name, roots)
-        is_own = name == "phalanx" or (not providers and _unpickler._is_own_file(str(roots[0])))
-        if is_own and (files := _own_files(name, roots, self._warn)):
-            if name != "phalanx":
-                self._watch_files(name, roots, files)
-            self._modules[name] = {
-                target: self._loaded[path].source if path in self._loaded else path.read_bytes()
-                for target, path in files.items()
-            }
-        else:
+        is_own = not providers and _unpickler._is_own_file(str(roots[0]))
+        # A worker that shares the disk imports whatever is not sent.
+        warn = (lambda _: None) if self.shares_disk else self._warn
+        is_sent = not self.shares_disk if name == "phalanx" else is_own
+        if not is_sent or not (files := _own_files(name, roots, warn)):
             self._modules.pop(name, None)
             self._files.pop(name, None)
-            self.environment.add(name, providers)
+            if not self.shares_disk:
+                self.environment.add(name, providers)
+            return
+
+        if name != "phalanx":
+            self._watch_files(name, roots, files)
+            files |= self.environment.editable_metadata(roots[0])
+        self._paths |= files
+        self._modules[name] = {
+            target: self._loaded[path].source if path in self._loaded else path.read_bytes()
+            for target, path in files.items()
+        }
 
     def _build(self) -> None:
-        package, checked = _unpickler.SHIPPED_PACKAGE, self.environment.check_arguments()
-        contents = (
-            checked,
-            dict(self._entries),
-            dict(self._modules),
-            [it.snapshot.digests for it in self._globals],
-        )
+        checked = self.environment.check_arguments()
+        digests = [it.snapshot.digests for it in self._globals]
+        contents = checked, dict(self._entries), dict(self._modules), digests
         if contents == self._contents:
             return
         self._warn_of_caches()
-        uploads, buffer = self.environment.uploads(), io.BytesIO()
+
+        uploads, base = self.environment.uploads(), {**_shipped_files(), **self._entries}
+        extracted, sources = self._module_files()
         main = _MAIN.format(
             token=self._token,
             version=PYTHON_VERSION,
-            package=package,
+            package=_unpickler.SHIPPED_PACKAGE,
             packages=checked,
-            has_modules=bool(self._modules),
+            has_modules=bool(extracted),
         )
-        with zipfile.ZipFile(buffer, "w", zipfile.ZIP_DEFLATED) as archive:
-            archive.writestr("__main__.py", main)
-            archive.writestr("requirements.txt", uploads.get("requirements.txt", ""))
-            archive.writestr(f"{package}/__init__.py", "")
-            if self._globals:
-                archive.writestr("globals", self._expected_globals())
-            for name in (f"_{it}.py" for it in _SHIPPED.split()):
-                archive.writestr(f"{package}/{name}", Path(__file__).with_name(name).read_bytes())
-            for path in Path(cloudpickle.__file__).parent.glob("*.py"):
-                archive.writestr(f"cloudpickle/{path.name}", path.read_bytes())
-            for name, content in self._entries.items():
+        files = {"__main__.py": main, "requirements.txt": uploads.get("requirements.txt", ""), **base}
+        if self._globals or sources:
+            files |= {"globals": self._expected_globals(), "sources": marshal.dumps(sources)}
+
+        with zipfile.ZipFile(buffer := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as archive:
+            for name, content in files.items():
                 archive.writestr(name, content)
-            for files in self._modules.values():
-                for name, content in files.items():
-                    archive.writestr(f"modules/{name}", content)
+            for name, content in extracted.items():
+                entry = zipfile.ZipInfo(f"modules/{name}")
+                entry.external_attr = (0o755 if os.access(self._paths[name], os.X_OK) else 0o644) << 16
+                archive.writestr(entry, content, zipfile.ZIP_DEFLATED)
+
         self._archive, self._contents = Archive(buffer.getvalue()), contents
         self._archive.uploads = uploads
         self._archive.own_modules = frozenset(it.snapshot.spec.name for it in self._globals)
+        self._archive.modules = OwnModules(dict(self._modules), self._explicit)
+        self._archive.packages = packages = self.environment.imported_packages()
+        self._archive.base = base | {"environment": b"" if packages.pins else self.environment.declared()}
         if len(uploads) > 1:
             self._keep_wheels(self._archive)
+
+    def _module_files(self) -> tuple[dict[str, bytes], dict[str, bytes]]:
+        """Returns the files that a worker extracts, and the sources that it imports at their own paths."""
+        extracted, sources = dict[str, bytes](), dict[str, bytes]()
+        for name, files in self._modules.items():
+            if self.shares_disk and name not in self._explicit:
+                # The module still finds the files around its `__file__`.
+                sources |= {str(self._paths[it]): files[it] for it in files if it.endswith(".py")}
+            else:
+                extracted |= files
+        return extracted, sources
+
+
+@functools.cache
+def _shipped_files() -> dict[str, bytes]:
+    """Returns the interpreter's main loop with its imports, and cloudpickle."""
+    package = _unpickler.SHIPPED_PACKAGE
+    own = (Path(__file__).with_name(f"_{it}.py") for it in _SHIPPED.split())
+    files = {f"{package}/__init__.py": b"", **{f"{package}/{it.name}": it.read_bytes() for it in own}}
+    others = Path(cloudpickle.__file__).parent.glob("*.py")
+    return files | {f"cloudpickle/{it.name}": it.read_bytes() for it in others}
 
 
 def _size(files: dict[str, Path]) -> int:
@@ -317,7 +363,7 @@ def _own_files(name: str, roots: list[Path], warn: Callable[[str], None]) -> dic
     files = dict(itertools.islice((it for root in roots for it in _list_files(name, root)), _OWN_FILES_MAX))
     code = {target: path for target, path in files.items() if path.suffix == ".py"}
     # Any directory can be imported, so one without `__init__.py` may hold unrelated data.
-    kept, omitted = files if f"{name}/__init__.py" in files else code, ""
+    kept, omitted = files if f"{name}/__init__.py" in files else code | _named_data(code), ""
     if any(path.suffix == ".so" for path in files.values()):
         kept, omitted = {}, f"{name}, which has compiled code"
     elif len(files) == _OWN_FILES_MAX or _size(code) > _OWN_BYTES_MAX:
@@ -327,6 +373,21 @@ def _own_files(name: str, roots: list[Path], warn: Callable[[str], None]) -> dic
     if omitted:
         warn(f"only executor.upload({name}) sends {omitted}")
     return {target: path for target, path in sorted(kept.items()) if os.access(path, os.R_OK)}
+
+
+def _named_data(code: dict[str, Path]) -> dict[str, Path]:
+    """Returns the files and directories beside modules that use `__file__`, and name them in a string."""
+    found: dict[str, Path] = {}
+    for target, path in code.items():
+        source = path.read_text("utf-8", "replace") if os.access(path, os.R_OK) else ""
+        names = re.findall(r"""["'}]/?(\w[\w .-]*)["'/]""", source) if "__file__" in source else []
+        for name in {it for it in names if not it.endswith(".py")}:
+            prefix, data = target.removesuffix(path.name) + name, path.with_name(name)
+            if os.path.isfile(data):
+                found[prefix] = data
+            elif os.path.isdir(data) and not any(data.glob("*.py")):
+                found.update(itertools.islice(_list_files(prefix, data), _OWN_FILES_MAX))
+    return found
 
 
 def _locate(module: ModuleType | str | os.PathLike[str]) -> tuple[str, list[Path]]:

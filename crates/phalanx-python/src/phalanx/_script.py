@@ -1,7 +1,8 @@
 """Makes the functions and classes of a script behave on a worker as they do in a forked process.
 
 They share the globals of the worker's `__main__`, where `pickle` and `multiprocessing` can find them. Each
-call sets the globals that it uses to the client's values. This module runs on both ends.
+call sets the globals that it uses to the client's values, and deletes those that earlier calls have brought.
+This module runs on both ends.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ import dis
 import functools
 import operator
 import os
+import re
 import struct
 import sys
 import threading
@@ -28,8 +30,6 @@ from . import _wire
 
 CachedFunction = type(functools.cache(abs))
 
-used_globals = cloudpickle.cloudpickle._extract_code_globals
-
 Variable = tuple[object, str]
 """A class or `main`, and the name of one of its attributes."""
 
@@ -41,9 +41,16 @@ pinned: set[Variable] = set()
 assigned: set[Variable] = set()
 """The variables that the current call has brought, which its shared values do not overwrite."""
 
+brought: set[str] = set()
+"""The globals that the current call or its shared values have brought."""
+
+lasting: set[str] = set()
+"""The globals that the initializer's objects use. Every call brings them, and none deletes them."""
+
 # The attributes of each class, and of `main`, that the client has sent.
 _received: weakref.WeakKeyDictionary[object, set[str]] = weakref.WeakKeyDictionary()
 
+_loaded_globals = cloudpickle.cloudpickle._extract_code_globals
 _is_in_shared_value = False
 _caches: dict[str, tuple[bytes, Any]] = {}
 _DISPATCH_CODE = functools.singledispatch(abs).__code__  # type: ignore[attr-defined]
@@ -100,8 +107,12 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         reduced = super().reducer_override(obj)
         if has_setter(obj, reduced) and obj.__module__ == "__main__":
             attributes, slots = reduced[2]
-            renew(slots["__globals__"] if kind is FunctionType else attributes)
-            if kind is not FunctionType:
+            if kind is FunctionType:
+                quoted = sorted(quoted_globals(obj.__code__) & obj.__globals__.keys())
+                slots["__globals__"].update((name, obj.__globals__[name]) for name in quoted)
+                renew(slots["__globals__"])
+            else:
+                renew(attributes)
                 # `pickle` finds a nested class by this name, which cloudpickle drops.
                 attributes["__qualname__"] = obj.__qualname__
         return reduced
@@ -117,6 +128,27 @@ def _is_importable(obj: object) -> bool:
 def has_setter(obj: object, reduced: Any) -> bool:
     """Returns whether cloudpickle has reduced a function or a class by value."""
     return type(reduced) is tuple and len(reduced) == 6 and isinstance(obj, (type, FunctionType))
+
+
+@functools.lru_cache(maxsize=1024)
+def quoted_globals(code: CodeType) -> frozenset[str]:
+    """Returns the names in strings that code may look up, as in `eval("rate")` or `query("x > @rate")`."""
+    names, texts = set[str](), list[str]()
+    pending = [code]
+    for each in pending:
+        names.update(each.co_names)
+        texts += (it for it in each.co_consts if type(it) is str)
+        pending += (it for it in each.co_consts if type(it) is CodeType)
+
+    evaluates = not {"eval", "exec", "globals"}.isdisjoint(_loaded_globals(code))
+    if not evaluates and names.isdisjoint(("eval", "query")):
+        return frozenset()
+    words = re.findall(r"(?<![\w.])[^\W\d]\w*" if evaluates else r"(?<=@)\w+", " ".join(texts))
+    return frozenset(it for it in words if not it.startswith("__"))
+
+
+def used_globals(code: CodeType) -> list[str]:
+    return [*_loaded_globals(code), *sorted(quoted_globals(code))]
 
 
 @functools.lru_cache(maxsize=1024)
@@ -149,6 +181,8 @@ def loading_shared_value() -> Iterator[None]:
 def _assignable(owner: object, values: dict[str, Any]) -> dict[str, Any]:
     values = {name: it for name, it in values.items() if (owner, name) not in pinned}
     _received.setdefault(owner, set()).update(values)
+    if owner is main:
+        brought.update(values)
     if _is_in_shared_value:
         return {name: it for name, it in values.items() if (owner, name) not in assigned}
     assigned.update((owner, name) for name in values)
@@ -161,6 +195,20 @@ def _delete(owner: object, names: Iterable[str], sent: dict[str, Any]) -> None:
     for name in () if _is_in_shared_value else _assignable(owner, dict.fromkeys(deleted)):
         with suppress(AttributeError):
             delattr(owner, name)
+
+
+def begin_call() -> None:
+    assigned.clear()
+    brought.clear()
+
+
+def drop_leftovers() -> None:
+    """Deletes the globals that only earlier calls have brought, so that no code reads their old values."""
+    received = _received.get(main, set())
+    for name in received - brought - lasting:
+        received.remove(name)
+        if (main, name) not in pinned:
+            vars(main).pop(name, None)
 
 
 def set_state(obj: Any, state: tuple[dict[str, Any], dict[str, Any], bool]) -> None:
@@ -179,8 +227,8 @@ def set_state(obj: Any, state: tuple[dict[str, Any], dict[str, Any], bool]) -> N
         namespace(_assignable(main, {obj.__name__: obj}))
 
 
-def refresh(shared_value: object, state: tuple[list[str], dict[str, Any], list[type]]) -> None:
-    """Sets the globals that a shared value's code uses. Unpickling `state` has updated its classes."""
+def refresh(value: object, state: tuple[list[str], dict[str, Any], list[type]]) -> None:
+    """Sets the globals that the code of a long-lived value uses. `state` has also updated its classes."""
     names, values, _ = state
     _delete(main, names, values)
     namespace(_assignable(main, values))

@@ -15,7 +15,7 @@ from typing import Any
 from ._batches import Options, Template
 from ._bridge import Bridge
 from ._dependencies import WaitingCalls
-from ._encoder import Encoder
+from ._encoder import Encoder, InitializerState
 from ._queue import Future, Queue
 from ._runtime import Runtime
 from ._sharing import Blob, Capture, Message, Sharing
@@ -65,7 +65,9 @@ class Session:
         self.trust_workers = trust_workers
         self.runtime = Runtime(partial(keep_wheels, bridge))
         self._sharing = Sharing(bridge)
-        self._encoder, self.eager_encoder = Encoder(self._sharing, False), Encoder(self._sharing, True)
+        self.initializer = InitializerState()
+        self._encoder = Encoder(self._sharing, False, self.initializer)
+        self.eager_encoder = Encoder(self._sharing, True, self.initializer)
         self._initializer_blobs: tuple[Blob, ...] = ()
         self._waiting = WaitingCalls(self.defer, self._close_if_shut_down)
         self._lock = threading.RLock()

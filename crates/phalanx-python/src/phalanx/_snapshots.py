@@ -6,25 +6,21 @@ that it still has them.
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
 import sys
 import time
-import zlib
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from importlib.machinery import ModuleSpec, SourceFileLoader
-from itertools import chain
 from pathlib import Path
-from types import FunctionType, ModuleType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from . import _import_hook
-from ._digest import Digest, Globals, variables
+from . import _globals, _import_hook, _script
+from ._globals import are_same, variables
 from ._unpickler import SHIPPED_PACKAGE, _is_own_file, library_directories
-
-# The `Digest.size` up to which every call looks inside a global.
-_SIZE_MAX = 8192
 
 _snapshots: dict[str, Snapshot] = {}
 
@@ -40,10 +36,11 @@ class Snapshot:
         self.spec: ModuleSpec = variables(module)["__spec__"]
         self.path = Path(self.spec.origin or "").absolute()
         self.source = self.path.read_bytes()
-        self.globals = Globals(module, _snapshots)
-        self.digests: dict[str, str] | None = None
+        self.root = _globals.import_root(module)
+        self.digests: dict[str, int] | None = None
+        self._values: dict[str, tuple[object, tuple[object, ...]]] = {}
         # Another loader, such as that of pytest, may rewrite the code.
-        self.is_reproducible = type(self.spec.loader) in (SourceFileLoader, _import_hook.Loader)
+        self.is_reproducible = type(self.spec.loader) is SourceFileLoader
         self.imported_at = time.time()
         self.edited_at: float = 0
         """The time of the latest reload that has changed the source."""
@@ -58,16 +55,51 @@ class Snapshot:
         return False
 
     def record(self) -> None:
-        self.digests = self.globals.digests()
+        self.digests = _globals.digests(self.module, [self.root])
+        values = _globals.state(self.module).items()
+        self._values = {name: (_reference(it), self._members(it)) for name, it in values}
+
+    def _members(self, value: object) -> tuple[object, ...]:
+        return tuple(map(_reference, _globals.members(value, self.spec.name)))
 
     def is_superseded(self) -> bool:
         """Returns whether the module has been imported again from another source."""
         current = _snapshots[self.spec.name]
         return current.spec is not self.spec and current.source != self.source
 
-    def filled_caches(self) -> set[str]:
-        digests = (Digest(self.globals, *it) for it in self.globals.values().items())
-        return {name for it in digests for name in it.filled_caches()}
+    @functools.cached_property
+    def _assigned_by_functions(self) -> frozenset[str]:
+        with suppress(SyntaxError, ValueError):
+            constants = compile(self.source, self.path, "exec", dont_inherit=True).co_consts
+            functions = (it for it in constants if type(it) is CodeType)
+            return frozenset(name for it in functions for name in _script.stored_globals(it))
+        return frozenset()
+
+    def changed_globals(self) -> set[str]:
+        """Returns the globals that differ from those at the end of the import."""
+        values = _globals.state(self.module)
+        changed = self._values.keys() - values.keys()
+        for name, value in values.items():
+            before, members = self._values.get(name, (None, ()))
+            if name in self._values and are_same(before, _reference(value)):
+                current = self._members(value)
+                if len(members) != len(current) or not all(map(are_same, members, current)):
+                    changed.add(name)
+            # A function that loads a model at its first call does the same on a worker.
+            elif before is not None or name not in self._assigned_by_functions or type(value) in _PLAIN:
+                changed.add(name)
+        return changed
+
+
+# The types of settings, as opposed to those of objects that a module creates lazily.
+_PLAIN = (bool, int, float, str)
+
+
+def _reference(value: Any) -> object:
+    """Stands for a value without keeping it alive. An address that is reused can only hide a change."""
+    if value is None or type(value) in (bool, int, float) or (type(value) is str and len(value) < 4096):
+        return value
+    return b"%d" % id(value)
 
 
 def defining(definitions: Iterable[type | FunctionType]) -> set[Snapshot]:
@@ -75,36 +107,10 @@ def defining(definitions: Iterable[type | FunctionType]) -> set[Snapshot]:
     return {snapshot for it in definitions if (snapshot := _snapshots.get(str(it.__module__)))}
 
 
-class _References:
-    """Notices a change to some objects much faster than a digest does, because no loop runs in Python."""
-
-    def __init__(self, objects: list[Any], namespaces: list[Any]) -> None:
-        self.objects, self.namespaces = objects, namespaces
-        self._owners = (*objects, *namespaces)
-        self._buffers = [it for it in objects if type(it) in (bytearray, memoryview)]
-        self._tables = [it for it in objects if type(it) is dict and it]
-        self._contents = self._read()
-
-    def _read(self) -> Any:
-        # The garbage collector skips keys that are strings.
-        return gc.get_referents(*self._owners), [*chain(*self._tables), *map(zlib.crc32, self._buffers)]
-
-    def have_changed(self) -> bool:
-        try:
-            return bool(self._read() != self._contents)
-        except Exception:  # noqa: BLE001
-            # Only objects that are not identical are compared.
-            return True
-
-
-def _references(digest: Digest) -> _References:
-    if digest.size > _SIZE_MAX:
-        return _References([], [])
-    classes = [vars(it) for it in digest.objects if issubclass(type(it), type)]
-    # A function has many references, and only `%autoreload` changes them.
-    skipped = (type,) if _has_autoreload() else (type, FunctionType)
-    objects = [it for it in digest.objects if not issubclass(type(it), skipped)]
-    return _References(objects, digest.namespaces + gc.get_referents(*classes))
+def imported_source(module: str, path: Path) -> bytes | None:
+    """Returns the source with which a module was imported from `path`, if it was."""
+    snapshot = _snapshots.get(module)
+    return snapshot.source if snapshot and snapshot.path == path else None
 
 
 def _has_autoreload() -> bool:
@@ -117,39 +123,44 @@ class GlobalsWatch:
     def __init__(self, snapshot: Snapshot) -> None:
         self.snapshot = snapshot
         self.changed: set[str] = set()
-        self._values: dict[str, tuple[object, _References]] = {}
-        self._all: _References | None = None
+        self._owners: list[object] = []
+        self._references: list[int] | None = None
+
+    def _read_references(self) -> list[int]:
+        """Notices any change to the owners much faster than a check does, because no loop runs in Python."""
+        return [*map(id, gc.get_referents(*self._owners))]
 
     def check(self, is_thorough: bool) -> set[str]:
-        """Returns further changed globals. Only a thorough check looks inside large values."""
-        if not is_thorough and self._all and not self._all.have_changed():
+        """Returns further changed globals, including those that a reload of another module has outdated."""
+        snapshot = self.snapshot
+        if not is_thorough and self._references == self._read_references():
             return set()
-        snapshot, scope = self.snapshot, self.snapshot.globals
         if getattr(snapshot.spec, "_initializing", False):
             return set()
-        if snapshot.digests is None or variables(scope.module).get("__spec__") is not snapshot.spec:
+        if snapshot.digests is None or variables(snapshot.module).get("__spec__") is not snapshot.spec:
             # The hook has missed the end of the import, or a reload.
             loaded()
             return set()
-        values, before, self._values = scope.values(), self._values, {}
-        names = snapshot.digests.keys() - values.keys() - self.changed
-        for name in values.keys() - self.changed:
-            value, known = values[name], before.get(name)
-            if is_thorough or not known or known[0] is not value or known[1].have_changed():
-                if (digest := Digest(scope, name, value)).text != snapshot.digests.get(name):
-                    names.add(name)
-                    continue
-                known = value, _references(digest)
-            self._values[name] = known
-        if names and _has_autoreload() and snapshot.is_edited():
-            # `%autoreload` patches a module without importing it again.
-            Snapshot(scope.module).record()
+        if _has_autoreload() and snapshot.is_edited() and self._is_patched():
+            Snapshot(snapshot.module).record()
             return set()
-        parts = [it for _, it in self._values.values()]
-        namespaces = [variables(scope.module), *chain(*(it.namespaces for it in parts))]
-        self._all = _References([*chain(*(it.objects for it in parts))], namespaces)
+
+        watched = [it for it in _globals.state(snapshot.module).values() if snapshot._members(it)]
+        containers = [it for it in watched if type(it) in (list, set, dict)]
+        classes = gc.get_referents(*(vars(it) for it in watched if issubclass(type(it), type)))
+        self._owners = [variables(snapshot.module), *containers, *classes, *map(variables, watched)]
+        self._references = self._read_references()
+
+        names = snapshot.changed_globals() - self.changed
         self.changed |= names
         return names
+
+    def _is_patched(self) -> bool:
+        """`%autoreload` changes a module, and the code of its functions, without importing it again."""
+        snapshot = self.snapshot
+        return _globals.digests(snapshot.module, [snapshot.root]) != snapshot.digests or bool(
+            snapshot.changed_globals() - self.changed
+        )
 
 
 def _is_own(spec: ModuleSpec) -> bool:

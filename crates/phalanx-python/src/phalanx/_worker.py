@@ -12,7 +12,9 @@ from __future__ import annotations
 import copyreg
 import enum
 import faulthandler
+import functools
 import io
+import marshal
 import mmap
 import os
 import pickle
@@ -262,6 +264,7 @@ class _Worker:
         # The function's message if it has values of `put`, of which each call gets its own copy.
         self.function_message: memoryview | None = None
         self.function_failure: _Failure | None = None
+        self.function_globals: frozenset[str] = frozenset()
         # The position of the running call and the number of calls, which the agent reads after a crash.
         with open(f"{directory}/out/progress", "r+b") as file:
             self.progress = memoryview(mmap.mmap(file.fileno(), 8)).cast("I")
@@ -279,7 +282,9 @@ class _Worker:
             return "initializer", f"the interpreter died ({crash[3]}) {crash[1]}".strip(), "", None
         self.progress[0], self.progress[1] = _INITIALIZER, _INITIALIZER + 1
         try:
-            initialize(*_load(_wire.unpack(message)[1][0])[:2])
+            call, lasting = map(_load, _wire.unpack(message)[1])
+            initialize(call[0], call[1], functools.partial(_await, keeps_tasks=True))
+            _script.lasting.update(lasting)
         except (Exception, SystemExit) as error:
             return _describe(error, "initializer")
         finally:
@@ -293,7 +298,7 @@ class _Worker:
         """Prepares for another batch. After a failure of the initializer, the next batch runs it again."""
         self.function = self.function_message = None
         self.function_failure = self.initialize(self.initializer, crash) if self.initializer else None
-        _script.assigned.clear()
+        _script.begin_call()
         path = f"{self.directory}/function"
         if os.path.exists(path):
             try:
@@ -302,6 +307,8 @@ class _Worker:
                 self.function_message = message.toreadonly() if count != _values.loaded_messages else None
             except Exception as error:
                 self.function_failure = self.function_failure or _describe(error, "load", "the function")
+            _script.drop_leftovers()
+        self.function_globals = frozenset(_script.brought)
 
     def run_calls(self, item: _wire.Buffer, failures: dict[int, _Failure]) -> list[_wire.Entry]:
         """Runs the calls that are not in `failures`, and returns a value or an exception for each."""
@@ -312,6 +319,7 @@ class _Worker:
         if self.function_failure:
             failures.update(dict.fromkeys(range(len(calls)), self.function_failure))
         function, progress, record = self.function, self.progress, _wire.Recorder(_ResultPickler).record
+        brought, function_globals = _script.brought, len(self.function_globals)
         kwargs: dict[str, Any] = {}
         progress[1] = len(calls)
         for position, args in enumerate(calls):
@@ -324,8 +332,9 @@ class _Worker:
                 if self.function_message:
                     function = _load(_wire.unpack(self.function_message)[1][0])
                 if kind == _wire.CALL:
-                    _script.assigned.clear()
+                    _script.begin_call()
                     function, args, kwargs = _load(segments)
+                    _script.drop_leftovers()
                 elif type(args) is not tuple and isinstance(args := _load(segments), str):
                     failures[position] = ("argument", args, "", None)
                     continue
@@ -349,6 +358,10 @@ class _Worker:
             except Exception as error:
                 subject = f"{type(value).__module__}.{type(value).__qualname__}"
                 failures.setdefault(position, _describe(error, "result", subject))
+            if len(brought) > function_globals and kind == _wire.CHUNK:
+                # The arguments have brought further globals.
+                brought.intersection_update(self.function_globals)
+                _script.drop_leftovers()
         progress[1] = 0
         return results
 
@@ -425,10 +438,32 @@ class _Worker:
             self.item = b""
 
 
-def _await(coroutine: Any) -> Any:
+@functools.cache
+def _event_loop() -> Any:
+    """Calls share a loop, because the initializer's semaphores and connections belong to one."""
     import asyncio  # Importing it takes longer than the rest of the startup.
 
-    return asyncio.run(coroutine)
+    return asyncio.new_event_loop()
+
+
+def _await(value: Any, keeps_tasks: bool = False) -> Any:
+    """Runs a coroutine, and returns any other value as it is."""
+    if type(value) is not types.CoroutineType:
+        return value
+    import asyncio
+
+    loop = _event_loop()
+    earlier = asyncio.all_tasks(loop)
+    asyncio.set_event_loop(loop)
+    try:
+        return loop.run_until_complete(value)
+    finally:
+        # As with `asyncio.run`, a call leaves no task behind, and gets to clean up if it is terminated.
+        if not keeps_tasks and (remaining := asyncio.all_tasks(loop) - earlier):
+            for task in remaining:
+                task.cancel()
+            loop.run_until_complete(asyncio.gather(*remaining, return_exceptions=True))
+        asyncio.set_event_loop(None)
 
 
 def _terminate(number: int, frame: object) -> NoReturn:
@@ -446,13 +481,32 @@ def _detach_child(descriptors: list[int]) -> None:
 
 def _check_imports(archive: str) -> Callable[[], None]:
     """Returns a function that warns of imported modules that differ from the client's."""
+    files = zipimport.zipimporter(archive)
     try:
-        expected = zipimport.zipimporter(archive).get_data("globals")
+        expected = files.get_data("globals")
     except OSError:
         return lambda: None
+    from . import _import_hook
     from ._import_check import ImportCheck
 
+    with suppress(OSError):
+        _import_hook.sources.update(marshal.loads(files.get_data("sources")))
     return ImportCheck(expected).report
+
+
+def _extract_modules(archive: str, directory: str) -> None:
+    """Makes the caller's modules importable. Extension modules and data files do not work in an archive."""
+    import zipfile
+
+    with zipfile.ZipFile(archive) as files:
+        for entry in files.infolist():
+            if entry.filename.startswith("modules/"):
+                os.chmod(files.extract(entry, directory), entry.external_attr >> 16)
+    sys.path.insert(1, f"{directory}/modules")
+
+    # As in the client, an own module hides one of the standard library.
+    for name in sys.stdlib_module_names & {it.removesuffix(".py") for it in os.listdir(sys.path[1])}:
+        sys.modules.pop(name, None)
 
 
 def main(has_modules: bool) -> None:
@@ -463,15 +517,7 @@ def main(has_modules: bool) -> None:
         os.set_inheritable(descriptor, False)
     report_imports = _check_imports(archive)
     if has_modules:
-        import zipfile
-
-        # Extension modules and data files do not work inside an archive.
-        with zipfile.ZipFile(archive) as files:
-            files.extractall(directory, [name for name in files.namelist() if name.startswith("modules/")])
-        sys.path.insert(1, f"{directory}/modules")
-        # As in the client, an own module hides one of the standard library.
-        for name in sys.stdlib_module_names & {it.removesuffix(".py") for it in os.listdir(sys.path[1])}:
-            sys.modules.pop(name, None)
+        _extract_modules(archive, directory)
     if os.path.samefile(".", directory):
         os.mkdir("work")
         os.chdir("work")
