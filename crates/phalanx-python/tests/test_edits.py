@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest  # type: ignore[import-not-found, unused-ignore]
 from test_environments import install, run
 
+import phalanx
 from phalanx._wheels import repack
 
 pytestmark = pytest.mark.usefixtures("cluster")
@@ -151,3 +152,58 @@ def test_rebuilt_wheel_gives_the_new_code_or_an_error(tmp_path: Path) -> None:
 
     assert [build(factor, is_published=True) for factor in (2, 100)] == ["2\n", "100\n"]
     assert "other code than the client in prices" in build(7, is_published=False)
+
+
+@pytest.mark.parametrize("executor", EXECUTORS)
+def test_modules_that_only_register_are_imported(tmp_path: Path, executor: str) -> None:
+    (tmp_path / "own").mkdir()
+    files = {
+        "own/__init__.py": "",
+        "own/base.py": """
+            import functools
+            class Shape: pass
+            @functools.singledispatch
+            def kind(value): return "generic"
+            def work(): return kind(1), [it.__name__ for it in Shape.__subclasses__()]
+        """,
+        "shapes.py": "import own.base\nclass Circle(own.base.Shape): pass",
+    }
+    for name, text in files.items():
+        (tmp_path / name).write_text(textwrap.dedent(text))
+
+    script = f"""
+        import phalanx, own.base, shapes, handlers
+        assert phalanx.{executor}().options(cache=True).submit(own.base.work).result() == own.base.work()
+    """
+    for result in (1, 22):
+        source = f"from own.base import kind\nkind.register(int, lambda _: {result})"
+        (tmp_path / "handlers.py").write_text(source)
+        assert run(tmp_path, script).stderr == ""
+
+
+def test_unpicklable_global_fails_only_the_calls_that_need_it(tmp_path: Path) -> None:
+    script = """
+        import phalanx
+        source = reader = None
+        def read(): return source
+        def load():
+            global reader
+            reader = read
+        with phalanx.Executor.local(1, initializer=load) as pool:
+            assert pool.submit(lambda: reader()).result() is None
+            source = (it for it in "a")
+            assert type(pool.submit(lambda: reader()).exception()) is NameError
+            assert pool.submit(lambda: eval("len('source of the pool')")).result() == 18
+    """
+    run(tmp_path, script)
+
+
+def test_named_call_is_stored_once_submit_returns(tmp_path: Path) -> None:
+    script = """
+        import os, phalanx
+        pool = phalanx.Executor()
+        pool.options(name="second").submit(abs, pool.submit(int, "-3"))
+        os._exit(0)
+    """
+    run(tmp_path, script)
+    assert list(phalanx.batch("second").results()) == [3]

@@ -125,7 +125,7 @@ def test_named_work_is_continued_and_has_its_classes(cluster: DevCluster, tmp_pa
         next(phalanx.batch("line").results())
     assert refused.value.load_trusted().text == "old"
     assert [it.text for it in phalanx.batch("lines", trust_workers=True).results()] == ["old", "new"]
-    with phalanx.Executor() as pool, pytest.raises(phalanx.ClusterError, match="another function"):
+    with phalanx.Executor() as pool, pytest.raises(phalanx.ClusterError, match="differs in: .*the function"):
         pool.map(abs, [1, 2], name="lines")
 
 

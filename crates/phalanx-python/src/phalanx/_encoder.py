@@ -14,6 +14,7 @@ import pkgutil
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FunctionType
@@ -59,10 +60,10 @@ class InitializerState:
 
 
 class _Refreshed:
-    """Pickles as `value`, and brings the current values of `uses` along."""
+    """Pickles as `value`, and brings the result of `_script_state` along."""
 
-    def __init__(self, value: object, uses: Sequence[type | str]) -> None:
-        self.reduced = operator.getitem, ((value,), 0), _script_state(uses), None, None, _REFRESH
+    def __init__(self, value: object, state: object) -> None:
+        self.reduced = operator.getitem, ((value,), 0), state, None, None, _REFRESH
 
 
 class _Pickler(_script.Pickler):
@@ -114,7 +115,7 @@ class _TracingPickler(_Pickler):
         if type(obj) is SharedValue:
             self._uses.update(dict.fromkeys(obj._uses))
         elif type(obj) is FunctionType and obj.__globals__ is vars(sys.modules["__main__"]):
-            self._uses.update(dict.fromkeys(_script.used_globals(obj.__code__)))
+            self._uses.update(dict.fromkeys(_script.used_globals(obj, obj.__code__)))
         elif isinstance(obj, type) and obj.__module__ == "__main__":
             self._uses[obj] = None
         return super().reducer_override(obj)
@@ -133,7 +134,7 @@ class _InitializerPickler(_TracingPickler):
 
         if obj.__globals__ is vars(sys.modules["__main__"]):
             nested = (it for it in obj.__code__.co_consts if type(it) is CodeType)
-            self._uses.update(dict.fromkeys(name for it in nested for name in _script.used_globals(it)))
+            self._uses.update({name: None for it in nested for name in _script.used_globals(obj, it)})
         return _Pickler.reducer_override(self, obj)
 
 
@@ -153,7 +154,7 @@ class _PutPickler(_TracingPickler):
         return reduced
 
 
-def _script_state(uses: Sequence[type | str]) -> object:
+def _script_state(uses: Sequence[type | str]) -> Any:
     """Returns the state for `_script.refresh`. `put` copies a value, but not the script around it."""
     if not uses:
         return None
@@ -247,9 +248,20 @@ class Encoder:
     def _pickler(self, kind: Callable[..., Any], *args: object) -> Any:
         return partial(kind, *args, omitted=self._initializer.assigned)
 
-    def _with_initializer(self, value: object) -> object:
+    def _dump_call(
+        self, value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], pickler: Any
+    ) -> _wire.Pickled:
         """The initializer's objects outlive calls, so each call brings the globals that they use."""
-        return _Refreshed(value, self._initializer.uses) if self._initializer.uses else value
+        if not (state := _script_state(self._initializer.uses)):
+            return _dump(value, function, args, kwargs, pickler)
+        with suppress(Exception):
+            return _wire.dump(_Refreshed(value, state), pickler)
+
+        # This call may not need those that cannot be sent. The worker deletes its outdated values of them.
+        names, values, classes = state
+        values = {name: it for name, it in values.items() if _is_picklable(it)}
+        state = names, values, [*filter(_is_picklable, classes)]
+        return _dump(_Refreshed(value, state), function, args, kwargs, pickler)
 
     def _capture(self, pickled: _wire.Pickled, is_eager: bool) -> Capture:
         capture = Capture(pickled)
@@ -277,7 +289,7 @@ class Encoder:
 
     def function(self, function: Callable[..., Any]) -> Message:
         """Encodes the function that the chunks of a batch call."""
-        pickled = _dump(self._with_initializer(function), function, (), {}, self._pickler(_Pickler))
+        pickled = self._dump_call(function, function, (), {}, self._pickler(_Pickler))
         return pack_call(self._capture(pickled, True))
 
     def initializer(self, function: Any, args: Sequence[Any]) -> Message:
@@ -300,8 +312,8 @@ class Encoder:
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Capture:
         """Pickles one call with its function. The result refers to the memory of large arguments."""
         uses: dict[type | str, None] = {}
-        call = self._with_initializer((function, args, kwargs))
-        pickled = _dump(call, function, args, kwargs, self._pickler(_TracingPickler, uses))
+        pickler = self._pickler(_TracingPickler, uses)
+        pickled = self._dump_call((function, args, kwargs), function, args, kwargs, pickler)
         capture = self._capture(pickled, self._is_eager)
         capture.classes = [it for it in uses if isinstance(it, type)]
         return capture

@@ -124,7 +124,9 @@ class Environment:
         """Returns the URL from which a package was installed, if any. Conda records that of its own build."""
         directory = self._installed[name][1]
         is_conda = _read(directory, "INSTALLER").strip() == "conda"
-        return {} if is_conda else json.loads(_read(directory, "direct_url.json") or "{}")
+        with contextlib.suppress(ValueError):
+            return {} if is_conda else json.loads(_read(directory, "direct_url.json"))
+        return {}
 
     def _require(self, requirement: str, markers: frozenset[str]) -> bool:
         """Adds an installed package with its dependencies, and returns whether it is installed."""

@@ -116,3 +116,18 @@ def filled_caches(module: ModuleType) -> Iterator[str]:
         lazy = (vars(kind).get(it) for it in tuple(variables(value)))
         filled += [it.func for it in lazy if type(it) is functools.cached_property]
         yield from (f"{name}.{it.__qualname__}" for it in filled if getattr(it, "__module__", None) == name)
+
+
+def extensions(module: ModuleType, has_subclass_search: bool) -> set[str]:
+    """Returns the modules that have registered handlers with this one, or subclassed its classes."""
+    name, found = variables(module).get("__name__"), list[Any]()
+    for value in state(module).values():
+        if issubclass(type(value), type) and vars(value).get("__module__") == name:
+            subclasses: list[Any] = [value] if has_subclass_search else []
+            for each in subclasses:
+                subclasses += type.__subclasses__(each)
+            methods = (it for it in vars(value).values() if type(it) is functools.singledispatchmethod)
+            found += [*subclasses, *(it for method in methods for it in method.dispatcher.registry.values())]
+        elif type(value) is FunctionType and value.__module__ == name and "dispatch" in vars(value):
+            found += vars(value).get("registry", {}).values()
+    return {str(getattr(it, "__module__", name)) for it in found} - {name}

@@ -31,12 +31,14 @@ def installed_packages(modules: Sequence[str] = (), omitted: Sequence[str] = ())
     import sys
 
     found = {f"python-{sys.version_info[:2]}"}
-    for directory in filter(None, sys.path):
+    # The metadata among a worker's own modules is part of a call's key.
+    own_modules = "".join(sys.argv[:1]).replace("runtime.zip", "modules")
+    for directory in filter(None, {*sys.path} - {own_modules}):
         for path in glob.glob(f"{glob.escape(directory)}/*.*-info"):
             name = os.path.basename(path).lower()
             if name.partition("-")[0] in ("phalanx", "pip", "setuptools", "uv", "wheel"):
                 continue
-            if name.rpartition(".")[0] in omitted or os.path.basename(directory) == "modules":
+            if name.rpartition(".")[0] in omitted:
                 continue
             found.add(name)
             # A package that does not come from an index can change without a new version.
@@ -69,16 +71,23 @@ class Identity:
         options = {name: it for name, it in vars(template.options).items() if name not in _HARMLESS_OPTIONS}
         names = {it.name for it in dataclasses.fields(template) if it.compare}
         others = [getattr(template, name) for name in sorted(names - {"options", "runtime", "function"})]
-        fingerprint = Fingerprint(runtime.hex(), options, others)
+        function = Fingerprint()
         if template.function is not None:
-            fingerprint.add_message(template.function, template.blobs)
-        fingerprint.references.update(runtime.references)
-        self.classes = runtime.classes | fingerprint.classes
-        self.hex = self.finish(fingerprint)
+            function.add_message(template.function, template.blobs)
+        self._parts = {
+            "the installed packages, the initializer or the version of phalanx": runtime.hex(),
+            "the options": Fingerprint(options, others).hex(),
+            "the function or a global that it uses": function.hex(),
+        }
+
+        function.references.update(runtime.references)
+        self._parts |= self._reached(function)
+        self.classes = runtime.classes | function.classes
+        self.hex = Fingerprint(self._parts).hex()
 
     def begin(self) -> Fingerprint:
         """Returns a fingerprint to which calls can be added."""
-        fingerprint = Fingerprint(self.hex)
+        fingerprint = Fingerprint()
         fingerprint.classes.update(self.classes)
         return fingerprint
 
@@ -92,9 +101,16 @@ class Identity:
             fingerprint.add(sorted(classes))
         return self.finish(fingerprint), Classes(classes)
 
-    def finish(self, fingerprint: Fingerprint) -> str:
-        """Adds the caller's modules and the packages that the calls can import, and returns the hash."""
+    def _reached(self, fingerprint: Fingerprint) -> dict[str, str]:
+        """Returns the hashes of the caller's modules and of the packages that some messages can import."""
         hashes, found = self._archive.modules.reached(fingerprint.references)
         pins = self._archive.packages.reachable(None if found.is_dynamic else found.modules | found.words)
-        fingerprint.add((sorted(hashes.items()), pins))
-        return fingerprint.hex()
+        modules = {f"the module {name}": it for name, it in sorted(hashes.items())}
+        return modules | {f"the requirement {it}": "" for it in pins}
+
+    def parts(self, calls: Fingerprint) -> dict[str, str]:
+        """Returns what `finish` would hash, with a description of each part."""
+        return self._parts | self._reached(calls) | {"the calls' arguments or code": calls.hex()}
+
+    def finish(self, calls: Fingerprint) -> str:
+        return Fingerprint(self.parts(calls)).hex()

@@ -1,4 +1,4 @@
-"""Compares the modules that a worker has imported with those of the client."""
+"""Completes the modules that a worker has imported, and compares them with those of the client."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import sys
 from collections.abc import Callable, Iterable
 from types import ModuleType
 
-from . import _globals, _import_hook
+from . import _globals, _import_hook, _wire
 
 
 def warning(module: str, names: Iterable[str], cause: str) -> str:
@@ -23,14 +23,32 @@ class ImportCheck:
     """`expected` is the archive's file `globals`. A digest of `None` there matches any value."""
 
     def __init__(self, expected: bytes) -> None:
-        self._modules = marshal.loads(expected)
+        self._modules, self._extensions = marshal.loads(expected)
         self._suspects: list[tuple[ModuleType, set[str]]] = []
-        _import_hook.install(
-            lambda spec: spec.name in self._modules or spec.origin in _import_hook.sources, self._observe
-        )
+        names = self._modules.keys() | self._extensions.keys()
+        _import_hook.install(lambda it: it.name in names or it.origin in _import_hook.sources, self._observe)
 
     def _observe(self, module: ModuleType) -> Callable[[], None]:
-        return lambda: self._suspects.append((module, self._differences(module)))
+        def finish() -> None:
+            self._suspects.append((module, self._differences(module)))
+            # A module whose import has failed is about to be removed.
+            if sys.exc_info()[1] is handled:
+                self._import_extensions(module)
+
+        handled = sys.exc_info()[1]
+        return finish
+
+    def _import_extensions(self, module: ModuleType) -> None:
+        package, _, name = module.__name__.rpartition(".")
+        for extension in self._extensions.get(module.__name__, ()):
+            # The import of the module itself would do this only afterwards.
+            if package in sys.modules:
+                vars(sys.modules[package]).setdefault(name, module)
+            try:
+                __import__(extension)
+            except Exception as error:  # noqa: BLE001
+                text = f"calls lack what {extension} adds to {module.__name__}: {_wire.summary(error)}"
+                os.write(2, f"phalanx: warning: {text}\n".encode())
 
     def _differences(self, module: ModuleType) -> set[str]:
         if module.__name__ not in self._modules:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import concurrent.futures
 import io
+import json
 import pickle
 import re
 import secrets
@@ -42,6 +43,8 @@ _SPOOL_MEMORY_MAX = 64 << 20
 
 # The upload with the classes that the calls contain by value.
 _CLASSES = "classes"
+# The upload with the hashes of the parts of the identity.
+_PARTS = "identity"
 
 Shape = tuple[int, int]
 """The number of calls, and the chunk size."""
@@ -63,12 +66,17 @@ def submit_named(
             if template.options.is_cached:
                 keys.append(template.identity.key(chunk)[0])
         identity, classes = template.identity.finish(fingerprint), Classes(fingerprint.classes)
-        if found := _attach(bridge, template, name, identity):
-            return *found, classes
+        parts = template.identity.parts(fingerprint)
+        try:
+            if found := _attach(bridge, template, name, identity):
+                return *found, classes
+        except ClusterError as error:
+            raise _explain(bridge, name, parts, error) from None
         spool.seek(0)
         batch, column = secrets.randbits(64), f"{total}_calls_in_chunks_of_{size}"
         try:
-            template.create(bridge, batch, name, [column], identity, _dump_classes(classes))
+            files = {**_dump_classes(classes), _PARTS: json.dumps(parts).encode()}
+            template.create(bridge, batch, name, [column], identity, files)
             Holder(batch).store(bridge, blobs)
             _add_all(bridge, batch, map(spool.read, sizes), keys)
             bridge.call({"Change": [batch, {"Start": {"is_open": False}}]})
@@ -84,6 +92,23 @@ def _attach(bridge: Bridge, template: Template, name: str, identity: str) -> tup
     request = {"name": name, "identity": identity, "needs": options.needs_text, "limits": limits}
     found, _ = bridge.send({"Attach": request}).result()
     return (found[0], shape) if found and (shape := _shape(found[1])) else None
+
+
+def _explain(bridge: Bridge, name: str, parts: dict[str, str], error: ClusterError) -> ClusterError:
+    """Adds to a refusal how the stored work differs, if it does."""
+    # Only a conflict has the base class. The others would fail these requests too.
+    if type(error) is not ClusterError:
+        return error
+    try:
+        batch = bridge.call({"Find": name})["id"]
+        stored = json.loads(bridge.send({"GetUpload": [batch, _PARTS]}).result()[1])
+    except (ClusterError, ValueError):
+        return error
+
+    if not (differences := [it for it in stored | parts if stored.get(it) != parts.get(it)]):
+        return error
+    hint = f"To read the stored work as it is, call phalanx.batch({name!r})"
+    return ClusterError(f"{error}. It differs in: {'; '.join(differences)}. {hint}")
 
 
 def _shape(columns: list[str]) -> Shape | None:

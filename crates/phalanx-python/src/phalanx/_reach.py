@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import importlib.util
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,8 +16,14 @@ from ._unpickler import _is_own_file
 class OwnModules:
     """The caller's top-level modules. `uploaded` has the files of those that workers get, by their paths."""
 
-    def __init__(self, uploaded: Mapping[str, Mapping[str, bytes]], explicit: Iterable[str]) -> None:
+    def __init__(
+        self,
+        uploaded: Mapping[str, Mapping[str, bytes]],
+        explicit: Iterable[str],
+        extensions: Mapping[str, Sequence[str]],
+    ) -> None:
         self._uploaded = uploaded
+        self._extensions = extensions
         # A module is often uploaded by hand because it is imported by a computed name.
         self._explicit = set(explicit)
         self._known: dict[str, tuple[str, References] | None] = {}
@@ -42,7 +48,10 @@ class OwnModules:
     def _read(self, name: str) -> tuple[str, References] | None:
         if name not in self._known:
             files = [*self._uploaded[name].items()] if name in self._uploaded else _files_on_disk(name)
-            fingerprint = Fingerprint(sorted(files))
+            extended = sorted(it for it in self._extensions if it.partition(".")[0] == name)
+            extensions = [each for it in extended for each in self._extensions[it]]
+            fingerprint = Fingerprint(sorted(files), extensions)
+            fingerprint.references.modules.update(extensions)
             for path, content in files:
                 with suppress(SyntaxError, ValueError):
                     if path.endswith(".py"):

@@ -58,6 +58,8 @@ from {package}._worker import main
 main({has_modules})
 """
 
+_SUBCLASS_SEARCH = re.compile(rb"__subclasses__|__init_subclass__")
+
 _logger = logging.getLogger("phalanx")
 
 
@@ -66,7 +68,7 @@ class Archive(bytes):
 
     uploads: Mapping[str, Buffer] = {}
     own_modules: frozenset[str] = frozenset()
-    modules = OwnModules({}, ())
+    modules = OwnModules({}, (), {})
     base: Mapping[str, bytes] = {}
     """The files that affect every call."""
     packages = ImportedPackages()
@@ -204,7 +206,14 @@ class Runtime:
                 "have changed: clear each cache after an edit, or pass its result as an argument"
             )
 
-    def _expected_globals(self) -> bytes:
+    def _extensions(self) -> dict[str, list[str]]:
+        """Returns the modules that a worker must import after each one, although no code may name them."""
+        snapshots = {it.snapshot.spec.name: it.snapshot for it in self._globals}
+        searches = any(_SUBCLASS_SEARCH.search(it.source) for it in snapshots.values())
+        found = {name: _globals.extensions(it.module, searches) for name, it in snapshots.items()}
+        return {name: sorted(it & snapshots.keys()) for name, it in found.items() if it & snapshots.keys()}
+
+    def _expected_globals(self, extensions: dict[str, list[str]]) -> bytes:
         """Returns the input of a worker's `ImportCheck`."""
         modules = {
             it.spec.name: (it.root, {**it.digests, **dict.fromkeys(watch.changed)})
@@ -213,7 +222,7 @@ class Runtime:
             # An explicit upload asks for the current file.
             if not (it.spec.name.partition(".")[0] in self._explicit and it.is_edited())
         }
-        return marshal.dumps(modules)
+        return marshal.dumps((modules, extensions))
 
     def add(self, name: str, content: bytes) -> None:
         """Adds a file to the archive."""
@@ -287,7 +296,7 @@ class Runtime:
 
         if name != "phalanx":
             self._watch_files(name, roots, files)
-            files |= self.environment.editable_metadata(roots[0])
+            files |= {} if self.shares_disk else self.environment.editable_metadata(roots[0])
         self._paths |= files
         self._modules[name] = {
             target: self._loaded[path].source if path in self._loaded else path.read_bytes()
@@ -304,6 +313,7 @@ class Runtime:
 
         uploads, base = self.environment.uploads(), {**_shipped_files(), **self._entries}
         extracted, sources = self._module_files()
+        extensions = self._extensions()
         main = _MAIN.format(
             token=self._token,
             version=PYTHON_VERSION,
@@ -313,7 +323,7 @@ class Runtime:
         )
         files = {"__main__.py": main, "requirements.txt": uploads.get("requirements.txt", ""), **base}
         if self._globals or sources:
-            files |= {"globals": self._expected_globals(), "sources": marshal.dumps(sources)}
+            files |= {"globals": self._expected_globals(extensions), "sources": marshal.dumps(sources)}
 
         with zipfile.ZipFile(buffer := io.BytesIO(), "w", zipfile.ZIP_DEFLATED) as archive:
             for name, content in files.items():
@@ -326,7 +336,7 @@ class Runtime:
         self._archive, self._contents = Archive(buffer.getvalue()), contents
         self._archive.uploads = uploads
         self._archive.own_modules = frozenset(it.snapshot.spec.name for it in self._globals)
-        self._archive.modules = OwnModules(dict(self._modules), self._explicit)
+        self._archive.modules = OwnModules(dict(self._modules), self._explicit, extensions)
         self._archive.packages = packages = self.environment.imported_packages()
         self._archive.base = base | {"environment": b"" if packages.pins else self.environment.declared()}
         if len(uploads) > 1:
@@ -338,7 +348,7 @@ class Runtime:
         for name, files in self._modules.items():
             if self.shares_disk and name not in self._explicit:
                 # The module still finds the files around its `__file__`.
-                sources |= {str(self._paths[it]): files[it] for it in files if it.endswith(".py")}
+                sources |= {os.path.abspath(self._paths[it]): files[it] for it in files if it.endswith(".py")}
             else:
                 extracted |= files
         return extracted, sources

@@ -108,7 +108,7 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
         if has_setter(obj, reduced) and obj.__module__ == "__main__":
             attributes, slots = reduced[2]
             if kind is FunctionType:
-                quoted = sorted(quoted_globals(obj.__code__) & obj.__globals__.keys())
+                quoted = [] if type(self) is _ProbePickler else _sendable_quoted_globals(obj, obj.__code__)
                 slots["__globals__"].update((name, obj.__globals__[name]) for name in quoted)
                 renew(slots["__globals__"])
             else:
@@ -119,6 +119,14 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
 
     def cache_decorator(self, cached: Any) -> Reduction:
         return Reduction(functools.lru_cache, *cached.cache_parameters().values())
+
+
+class _ProbePickler(Pickler):
+    """Tests whether the client's pickler would accept a value."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        is_replaced = type(obj).__name__ in ("SharedValue", "Future")
+        return (int, ()) if is_replaced else super().reducer_override(obj)
 
 
 def _is_importable(obj: object) -> bool:
@@ -147,8 +155,20 @@ def quoted_globals(code: CodeType) -> frozenset[str]:
     return frozenset(it for it in words if not it.startswith("__"))
 
 
-def used_globals(code: CodeType) -> list[str]:
-    return [*_loaded_globals(code), *sorted(quoted_globals(code))]
+def _sendable_quoted_globals(function: FunctionType, code: CodeType) -> list[str]:
+    """A word in a string may only look like a name, so an unpicklable value is no error."""
+    names = sorted(quoted_globals(code) & function.__globals__.keys())
+    for name in [*names]:
+        try:
+            _wire.dump(function.__globals__[name], _ProbePickler)
+        except Exception:  # noqa: BLE001
+            names.remove(name)
+    return names
+
+
+def used_globals(function: FunctionType, code: CodeType) -> list[str]:
+    """Returns the globals that `code` uses, which is that of the function or nested in it."""
+    return [*_loaded_globals(code), *_sendable_quoted_globals(function, code)]
 
 
 @functools.lru_cache(maxsize=1024)
@@ -220,7 +240,8 @@ def set_state(obj: Any, state: tuple[dict[str, Any], dict[str, Any], bool]) -> N
         _delete(obj, _received.get(obj, ()), attributes)
         cloudpickle.cloudpickle._class_setstate(obj, (_assignable(obj, attributes), slots))
     else:
-        _delete(main, used_globals(obj.__code__), slots["__globals__"])
+        names = [*_loaded_globals(obj.__code__), *quoted_globals(obj.__code__)]
+        _delete(main, names, slots["__globals__"])
         slots["__globals__"] = _assignable(main, slots["__globals__"])
         cloudpickle.cloudpickle._function_setstate(obj, (attributes, slots))
     if is_global:
