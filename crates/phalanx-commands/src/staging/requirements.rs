@@ -22,9 +22,6 @@ const HASHED_BYTES_MAX: usize = 128 << 10;
 /// The package that workers never install. The name may belong to another project on an index.
 const OWN_PACKAGE: &str = "phalanx";
 
-/// The start of a line that names a package's page in an index.
-const INDEX_PAGE: &str = "--find-links http";
-
 /// The limit on nested `-r` lines.
 const INCLUDE_DEPTH_MAX: usize = 16;
 
@@ -32,15 +29,15 @@ const INCLUDE_DEPTH_MAX: usize = 16;
 /// `# installed`, and nothing is pinned. With `has_wheels`, a directory of wheels decides the versions.
 pub fn pin_for(python: &str, sources: &[String], has_wheels: bool) -> Result<Vec<String>, BatchError> {
     let mut list = Requirements::read(Path::new("."), sources, Some(python))?;
-    if has_wheels {
-        list.remove_index_pages();
-    }
     if !list.is_locked() {
         if list.are_installed(python) {
             list.lines.insert(0, "# installed".to_owned());
         } else if !has_wheels {
             list.lines = lines(&stdout(&list.compile(["--python", python])?)?);
         }
+    }
+    if !has_wheels {
+        list.lines.append(&mut list.index_pages);
     }
     list.check_self_contained()?;
     Ok(list.lines)
@@ -59,13 +56,15 @@ pub(super) fn pin(
     let mut list =
         Requirements::read(&Path::new(".").join(directory), &form.requirements, None).map_err(refuse)?;
     if let Some(wheels) = &form.local.wheels {
-        list.remove_index_pages();
         let root = Root::new(directory, wheels, true).map_err(|error| FormError::new("wheels", error))?;
         // A worker reads the requirements from `in/`.
         list.lines.extend(["--no-index".to_owned(), format!("--find-links ../{}", root.name.display())]);
         form.local.share.push(wheels.clone());
-    } else if !list.is_locked() {
-        list.resolve().map_err(refuse)?;
+    } else {
+        if !list.is_locked() {
+            list.resolve().map_err(refuse)?;
+        }
+        list.lines.append(&mut list.index_pages);
     }
     list.check_self_contained().map_err(refuse)?;
     if list.lines.iter().map(String::len).sum::<usize>() > HASHED_BYTES_MAX {
@@ -84,6 +83,8 @@ struct Requirements {
     lines: Vec<String>,
     /// How many of them come from lock files.
     locked: usize,
+    /// The lines that name the pages of locked packages in further indexes. A worker that gets wheels needs none.
+    index_pages: Vec<String>,
     /// The constraints on the version of Python.
     python: Vec<String>,
     /// The directory in which uv finds its settings.
@@ -157,17 +158,10 @@ impl Requirements {
         let project =
             read_text(&self.directory.join("pyproject.toml")).ok().and_then(|it| it.parse::<Table>().ok());
         for page in uv_lock::index_pages(lock, &project.unwrap_or_default().into(), &pins) {
-            self.add(&format!("--find-links {page}"), true);
+            self.index_pages.push(format!("--find-links {page}"));
         }
         self.add(&pins, true);
         Ok(())
-    }
-
-    /// Keeps a worker that gets wheels from contacting the indexes of a lock file.
-    fn remove_index_pages(&mut self) {
-        let count = self.lines.len();
-        self.lines.retain(|line| !line.starts_with(INDEX_PAGE));
-        self.locked = self.locked.saturating_sub(count - self.lines.len());
     }
 
     /// Adds a `requirements.txt` and the files that it includes, which workers do not have.
@@ -234,9 +228,9 @@ impl Requirements {
         // The client's own index may be unreachable for workers, and its URL may have a password.
         let names_index = self.lines.iter().any(|line| line.starts_with("-i") || line.contains("index-url"));
         let index = if names_index { " --emit-index-url" } else { "" };
-        let has_pages = self.lines.iter().any(|line| line.starts_with(INDEX_PAGE));
-        let pages = if has_pages { " --emit-find-links" } else { "" };
-        self.uv(&format!("pip compile --universal --no-python-downloads -{index}{pages}"), &python)
+        let words = format!("pip compile --universal --no-python-downloads -{index}");
+        let lines = [&self.lines[..], &self.index_pages].concat();
+        Self { lines, directory: self.directory.clone(), ..Self::default() }.uv(&words, &python)
     }
 
     /// Runs uv with the requirements as its input.

@@ -111,7 +111,8 @@ async fn older_node_applies_a_job_but_refuses_a_condition() {
     let cx = Context::new(Client::connect_socket(&path).await.unwrap(), Arc::default());
     assert_eq!(apply(&cx, "a", None).await.unwrap().version, 1);
     assert_eq!(cx.invoke(ScaleJob { name: web(), to: 2 }).await.unwrap().version, 2);
-    assert!(apply(&cx, "b", Some(2)).await.unwrap_err().message.contains("too old"));
+    let error = apply(&cx, "b", Some(2)).await.unwrap_err();
+    assert!(error.code == Code::Unsupported && error.message.contains("upgrade it"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
