@@ -12,7 +12,7 @@ use crate::forms::{ApiError, Code};
 
 /// A handle to the vault, which has the secrets that jobs and batches pass to their programs. Cheap to clone.
 ///
-/// It sends the same requests as `phalanx vault`. Changes need an admin's [`Client`] of a control node, and no request
+/// The methods send the same requests as `phalanx vault`. Changes need an admin's [`Client`] of a control node, and no request
 /// returns a value.
 ///
 /// # Examples

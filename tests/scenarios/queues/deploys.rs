@@ -22,7 +22,7 @@ async fn queue_waits_for_its_version_and_one_worker_serves_two() {
     let error = control.batch::<New>([]).name("v1").open().await.unwrap_err();
     assert!(error.kind() == BatchErrorKind::Invalid && error.to_string().contains("version 2"), "{error}");
 
-    // Only work that nobody waits for may precede its workers.
+    // A closed batch is refused if no worker has its class. A schedule and a queue wait for one.
     assert!(control.batch::<New>([(1, true)]).submit().await.is_err());
     Box::pin(control.batch::<New>([(1, true)]).schedule(Schedule::new("rare", "0 0 29 2 *"))).await.unwrap();
     let new_item = control.batch::<New>([]).name("v2").open().await.unwrap().push((7, true)).await.unwrap();

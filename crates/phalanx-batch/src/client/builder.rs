@@ -31,7 +31,7 @@ pub(super) fn encode_tasks<'a, C: JobClass>(
     in_portions(Box::new(tasks.fuse().enumerate().map(move |(index, task)| encode(index, &task))))
 }
 
-/// Like [`encode_task`], but refuses a task that no worker could decode. Nobody may be waiting to see it fail.
+/// Like [`encode_task`], but refuses a task that no worker could decode. In a queue, its failure could go unnoticed.
 pub(super) fn encode_queued_task<C: JobClass>(index: usize, task: &C::Task) -> Result<Item, BatchError> {
     if let Err(error @ PayloadError::NotReadable { .. }) = check_payload(task) {
         return Err(BatchError::invalid(format!(

@@ -231,7 +231,7 @@ struct Driver {
     attempts: Attempts,
     prefetcher: Prefetcher,
     events: EventSink,
-    /// The time by which the attempts must end, if the worker was told to stop its tasks.
+    /// The deadline of the running attempts, while the worker stops its tasks.
     stop_deadline: Option<Instant>,
     stopping: Vec<oneshot::Sender<()>>,
     leaving: Vec<oneshot::Sender<()>>,

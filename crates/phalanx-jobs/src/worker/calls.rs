@@ -88,8 +88,8 @@ impl WorkerCore {
                 }
                 // The class limit applies only to job tasks. A caller that starts a task directly gets the
                 // handler's own error.
-                let cap = self.class_limits.get(class).filter(|_| instance.is_some());
-                let is_class_full = cap.is_some_and(|max| self.tasks.running_of(class) >= *max);
+                let is_class_full = instance.is_some()
+                    && self.class_limits.get(class).is_some_and(|max| self.tasks.running_of(class) >= *max);
                 if is_class_full || self.tasks.running() >= self.config.tasks_max {
                     return Err(Reason::Busy(Cap::Tasks));
                 }

@@ -122,7 +122,9 @@ pub(super) fn prune(
     saved: Option<u64>,
     messages: &Messages,
 ) -> Result<PrunedBackups, ApiError> {
-    let (mut pruned, mut pages, mut has_complete) = (PrunedBackups::default(), Pages::default(), false);
+    let mut pruned = PrunedBackups::default();
+    let mut pages = Pages::default();
+    let mut has_complete = false;
     let unknown = |error: ApiError| {
         error.with_hint(
             "old backups were not pruned; delete those that `phalanx backup verify` reports as damaged",
