@@ -21,7 +21,6 @@ use super::protocol::Problem;
 use super::store::SharedStore;
 use crate::in_place_model::ChangedInput;
 use crate::model::Spec;
-use crate::output::seal::seal;
 use crate::output::{as_path, blocking};
 
 /// Describes an input file at its absolute `path`. `position` is that of the value which names it.
@@ -63,9 +62,7 @@ fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFail
         store.as_user().map_err(|error| ItemFailure::new(Cause::NotStarted, &store.explain(&error)))?;
     store.check().map_err(|problem| match problem {
         Problem::Temporary(reason) => ItemFailure::new(Cause::Shortage, &reason),
-        Problem::MarkerDeleted => {
-            ItemFailure::new(Cause::NotStarted, &format!("{problem}: submit the batch again"))
-        }
+        Problem::MarkerDeleted => deleted_marker(Cause::NotStarted),
     })?;
 
     for submitted in origins {
@@ -84,6 +81,10 @@ fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFail
         }
     }
     Ok(())
+}
+
+fn deleted_marker(cause: Cause) -> ItemFailure {
+    ItemFailure::new(cause, &format!("{}: submit the batch again", Problem::MarkerDeleted))
 }
 
 fn storage_failure(store: &SharedStore, error: &io::Error) -> ItemFailure {
@@ -117,7 +118,15 @@ pub(crate) async fn run_attempt(
     if end.failure.is_none()
         && let Err(error) = finish(&outputs, &spec, origins, &*chunks, &mut end).await
     {
-        return Some(ItemEnd { log: end.log, ..storage_failure(&store, &error).into() });
+        end = ItemEnd { log: end.log, ..storage_failure(&store, &error).into() };
+    }
+
+    // The marker may have been deleted since the attempt began.
+    if end.failure.as_ref().is_some_and(|failure| failure.cause == Cause::Storage) {
+        let check = move || store.as_user().map(|_guard| store.check_marker());
+        if let Ok(Err(Problem::MarkerDeleted)) = blocking(check).await {
+            end.failure = Some(deleted_marker(Cause::Storage));
+        }
     }
     Some(end)
 }
@@ -186,7 +195,6 @@ impl Files {
         blocking(move || {
             file.sync_data()?;
             let _guard = store.as_user()?;
-            seal(&file);
             store.rename(id, target)
         })
         .await

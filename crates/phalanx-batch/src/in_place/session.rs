@@ -172,8 +172,11 @@ impl Session {
                 }
             };
 
+            // The open directories stay writable after they were moved, and can be synced after they were deleted.
+            let response = self.store.check_marker().and(response.map_err(Problem::from));
+
             let has_failed = response.is_err();
-            reply.send(&response.map_err(Problem::from));
+            reply.send(&response);
             if is_last || has_failed {
                 return;
             }

@@ -17,8 +17,9 @@ use super::markers::{MarkerState, SeenMarkers};
 use super::protocol::Problem;
 use super::user::UserGuard;
 use crate::in_place_model::InPlace;
-use crate::output::seal::{HASH_BYTES, hash_of, is_intact, seal};
-use crate::output::{LocalOutputs, WholeFile, as_path, check_path, create_file, edited_output};
+use crate::output::{
+    HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, edited_output, hash_of,
+};
 
 /// The store of one batch or pipeline. All methods block.
 pub(crate) struct SharedStore {
@@ -173,7 +174,6 @@ impl SharedStore {
         let len = range.end.saturating_sub(range.start) + tail.len() as u64;
         let (id, file) = self.create(file, range, tail)?;
         file.sync_data()?;
-        seal(&file);
 
         let mut name = hash_of(&File::open(self.path_of(id))?, len)?;
         if !self.settings.is_hashed {
@@ -211,7 +211,7 @@ impl SharedStore {
 
         // The file has a second name in the output directory, under which the user may have edited it.
         let id = content.file_id().ok_or(ErrorKind::NotFound)?;
-        if is_intact(target, id)? { Ok(()) } else { Err(edited_output()) }
+        check_hash(target, id)
     }
 
     /// Returns the chunk of a file at `offset`. The last one is returned only if the whole file is unchanged.

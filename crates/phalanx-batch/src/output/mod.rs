@@ -3,7 +3,6 @@
 mod destination;
 mod earlier_files;
 mod manifest;
-pub(crate) mod seal;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -30,8 +29,8 @@ pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, li
 use self::manifest::Manifest;
 use self::temporary::{Temporary, TemporaryNames};
 use self::whole_file::chunk_hashes;
+pub(crate) use self::whole_file::{HASH_BYTES, check_hash, create_file, edited_output, hash_of};
 pub use self::whole_file::{WholeFile, blocking};
-pub(crate) use self::whole_file::{create_file, edited_output};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::in_place_model::SavedTotals;
 

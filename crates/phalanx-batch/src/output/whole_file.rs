@@ -11,10 +11,11 @@ use std::sync::Arc;
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, FileId};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
 
-use super::seal::is_intact;
-
 /// How often an input is read before a change time that keeps advancing counts as a write.
 const READ_ATTEMPTS: u32 = 5;
+
+/// The number of bytes at the start of a shared file's ID that are always those of its hash.
+pub(crate) const HASH_BYTES: usize = 16;
 
 /// An input or output of a local run, or an output on a shared file system.
 pub struct WholeFile {
@@ -66,6 +67,20 @@ pub(crate) fn chunk_hashes(file: &File, len: u64) -> impl Iterator<Item = io::Re
         file.read_exact_at(&mut piece, offset)?;
         Ok(blake3::hash(&piece).into())
     })
+}
+
+/// Returns the start of the hash of the first `len` bytes of a file.
+pub(crate) fn hash_of(file: &File, len: u64) -> io::Result<FileId> {
+    let hash = Content::root_hash(chunk_hashes(file, len).collect::<io::Result<_>>()?).unwrap_or_default();
+    Ok(std::array::from_fn(|at| hash[at]))
+}
+
+/// Fails unless a file still has the bytes that it had when it got its `id`.
+///
+/// This reads the whole file, because an editor can restore the size and the modification time.
+pub(crate) fn check_hash(file: &File, id: FileId) -> io::Result<()> {
+    let hash = hash_of(file, file.metadata()?.len())?;
+    if hash[..HASH_BYTES] == id[..HASH_BYTES] { Ok(()) } else { Err(edited_output()) }
 }
 
 /// Runs file operations on a thread that may block.
@@ -129,10 +144,10 @@ impl WholeFile {
         matches!(self.kind, Kind::Shared(_))
     }
 
-    /// Fails if the file is an output of an in-place batch, and was edited. May read all of it.
+    /// Fails if the file is an output of an in-place batch, and was edited.
     pub(crate) fn verify(&self) -> io::Result<()> {
         match self.kind {
-            Kind::Shared(id) if !is_intact(&self.open()?, id)? => Err(edited_output()),
+            Kind::Shared(id) => check_hash(&self.open()?, id),
             _ => Ok(()),
         }
     }

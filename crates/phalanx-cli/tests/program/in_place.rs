@@ -211,9 +211,12 @@ fn batch_fails_if_its_marker_or_directory_is_deleted() {
     let site = Site::new();
     for (name, pattern) in [("marker", "/.phalanx-run-*"), ("directory", "")] {
         let out = site.env.path(name);
-        let script = format!(r#"echo "$item" > "$out"; [ "$item" != b ] || rm -r {out:?}{pattern}"#);
+
+        // `rm` fails if the first item's file is saved into a directory that it has just emptied.
+        let delete = format!("until rm -rf {out:?}{pattern}; do :; done");
+        let script = format!(r#"echo "$item" > "$out"; [ "$item" != b ] || {delete}"#);
         let run = site.run(&format!("--edition 2027 --name {name} --out {name} -j 1 ::: a b c"), &script);
-        assert!(run.exits_with(1).err.contains("was deleted or moved"), "{name}");
+        assert!(run.code == 1 && run.err.contains("was deleted or moved"), "{name}: {run:?}");
 
         site.cli(&format!("batch retry {name}"));
         site.cli(&format!("batch wait {name}")).exits_with(1);
@@ -221,15 +224,19 @@ fn batch_fails_if_its_marker_or_directory_is_deleted() {
 }
 
 #[test]
-fn staged_file_is_not_published_after_an_edit_of_equal_size() {
+fn staged_file_is_not_published_after_an_edit_that_keeps_its_size_and_time() {
     let site = Site::new();
     let script = r#"head -c 100000 /dev/zero > "$out""#;
     site.run("--edition 2027 --name edit --out out ::: a b", &format!(r#"{script}; [ "$item" = a ]"#))
         .exits_with(1);
 
     // The saved file is a link to the staged one, from which the retry's session restores it.
-    fs::rename(site.env.path("out/a"), site.env.path("moved")).unwrap();
-    fs::write(site.env.path("moved"), "x".repeat(100_000)).unwrap();
+    let moved = site.env.path("moved");
+    fs::rename(site.env.path("out/a"), &moved).unwrap();
+    let modified = moved.metadata().unwrap().modified().unwrap();
+    fs::write(&moved, "x".repeat(100_000)).unwrap();
+    fs::File::open(&moved).unwrap().set_modified(modified).unwrap();
+
     site.cli("batch retry edit").exits_with(0);
     site.cli("batch wait edit").exits_with(1);
 
