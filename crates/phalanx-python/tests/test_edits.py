@@ -207,3 +207,37 @@ def test_named_call_is_stored_once_submit_returns(tmp_path: Path) -> None:
     """
     run(tmp_path, script)
     assert list(phalanx.batch("second").results()) == [3]
+
+
+def test_lazy_global_lasts_in_a_map_whose_function_has_a_shared_value(tmp_path: Path) -> None:
+    script = """
+        import os, phalanx
+        pool = phalanx.Executor.local(1)
+        model, shared = None, pool.put([])
+        def work(_):
+            global model
+            model = model or os.urandom(8)
+            shared.append(1)
+            return model, len(shared)
+        print(*(length for _, length in set(pool.map(work, range(4)))))
+    """
+    assert run(tmp_path, script).stdout == "1\n"
+
+
+def test_max_running_holds_across_an_edit(tmp_path: Path) -> None:
+    (tmp_path / "own").mkdir()
+    (tmp_path / "own/__init__.py").write_text("")
+    script = """
+        import os, pathlib, phalanx, own
+        pool, gate = phalanx.Executor.local(2), os.path.abspath("gate")
+        limited = pool.options(max_running=1)
+        os.mkfifo(gate)
+        first = limited.submit(lambda: own and open(gate).read())
+        pathlib.Path("own/data").write_text("new")
+        second = limited.submit(lambda: own and os.path.exists(gate + ".open"))
+        pool.submit(int).result()
+        open(gate + ".open", "w").close()
+        open(gate, "w").close()
+        print(second.result())
+    """
+    assert run(tmp_path, script).stdout == "True\n"

@@ -165,6 +165,19 @@ def test_unfit_workers_are_named_and_fail_no_call(own_cluster: DevCluster, tmp_p
     assert "uv cannot build" in unbuilt and "bare has no module named 'needed'" in missing
 
 
+def test_worker_that_lacks_a_module_fails_no_call(own_cluster: DevCluster, tmp_path: Path) -> None:
+    venv.create(tmp_path / "fit", symlinks=True)
+    install(next(tmp_path.glob("fit/lib/*/site-packages")), "workers_only", "2.0")
+    script = """
+        import phalanx
+        for environment in (None, False):
+            pool = phalanx.Executor(environment=environment)
+            print(set(pool.map(lambda _: __import__("workers_only").version, range(100))))
+    """
+    with worker(own_cluster, "fit", f"--drivers.python.interpreter={tmp_path}/fit/bin/python"):
+        assert run(tmp_path, script).stdout == "{2.0}\n" * 2
+
+
 def test_commands_get_their_environment_and_evict_others(
     own_cluster: DevCluster, tmp_path: Path, uv: str
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -121,3 +122,18 @@ def test_other_python_version_is_refused(monkeypatch: pytest.MonkeyPatch, cluste
     monkeypatch.setattr(_batches, "PYTHON_VERSION", "3.9")
     with phalanx.Executor(environment=False) as pool, pytest.raises(phalanx.PythonVersionError, match="3.9"):
         pool.submit(abs, 1).result()
+
+
+def test_exit_in_a_pickle_fails_only_its_call(pool: phalanx.Executor) -> None:
+    class ExitsWhenDumped:
+        def __reduce__(self) -> Any:
+            raise SystemExit(1)
+
+    class ExitsWhenLoaded:
+        def __reduce__(self) -> Any:
+            return sys.exit, (1,)
+
+    futures: list[phalanx.Future[Any]] = [pool.submit(id, ExitsWhenDumped())]
+    futures += [pool.submit(ExitsWhenLoaded), pool.submit(ExitsWhenDumped)]
+    assert pool.submit(abs, -1).result() == 1
+    assert [type(it.exception()) for it in futures] == [phalanx.SerializationError] * 2 + [SystemExit]

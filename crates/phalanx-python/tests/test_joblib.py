@@ -132,3 +132,11 @@ def test_grid_search_survives_a_worker_and_a_control_node(
     assert len(failover_cluster.pids) == 3
     assert list(remote.cv_results_["mean_test_score"]) == list(local.cv_results_["mean_test_score"])
     assert remote.best_params_ == local.best_params_
+
+
+def test_arguments_that_the_backend_cannot_obey_are_reported(cluster: DevCluster) -> None:
+    with phalanx.joblib_backend():
+        with pytest.raises(ValueError, match="initializer"):
+            Parallel(n_jobs=2, initializer=int)([delayed(int)()])
+        with pytest.warns(UserWarning, match="timeout"):
+            Parallel(n_jobs=1, timeout=60)([delayed(int)()])

@@ -123,3 +123,13 @@ def test_shutdown_runs_waiting_calls_and_terminate_cancels_them(cluster: DevClus
         pool.terminate()
         last = pool.submit(operator.neg, pool.submit(abs, pool.submit(int, "-3")))
     assert never.cancelled() and last.result(0) == -3
+
+
+def test_done_future_is_copied_again_only_after_its_result_was_read(pool: phalanx.Executor) -> None:
+    future = pool.submit(str.split, "a b")
+    concurrent.futures.wait([future])
+    assert [pool.submit(len, future).result() for _ in range(2)] == [2, 2]
+    assert len(future._copies or ()) == 1
+
+    future.result().append("c")
+    assert pool.submit(len, future).result() == 3

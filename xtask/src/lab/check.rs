@@ -1,4 +1,4 @@
-//! `cargo xtask lab check`, `queue` and `in-place`: scripts that test a temporary lab through the commands that its users type.
+//! `cargo xtask lab check` and its siblings: scripts that test a temporary lab through the commands that its users type.
 
 use std::path::Path;
 
@@ -19,6 +19,12 @@ pub(super) fn queue(program: &Path, seed: Option<u32>) -> Result<(), String> {
 /// Tests that faults of workers and control nodes leave exactly the right files of an in-place batch.
 pub(super) fn in_place(program: &Path) -> Result<(), String> {
     run_script(program, include_str!("in_place.sh"), "15m", &[SHARED_MOUNT], &[])
+}
+
+/// Tests that Python calls take and write files, and that a second run sends and computes only what has changed.
+pub(super) fn call_files(program: &Path) -> Result<(), String> {
+    let package = concat!(env!("CARGO_MANIFEST_DIR"), "/../crates/phalanx-python/src/phalanx");
+    run_script(program, include_str!("call_files.sh"), "15m", &[], &[package.to_owned()])
 }
 
 /// Runs a script whose first arguments are the xtask executable and the lab's directory.

@@ -43,6 +43,7 @@ const USAGE: &str = "cargo xtask lab COMMAND [--name LAB]
   queue [--program PATH] [--seed N]
                               on a temporary lab, test that 20 random sequences of faults lose no item of a queue
   in-place [--program PATH]   on a temporary lab, test that faults leave the right files of an in-place batch
+  call-files [--program PATH] on a temporary lab, test Python calls that turn Parquet files into others
 
 --name or LAB_NAME selects one of several labs. All commands need root. See tests/README.md.
 ";
@@ -94,6 +95,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         (["check", "--program", path], []) => check::run(&program(Some(path))?)?,
         (["in-place"], []) => check::in_place(&program(None)?)?,
         (["in-place", "--program", path], []) => check::in_place(&program(Some(path))?)?,
+        (["call-files"], []) => check::call_files(&program(None)?)?,
+        (["call-files", "--program", path], []) => check::call_files(&program(Some(path))?)?,
         (["queue", options @ ..], []) => {
             let mut options = options.to_vec();
             let path = take_option(&mut options, "--program")?;

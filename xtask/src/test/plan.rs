@@ -134,12 +134,9 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
     steps.push(step(Foreground, "nemesis registers", registers));
     steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
-    steps.push(step(Foreground, "lab queue", with_program(workspace, tools.lab_skip_reason, "lab queue")));
-    steps.push(step(
-        Foreground,
-        "lab in-place",
-        with_program(workspace, tools.lab_skip_reason, "lab in-place"),
-    ));
+    for name in ["lab queue", "lab in-place", "lab call-files"] {
+        steps.push(step(Foreground, name, with_program(workspace, tools.lab_skip_reason, name)));
+    }
     steps.push(step(Foreground, "machines all", machines(workspace, "")));
     let models = MODELS.map(|name| format!("package({name})")).join(" or ");
     let [.., latest] = RELEASED;
@@ -448,6 +445,7 @@ pub(super) mod tests {
                 "nemesis",
                 "nemesis",
                 "nemesis",
+                "lab",
                 "lab",
                 "lab",
                 "machines",

@@ -30,6 +30,7 @@ from ._errors import (
 from ._executor import Executor
 from ._joblib import joblib_backend
 from ._named import NamedMap, batch
+from ._paths import InputPath, OutputPath
 from ._queue import Future
 from ._sharing import SharedValue
 
@@ -40,6 +41,7 @@ __all__ = [
     "Executor",
     "Future",
     "HandlerError",
+    "InputPath",
     "InterpreterCrashError",
     "InvalidRequestError",
     "ItemTimeoutError",
@@ -47,6 +49,7 @@ __all__ = [
     "MissingModuleError",
     "NamedMap",
     "NotFoundError",
+    "OutputPath",
     "PermissionDeniedError",
     "PhalanxError",
     "PythonVersionError",

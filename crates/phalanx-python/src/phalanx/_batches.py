@@ -17,11 +17,12 @@ import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-igno
 
 from . import _imports, _unpickler, _wire
 from ._bridge import Bridge, Reply, duration, logger
-from ._cluster_errors import ClusterError
+from ._cluster_errors import ClusterError, InvalidRequestError
 from ._fingerprint import Fingerprint
 from ._holders import Holder
 from ._identity import Identity, installed_packages
 from ._live import LiveOutput, Printed, print_rest
+from ._paths import NO_PATHS, CallPaths, DeclaredPath
 from ._runtime import PYTHON_VERSION, Archive
 from ._serialization import decode_result
 from ._sharing import Blob
@@ -89,6 +90,7 @@ class Template:
     function: bytes | None = None
     blobs: tuple[Blob, ...] = dataclasses.field(default=(), compare=False)
     """The blobs to which the function and the initializer refer."""
+    paths: tuple[DeclaredPath, ...] = dataclasses.field(default=(), compare=False)
 
     @functools.cached_property
     def identity(self) -> Identity:
@@ -196,19 +198,44 @@ class Result:
     worker: str
     contents: list[bytearray | dict[str, Any] | Reply]
     printed: Printed
+    files: bytearray | Reply
+    """The bridge's list of the files that the call has written, if any, or the request that saves them."""
+    file_bytes: int
 
     @property
     def is_cancelled(self) -> bool:
         return self.cause == "cancelled"
 
-    def download(self, bridge: Bridge, batch: int) -> None:
+    def download(self, bridge: Bridge, batch: int, paths: CallPaths = NO_PATHS) -> None:
         """Starts the downloads that `decode` waits for."""
         for position, content in enumerate(self.contents):
             if isinstance(content, dict):
                 self.contents[position] = bridge.send({"Get": [batch, content]})
+        if isinstance(self.files, bytearray) and self.files and (targets := paths.targets()):
+            self.files = bridge.send({"SaveOutputs": [batch, targets]}, [self.files])
+
+    def _await_files(self, paths: CallPaths) -> None:
+        if isinstance(self.files, bytearray):
+            if self.files:
+                raise InvalidRequestError(
+                    "the call has written files: pass results(directory=...), or submit the same work again"
+                )
+            return
+
+        saved, discarded = self.files.result()[0]
+        if discarded is not None:
+            logger.warning(
+                "phalanx: a call wrote %s, which is discarded: pass it as an OutputPath", discarded
+            )
+        if (path := paths.conflict(saved)) is not None:
+            raise InvalidRequestError(f"two calls of the map wrote {path}: give each call its own file")
 
     def decode(
-        self, count: int | None, trust_workers: bool, classes: _unpickler.Classes | None = None
+        self,
+        count: int | None,
+        trust_workers: bool,
+        classes: _unpickler.Classes | None = None,
+        paths: CallPaths = NO_PATHS,
     ) -> list[Outcome]:
         """Prints the item's output, and returns the outcome of each of its calls."""
         if self.is_cancelled:
@@ -218,7 +245,15 @@ class Result:
         output, log = (each if isinstance(each, bytearray) else each.result()[1] for each in contents)
         if log:
             print_rest(bytes(log), self.printed)
+
+        if self.files:
+            try:
+                self._await_files(paths)
+            except ClusterError as error:
+                return [(False, error.with_traceback(None))] * (count or 1)
+
         _unpickler.classes.set(classes)
+        _unpickler.find_path.set(paths.find)
         return decode_result(
             output,
             count=count,
@@ -241,7 +276,8 @@ class ResultReader:
         self._live = LiveOutput(bridge, batch)
         self._request: Reply | None = None
         self._quiet_since: float | None = None
-        self._start_check_due = time.monotonic() + _SLOW_START_TIME
+        self._created_at = time.monotonic()
+        self._start_check_due = self._created_at + _SLOW_START_TIME
         self._reported: set[str] = set()
 
     def poll(self, wait: float, timeout: float | None = None) -> list[Result]:
@@ -278,6 +314,10 @@ class ResultReader:
                 ", ".join(sorted(workers)),
             )
 
+    def _is_first_and_late(self) -> bool:
+        """Later batches often wait for the executor's own calls, which needs no explanation."""
+        return not self.bridge.has_results and time.monotonic() >= self._created_at + _SLOW_START_TIME
+
     def _log_reasons(self, reply: Reply) -> None:
         if reply.exception() is not None:
             return
@@ -285,6 +325,8 @@ class ResultReader:
         waiting = status["activity"]["waiting"] if status["activity"] else []
         is_paused = status["state"] == "Paused"
         reasons = {reason["text"] for reason in waiting if reason["is_stalled"] or is_paused}
+        if waiting and not reasons and not status["activity"]["running"] and self._is_first_and_late():
+            reasons = {f"{it['text']} `phalanx batch ls` shows the other work." for it in waiting}
         if status["is_stale"]:
             reasons.add("The control nodes have no quorum.")
         for reason in sorted(reasons - self._reported):
@@ -294,9 +336,10 @@ class ResultReader:
 
 def _parse(rows: list[list[Any]], payload: bytearray, live: LiveOutput) -> Iterator[Result]:
     offset = 0
-    for index, cause, message, worker, *contents in rows:
+    for index, cause, message, worker, file_bytes, *contents in rows:
         for position, content in enumerate(contents):
             if isinstance(content, int):
                 contents[position] = payload[offset : offset + content]
                 offset += content
-        yield Result(index, cause, message, worker, contents, live.end(index))
+        files = contents.pop()
+        yield Result(index, cause, message, worker, contents, live.end(index), files, file_bytes)

@@ -30,7 +30,7 @@ from ._cluster_errors import (
 )
 from ._compat import refusal_error
 from ._program import find_program
-from ._serialization import Buffer
+from ._wire import Buffer
 
 logger = logging.getLogger("phalanx")
 
@@ -89,6 +89,7 @@ class Bridge:
         self._frames: SimpleQueue[tuple[Sequence[Buffer], threading.Event | None] | None] = SimpleQueue()
         self._storing_bytes = 0
         self.has_cached_work = False
+        self.has_results = False
         self.worker_packages: dict[object, str] = {}
         """The hash of the packages that each kind of worker has reported."""
         self._kept: set[int] = set()

@@ -44,12 +44,17 @@ class Dependency:
             return dependency
 
     def wait(self) -> SharedValue:
-        self.future.result()
+        _peek(self.future)
         return self._copy.result()
 
     def add_result(self, future: AnyFuture) -> None:
+        copies = getattr(future, "_copies", None)
         try:
-            self._copy.set_result(self._put(future.result()))
+            copy = (copies or {}).get(self._put) or self._put(_peek(future))
+            # A file may change although the result does not.
+            if copies is not None and not copy._paths:
+                copies[self._put] = copy
+            self._copy.set_result(copy)
         except Exception as error:  # noqa: BLE001
             self._copy.set_exception(error)
 
@@ -57,6 +62,11 @@ class Dependency:
         pass
 
     add_cancelled = add_exception
+
+
+def _peek(future: AnyFuture) -> Any:
+    """Returns the result, without counting as a read after which the caller may modify it."""
+    return concurrent.futures.Future.result(future) if hasattr(future, "_copies") else future.result()
 
 
 def _has_failed(future: AnyFuture) -> bool:

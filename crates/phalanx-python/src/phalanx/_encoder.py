@@ -23,6 +23,8 @@ from typing import Any
 from . import _imports, _script, _snapshots, _wire
 from ._dependencies import Dependency
 from ._errors import SerializationError
+from ._inputs import Inputs, describe_output
+from ._paths import InputPath, OutputPath, has_outputs
 from ._script import Reduction
 from ._sharing import Capture, Message, SharedValue, Sharing
 from ._unpickler import SHIPPED_PACKAGE
@@ -37,10 +39,12 @@ sent_files: set[str] = set()
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 
 # The functions that pickles call on a worker, where this package has another name.
-_LOAD_MESSAGE, _NAMESPACE, _SET_STATE, _REFRESH, _LASTING_CACHE = (
+_LOAD_MESSAGE, _LOAD_INPUT, _LOAD_OUTPUT, _NAMESPACE, _SET_STATE, _REFRESH, _LASTING_CACHE = (
     Reduction(pkgutil.resolve_name, f"{SHIPPED_PACKAGE}.{name}")
     for name in (
         "_values:load_message",
+        "_staging:load_input",
+        "_staging:load_output",
         "_script:namespace",
         "_script:set_state",
         "_script:refresh",
@@ -67,8 +71,11 @@ class _Refreshed:
 
 
 class _Pickler(_script.Pickler):
-    def __init__(self, *args: Any, omitted: frozenset[str] = frozenset(), **kwargs: Any) -> None:
+    def __init__(
+        self, *args: Any, inputs: Inputs | None = None, omitted: frozenset[str] = frozenset(), **kwargs: Any
+    ) -> None:
         super().__init__(*args, **kwargs)
+        self._inputs = inputs
         self._omitted = omitted
 
     def reducer_override(self, obj: Any) -> Any:
@@ -76,7 +83,14 @@ class _Pickler(_script.Pickler):
             return obj.reduced
         if isinstance(obj, (SharedValue, Future)):
             state = _script_state([it for it in getattr(obj, "_uses", ()) if it not in self._omitted])
-            return _LOAD_MESSAGE, (pickle.PickleBuffer(_wire.Placeholder(obj)),), state, None, None, _REFRESH
+            return _LOAD_MESSAGE, (_placeholder(obj),), state, None, None, _REFRESH
+        if isinstance(obj, InputPath) and self._inputs:
+            return _LOAD_INPUT, (_placeholder(self._inputs.describe(obj)),)
+        if isinstance(obj, OutputPath):
+            return _LOAD_OUTPUT, (_placeholder(describe_output(obj)), obj.is_dir())
+        if obj is InputPath or obj is OutputPath:
+            # An annotation must not need this package on the worker.
+            return pkgutil.resolve_name, ("pathlib:Path",)
         _imports.note(obj)
         if type(obj) is CodeType:
             # Some versions of cloudpickle drop the file name, which a traceback needs.
@@ -95,7 +109,7 @@ class _Pickler(_script.Pickler):
     def cache_decorator(self, cached: Any) -> Reduction:
         decorator = super().cache_decorator(cached)
         try:
-            pieces, buffers = _wire.dump((id(cached), cached), _VersionPickler)
+            pieces, buffers = _wire.dump((id(cached), cached), partial(_VersionPickler, self._inputs))
         except _NoVersionError:
             return decorator
         version = hashlib.sha256()
@@ -154,6 +168,10 @@ class _PutPickler(_TracingPickler):
         return reduced
 
 
+def _placeholder(source: object) -> pickle.PickleBuffer:
+    return pickle.PickleBuffer(_wire.Placeholder(source))
+
+
 def _script_state(uses: Sequence[type | str]) -> Any:
     """Returns the state for `_script.refresh`. `put` copies a value, but not the script around it."""
     if not uses:
@@ -176,17 +194,23 @@ def _into_script(obj: Any, reduced: Any, omitted: frozenset[str]) -> Any:
 
 
 class _NoVersionError(Exception):
-    """A cache cannot last, because its function uses a future, or assigns globals that each call resets."""
+    """A cache cannot last, because its function uses a future or an output, or assigns globals."""
 
 
 class _VersionPickler(_script.Pickler):
     """Writes bytes that change whenever a cached function or a value that it uses does."""
 
+    def __init__(self, inputs: Inputs | None, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._inputs = inputs
+
     def reducer_override(self, obj: Any) -> Any:
-        if isinstance(obj, Future) or (type(obj) is CodeType and _script.stored_globals(obj)):
+        if isinstance(obj, Future | OutputPath) or (type(obj) is CodeType and _script.stored_globals(obj)):
             raise _NoVersionError
         if type(obj) is CodeType:
             return tuple, ((obj.co_code, obj.co_consts, obj.co_names),)
+        if isinstance(obj, InputPath) and self._inputs:
+            obj = self._inputs.describe(obj)
         if type(obj) is SharedValue:
             return bytes, (obj._buffer,), _script_state(obj._uses)
         return super().reducer_override(obj)
@@ -196,7 +220,7 @@ def _name(value: object) -> str:
     return getattr(value, "__qualname__", None) or type(value).__qualname__
 
 
-def _unpicklable(error: Exception, function: object, arguments: Mapping[str, object]) -> str:
+def _unpicklable(error: BaseException, function: object, arguments: Mapping[str, object]) -> str:
     """Returns a message that names the argument that cannot be pickled, or else the function."""
     if isinstance(error, SerializationError):
         return str(error)
@@ -216,7 +240,7 @@ def _unpicklable(error: Exception, function: object, arguments: Mapping[str, obj
 def _is_picklable(value: object) -> bool:
     try:
         _wire.dump(value, _Pickler)
-    except Exception:
+    except (Exception, SystemExit):
         return False
     return True
 
@@ -230,23 +254,28 @@ def _dump(
 ) -> _wire.Pickled:
     try:
         return _wire.dump(value, pickler)
-    except Exception as error:
+    except (Exception, SystemExit) as error:
         raise SerializationError(_unpicklable(error, function, {**_numbered(args), **kwargs})) from error
 
 
 def pack_call(capture: Capture) -> Message:
     """Waits for the futures of a call, and returns its message."""
-    return Message(_wire.pack(_wire.CALL, [capture.resolve().pickled]), capture.blobs)
+    return Message(_wire.pack(_wire.CALL, [capture.resolve().pickled]), [capture])
 
 
 class Encoder:
     """With `is_eager`, a large argument is shared at once, so its encoding does not depend on other calls."""
 
-    def __init__(self, sharing: Sharing, is_eager: bool, initializer: InitializerState) -> None:
-        self._sharing, self._is_eager, self._initializer = sharing, is_eager, initializer
+    def __init__(
+        self, sharing: Sharing, inputs: Inputs, is_eager: bool, initializer: InitializerState
+    ) -> None:
+        self._sharing = sharing
+        self._inputs = inputs
+        self._is_eager = is_eager
+        self._initializer = initializer
 
     def _pickler(self, kind: Callable[..., Any], *args: object) -> Any:
-        return partial(kind, *args, omitted=self._initializer.assigned)
+        return partial(kind, *args, inputs=self._inputs, omitted=self._initializer.assigned)
 
     def _dump_call(
         self, value: object, function: object, args: Sequence[Any], kwargs: Mapping[str, Any], pickler: Any
@@ -301,13 +330,15 @@ class Encoder:
         # A trial in this process may have left objects in those globals that only a worker can create.
         omitted = frozenset(it for it in assigned if not _is_picklable(main.get(it)))
         uses: dict[type | str, None] = {}
-        pickler = partial(_InitializerPickler, function, uses, omitted=omitted)
+        pickler = partial(_InitializerPickler, function, uses, inputs=self._inputs, omitted=omitted)
         capture = self._capture(_dump((function, args), function, args, {}, pickler), True).resolve()
+        if has_outputs(capture.paths):
+            raise ValueError("an initializer cannot use an OutputPath, because only a call has a result")
 
         self._initializer.assigned = assigned
         self._initializer.uses = [it for it in uses if it not in assigned]
         names = _wire.dump(sorted(it for it in self._initializer.uses if isinstance(it, str)), pickle.Pickler)
-        return Message(_wire.pack(_wire.CALL, [capture.pickled, names]), capture.blobs)
+        return Message(_wire.pack(_wire.CALL, [capture.pickled, names]), [capture])
 
     def call(self, function: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Capture:
         """Pickles one call with its function. The result refers to the memory of large arguments."""
@@ -329,7 +360,7 @@ class Encoder:
                     )
                 else:
                     entry = args if scalars.issuperset(map(type, args)) else record(args, False)
-            except Exception as error:
+            except (Exception, SystemExit) as error:
                 entry = record(_unpicklable(error, None, _numbered(args)))
             if type(entry) is _wire.Large:
                 entry = self._capture(entry.pickled, self._is_eager).detach()
@@ -337,7 +368,10 @@ class Encoder:
 
     def chunk(self, calls: Sequence[_wire.Entry]) -> Message:
         """Waits for the futures of the calls, and returns their message."""
-        blobs = [blob for it in calls if type(it) is Capture for blob in it.resolve().blobs]
+        captures = [it.resolve() for it in calls if type(it) is Capture]
+        if len(calls) > 1 and any(has_outputs(it.paths) for it in captures):
+            raise ValueError("a call with an OutputPath cannot be part of a chunk: pass chunksize=1")
+
         listed, *large = _wire.dump_entries(calls)
         head = self._capture(listed, self._is_eager)
-        return Message(_wire.pack(_wire.CHUNK, [head.pickled, *large]), head.blobs + blobs)
+        return Message(_wire.pack(_wire.CHUNK, [head.pickled, *large]), [head, *captures])

@@ -23,11 +23,12 @@ from ._encoder import Encoder, pack_call
 from ._environment import Declaration, Environment
 from ._errors import NESTED_SUBMIT, SerializationError
 from ._named import NamedMap, submit_named
+from ._paths import CallPaths, DeclaredPath, has_outputs
 from ._program import StrPath, connection_flags
 from ._progress import Progress
 from ._queue import Future
 from ._session import Lane, Owner, Session, cancel_all
-from ._sharing import Capture, SharedValue, Sharing
+from ._sharing import Capture, Message, SharedValue, Sharing
 from ._unpickler import SHIPPED_PACKAGE, check_trust
 from ._wire import Entry
 
@@ -289,7 +290,7 @@ class Executor(concurrent.futures.Executor):
         Args:
             timeout: The seconds from now after which waiting for a result raises `TimeoutError`.
             chunksize: The number of calls that are scheduled as one item. The default is 1 for up to 4,095
-                calls, and with `buffersize`. The options `retries` and `timeout` always make it 1.
+                calls, and with `buffersize`. `retries`, `timeout` and an `OutputPath` always make it 1.
             buffersize: The number of chunks that are submitted ahead of the results that you have taken.
                 Without it, the whole input is submitted before `map` returns.
             name: Makes the map outlive its iterator, the executor and this process. See `phalanx.batch`.
@@ -298,6 +299,9 @@ class Executor(concurrent.futures.Executor):
             return_exceptions: Yields a failed call's exception instead of raising it.
         """
         _check_count("chunksize", chunksize)
+        if isinstance(buffersize, int) and buffersize < 1:
+            # The standard library's executors have this message.
+            raise ValueError("buffersize must be None or > 0")
         _check_count("buffersize", buffersize)
         _check_seconds(timeout)
         session, options = self._session, self._options
@@ -312,23 +316,31 @@ class Executor(concurrent.futures.Executor):
         # A named map keeps its blobs in memory until its input ends, so it shares only what it repeats.
         encoder = session.encoder(options)
         if name is not None:
-            encoder = Encoder(Sharing(session.bridge), False, session.initializer)
+            encoder = Encoder(Sharing(session.bridge), session.inputs, False, session.initializer)
         calls, total = encoder.calls(zip(*iterables, strict=False)), None
+        writes_files = has_outputs(function.paths)
         if buffersize is None:
             head, is_all = _read_ahead(calls)
+            writes_files |= any(has_outputs(it.paths) for it in head if type(it) is Capture)
             lengths = (len(each) for each in iterables if isinstance(each, Sized))
             total = len(head) if is_all else min(lengths, default=None)
             chunksize = chunksize or min(len(head) // _CHUNKS_MIN, _CHUNKSIZE_MAX)
             calls = itertools.chain(head, calls)
         template = session.template(options, function)
-        # The cluster retries and times whole items.
-        size = 1 if options.retries or options.timeout is not None else chunksize or 1
+        # The cluster retries and times whole items, and keeps only the files of those that succeed.
+        size = 1 if options.retries or options.timeout is not None or writes_files else chunksize or 1
         chunks = iter(lambda: list(itertools.islice(calls, size)), [])
         if name is not None and self._flags is not None:
-            items = ((len(chunk), encoder.chunk(chunk)) for chunk in chunks)
+            paths: dict[int, tuple[DeclaredPath, ...]] = {}
+            items = _encode_named(encoder, chunks, paths)
             batch, shape, classes = submit_named(session.bridge, template, name, items, size)
+
             named = NamedMap(name, batch, shape, self._flags, session.trust_workers, classes)
-            return named._read(deadline, return_exceptions, progress)
+            common = template.paths
+            saved: dict[str, str] = {}
+            return named._read(
+                deadline, return_exceptions, progress, lambda it: CallPaths(paths.get(it, ()) + common, saved)
+            )
         running = _Map(self, Lane(template), chunks, Progress(total) if progress else None)
         try:
             running.submit(buffersize)
@@ -367,8 +379,9 @@ class _Map:
         # The session must stay open while there is input.
         self._owner: Owner | None = executor._owner
         self._lane = lane
+        lane.saved_files = {}
         self._encoder = executor._session.encoder(lane.template.options)
-        self._chunks = itertools.chain.from_iterable(map(_split_if_dependent, chunks))
+        self._chunks = itertools.chain.from_iterable(map(_split_if_needed, chunks))
         self._progress = progress
         self._futures: deque[Future[list[Outcome]]] = deque()
 
@@ -425,10 +438,21 @@ def _all_succeed(call: Capture) -> bool:
     return True
 
 
-def _split_if_dependent(chunk: list[Entry]) -> list[list[Entry]]:
-    """Gives each call its own item if one waits for a future, so that it delays and fails no other."""
-    is_dependent = any(call.dependencies for call in chunk if type(call) is Capture)
-    return [[call] for call in chunk] if is_dependent else [chunk]
+def _encode_named(
+    encoder: Encoder, chunks: Iterable[list[Entry]], paths: dict[int, tuple[DeclaredPath, ...]]
+) -> Iterator[tuple[int, Message]]:
+    """Yields each chunk's number of calls and its message, and adds its paths to `paths`."""
+    for index, chunk in enumerate(chunks):
+        message = encoder.chunk(chunk)
+        if message.paths:
+            paths[index] = message.paths
+        yield len(chunk), message
+
+
+def _split_if_needed(chunk: list[Entry]) -> list[list[Entry]]:
+    """Gives each call its own item if one writes files, or could delay the others by waiting for a future."""
+    is_needed = any(it.dependencies or has_outputs(it.paths) for it in chunk if type(it) is Capture)
+    return [[call] for call in chunk] if is_needed else [chunk]
 
 
 def _add_variables(

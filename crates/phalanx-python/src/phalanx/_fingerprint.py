@@ -12,6 +12,7 @@ import functools
 import hashlib
 import io
 import marshal
+import os
 import pickle
 import re
 import weakref
@@ -21,7 +22,7 @@ from types import CodeType
 from typing import Any
 
 from . import _wire
-from ._sharing import Blob
+from ._sharing import Blob, MemoryBlob
 from ._values import REFERENCE_BYTES
 
 _CODE_FIELDS = """argcount posonlyargcount kwonlyargcount flags code consts names varnames freevars cellvars
@@ -50,7 +51,7 @@ _DYNAMIC = """__import__ import_module resolve_name locate eval exec run_module 
     __subclasses__ load loads load_model from_pretrained read_pickle Unpickler instantiate executable"""
 _DYNAMIC_NAMES = frozenset(_DYNAMIC.split())
 
-_shared_values: weakref.WeakKeyDictionary[Blob, Fingerprint] = weakref.WeakKeyDictionary()
+_shared_values: weakref.WeakKeyDictionary[MemoryBlob, Fingerprint] = weakref.WeakKeyDictionary()
 
 
 @dataclass
@@ -143,6 +144,11 @@ class _Loader(pickle._Unpickler):
         if function.name == ("_phalanx._script", "lasting_cache"):
             # The version is private to a process. The cached function follows in the pickle.
             args = args[1:]
+        if function.name == ("_phalanx._staging", "load_output"):
+            # Whether the client has the directory depends on whether the call has run before.
+            args = args[:1]
+        if name == "PosixPath" and all(type(it) is str for it in args):
+            self.fingerprint.paths.add(os.path.join("", *args))
         if module == _CLOUDPICKLE and name == "subimport":
             self.fingerprint.references.modules.add(args[0])
         elif function.name in _STATE_SETTERS:
@@ -214,7 +220,9 @@ class Fingerprint:
         self.references = References()
         self.classes: dict[str, type] = {}
         """The classes that the messages contain by value, by their IDs."""
-        self._blobs: dict[bytes, Blob] = {}
+        self.paths: set[str] = set()
+        """The plain paths in the messages, whose files the hash does not cover."""
+        self._blobs: dict[bytes, MemoryBlob] = {}
         self.add(values)
 
     def hex(self) -> str:
@@ -235,11 +243,12 @@ class Fingerprint:
             _shared_values.update({blob: inner} if blob else {})
         self.references.update(inner.references)
         self.classes |= inner.classes
+        self.paths |= inner.paths
         return inner.hex()
 
     def add_message(self, message: _wire.Buffer, blobs: Iterable[Blob] = ()) -> None:
         """Adds a function, a call, or the calls of a chunk. The boundaries of chunks do not count."""
-        self._blobs = {blob.reference: blob for blob in blobs}
+        self._blobs = {blob.reference: blob for blob in blobs if isinstance(blob, MemoryBlob)}
         kind, pickles = _wire.unpack(message)
         large = iter(pickles)
         for entry in self._entries(next(large)) if kind == _wire.CHUNK else [None] * len(pickles):

@@ -1,7 +1,8 @@
-"""Stores the blobs of shared values in the batches whose calls use them.
+"""Stores the blobs of shared values and input files in the batches whose calls use them.
 
 Each batch needs its own chunks, but can link those of another. An executor's batches are short-lived, so it
-first stores a large blob in its *anchor*, a leased batch without items.
+first stores a large blob in its *anchor*, a leased batch without items. The anchor of cached calls with files
+stays until its lease expires, so that a later run need not send them again.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import TYPE_CHECKING
 
 from ._bridge import Bridge
 from ._cluster_errors import ClusterError
-from ._sharing import BUFFER_BYTES_MIN, Blob
+from ._sharing import BUFFER_BYTES_MIN, Blob, FileBlob, MemoryBlob
 
 if TYPE_CHECKING:
     from ._batches import Template
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
 # The size of the blobs that no further call can use, at which their batch is replaced.
 _GARBAGE_BYTES_MAX = 256 << 20
 _STORES_MAX = 4
+_FILES_PER_REQUEST = 4096
 
 
 class Holder:
@@ -35,6 +37,9 @@ class Holder:
     def missing(self, blobs: Iterable[Blob]) -> list[Blob]:
         return list({it.reference: it for it in blobs if it.reference not in self._blobs}.values())
 
+    def live_blobs(self) -> list[Blob]:
+        return [blob for reference, _ in list(self._blobs.values()) if (blob := reference())]
+
     def is_mostly_garbage(self) -> bool:
         sizes = [(blob() is None, size) for blob, size in list(self._blobs.values())]
         garbage = sum(size for is_garbage, size in sizes if is_garbage)
@@ -43,18 +48,30 @@ class Holder:
     def add(self, bridge: Bridge, template: Template, blobs: Iterable[Blob]) -> None:
         """Returns once the batch, which was created from `template`, has the blobs."""
         missing = self.missing(blobs)
-        large = [it for it in missing if len(it.data) >= BUFFER_BYTES_MIN]
+        large = [it for it in missing if it.size >= BUFFER_BYTES_MIN]
         if large and template.options.data_set is None:
             _anchors.setdefault(bridge, _Anchor()).add(bridge, template, large)
         self.store(bridge, missing)
 
     def store(self, bridge: Bridge, blobs: Iterable[Blob]) -> None:
         missing = self.missing(blobs)
-        for start in range(0, len(missing), _STORES_MAX):
-            group = missing[start : start + _STORES_MAX]
-            for blob, reply in [(it, bridge.send({"Store": self.batch}, [it.data])) for it in group]:
+
+        values = [it for it in missing if isinstance(it, MemoryBlob)]
+        for start in range(0, len(values), _STORES_MAX):
+            group = values[start : start + _STORES_MAX]
+            for reply in [bridge.send({"Store": self.batch}, [it.data]) for it in group]:
                 reply.result()
-                self._blobs[blob.reference] = weakref.ref(blob), len(blob.data)
+            self._remember(group)
+
+        files = [it for it in missing if isinstance(it, FileBlob)]
+        for start in range(0, len(files), _FILES_PER_REQUEST):
+            page = files[start : start + _FILES_PER_REQUEST]
+            rows = [([*it.path], {"Stored": {"len": it.size, "hash": [*it.reference[8:]]}}) for it in page]
+            bridge.send({"StoreInputs": [self.batch, rows]}).result()
+            self._remember(page)
+
+    def _remember(self, blobs: Iterable[Blob]) -> None:
+        self._blobs.update({it.reference: (weakref.ref(it), it.size) for it in blobs})
 
 
 class _Anchor:
@@ -64,21 +81,29 @@ class _Anchor:
 
     def add(self, bridge: Bridge, template: Template, blobs: list[Blob]) -> None:
         with self._lock:
+            outdated = None
             if self._holder is not None and self._holder.is_mostly_garbage():
-                self._remove(bridge)
+                outdated, self._holder = self._holder, None
+                blobs = blobs + outdated.live_blobs()
+
             try:
                 if self._holder is None:
                     self._holder = Holder(secrets.randbits(64))
                     _bare(template).create(bridge, self._holder.batch, is_anchor=True)
                 self._holder.store(bridge, blobs)
+                if template.options.is_cached and any(isinstance(it, FileBlob) for it in blobs):
+                    bridge.send({"Keep": self._holder.batch}).result()
             except ClusterError:
                 # The anchor only saves uploads. The calls' own batch reports a lasting error.
-                self._remove(bridge)
+                _remove(bridge, self._holder)
+                self._holder = None
+            finally:
+                _remove(bridge, outdated)
 
-    def _remove(self, bridge: Bridge) -> None:
-        if self._holder is not None:
-            bridge.send({"Call": {"Change": [self._holder.batch, "Remove"]}})
-        self._holder = None
+
+def _remove(bridge: Bridge, holder: Holder | None) -> None:
+    if holder is not None:
+        bridge.send({"Call": {"Change": [holder.batch, "Remove"]}})
 
 
 def _bare(template: Template) -> Template:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import logging
+import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
@@ -83,6 +85,8 @@ class Identity:
         function.references.update(runtime.references)
         self._parts |= self._reached(function)
         self.classes = runtime.classes | function.classes
+        self._unchecked_paths = runtime.paths | function.paths
+        self._has_warned = False
         self.hex = Fingerprint(self._parts).hex()
 
     def begin(self) -> Fingerprint:
@@ -95,11 +99,23 @@ class Identity:
         """Returns an item's key in the result cache, and the classes that its result may have."""
         fingerprint = self.begin()
         fingerprint.add_message(b"".join(item), getattr(item, "blobs", ()))
+        self._warn_of_plain_paths(fingerprint.paths)
+
         classes = fingerprint.classes
         if len({(it.__module__, it.__qualname__) for it in classes.values()}) < len(classes):
             # Another process could not distinguish these classes in the result.
             fingerprint.add(sorted(classes))
         return self.finish(fingerprint), Classes(classes)
+
+    def _warn_of_plain_paths(self, paths: set[str]) -> None:
+        paths, self._unchecked_paths = paths | self._unchecked_paths, set()
+        if not self._has_warned and (files := sorted(filter(os.path.isfile, paths))):
+            self._has_warned = True
+            logging.getLogger("phalanx").warning(
+                "phalanx: the cache does not notice changes to the file %s: pass it as a phalanx.InputPath, "
+                "or as an OutputPath if the call writes it",
+                files[0],
+            )
 
     def _reached(self, fingerprint: Fingerprint) -> dict[str, str]:
         """Returns the hashes of the caller's modules and of the packages that some messages can import."""

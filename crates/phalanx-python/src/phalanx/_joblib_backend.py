@@ -39,7 +39,7 @@ def _runner(shared: list[Any]) -> Callable[[list[_Task]], list[Any]]:
     def run(tasks: list[_Task]) -> list[Any]:
         results = []
         # A task has reserved its cores, so the loops inside it must not start further workers.
-        with joblib.parallel_config(backend="sequential"):
+        with joblib.parallel_config(backend=joblib.parallel.SequentialBackend(nesting_level=1)):
             for function, arguments, references in tasks:
                 # The interpreter keeps the shared values for later tasks, and this task may modify them.
                 copies = copy.deepcopy({key: shared[index] for key, index in references.items()})
@@ -104,7 +104,7 @@ class Backend(joblib.parallel.AutoBatchingMixin, joblib.ParallelBackendBase):  #
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
         if n_jobs == 0:
-            raise ValueError("n_jobs must not be 0; use -1 for all workers")
+            raise ValueError("n_jobs == 0 in Parallel has no meaning; use -1 for all workers")
         n_jobs = -1 if n_jobs is None else n_jobs
         # With 1, joblib would run the tasks in this process, even if the cluster is only waiting for workers.
         return n_jobs if n_jobs > 0 else max(self._executor.capacity() + 1 + n_jobs, 2)
@@ -113,8 +113,15 @@ class Backend(joblib.parallel.AutoBatchingMixin, joblib.ParallelBackendBase):  #
         # Batches that adapt to the tasks' durations would differ in the next run.
         return 1 if self._executor._options.is_cached else int(super().compute_batch_size())
 
-    def configure(self, n_jobs: int = 1, parallel: Any = None, **_: Any) -> int:
+    def configure(self, n_jobs: int = 1, parallel: Any = None, initializer: object = None, **_: Any) -> int:
         slots = self.effective_n_jobs(n_jobs)
+        if slots == 1:
+            raise joblib.parallel.FallbackToBackend(joblib.parallel.SequentialBackend(nesting_level=0))
+        if initializer is not None:
+            raise ValueError(
+                "pass the initializer to the executor: joblib_backend(Executor(initializer=...))"
+            )
+
         # Joblib shares one backend between all loops, which may overlap as generators do. A loop that has its
         # own copy cannot abort the tasks of another.
         own = parallel._backend = copy.copy(self)
@@ -140,6 +147,9 @@ class Backend(joblib.parallel.AutoBatchingMixin, joblib.ParallelBackendBase):  #
     def stop_call(self) -> None:
         # The next call of the same `Parallel` may pass the same arrays with other contents.
         self._loop = _Loop(self._loop.executor)
+
+    def terminate(self) -> None:
+        self.reset_batch_stats()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         with self.parallel._lock:

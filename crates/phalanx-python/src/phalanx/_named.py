@@ -5,12 +5,13 @@ from __future__ import annotations
 import concurrent.futures
 import io
 import json
+import os
 import pickle
 import re
 import secrets
 import tempfile
 import time
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any
 
@@ -29,6 +30,7 @@ from ._batches import (
 from ._bridge import Bridge, duration
 from ._cluster_errors import ClusterError, InvalidRequestError
 from ._holders import Holder
+from ._paths import NO_PATHS, CallPaths, DeclaredPath
 from ._program import StrPath, connection_flags
 from ._progress import Progress
 from ._sharing import Blob
@@ -169,15 +171,24 @@ class NamedMap:
         return self._calls
 
     def results(
-        self, timeout: float | None = None, *, return_exceptions: bool = False, progress: bool = False
+        self,
+        timeout: float | None = None,
+        *,
+        return_exceptions: bool = False,
+        progress: bool = False,
+        directory: StrPath | None = None,
     ) -> Iterator[Any]:
         """Returns all results in the order of the input, waiting for those that are not ready.
 
-        The arguments are those of `Executor.map`. The map goes on if the iterator is abandoned.
+        The files of the calls' `OutputPath`s are saved below `directory`. The other arguments are those of
+        `Executor.map`. The map goes on if the iterator is abandoned.
         """
-        return self._read(
-            None if timeout is None else time.monotonic() + timeout, return_exceptions, progress
-        )
+        paths = NO_PATHS
+        if directory is not None:
+            paths = CallPaths((DeclaredPath("", os.path.realpath(directory), is_output=True),), {})
+
+        deadline = None if timeout is None else time.monotonic() + timeout
+        return self._read(deadline, return_exceptions, progress, lambda _: paths)
 
     def cancel(self) -> None:
         """Kills the running calls, and starts no further ones. The results so far are kept."""
@@ -192,7 +203,13 @@ class NamedMap:
     def _count(self, index: int) -> int:
         return min(self._chunksize, self._calls - index * self._chunksize)
 
-    def _read(self, deadline: float | None, return_exceptions: bool, shows_progress: bool) -> Iterator[Any]:
+    def _read(
+        self,
+        deadline: float | None,
+        return_exceptions: bool,
+        shows_progress: bool,
+        paths_of: Callable[[int], CallPaths],
+    ) -> Iterator[Any]:
         with _connect(self._flags) as bridge:
             progress = Progress(self._calls, self.name) if shows_progress else None
             stored = bridge.send({"GetUpload": [self._batch, _CLASSES]}).result(_outage_timeout(deadline))[1]
@@ -207,15 +224,17 @@ class NamedMap:
                     bridge.check()
                     while index not in early and not reader.is_end:
                         for result in _poll(reader, deadline):
+                            bridge.has_results = True
                             if progress is not None and result.index >= index and result.index not in early:
                                 progress.advance(self._count(result.index))
                             early[result.index] = result
                     for ahead in range(index, index + _DOWNLOADS_MAX):
                         if ahead in early:
-                            early[ahead].download(bridge, self._batch)
+                            early[ahead].download(bridge, self._batch, paths_of(ahead))
                     if index in early:
                         count = self._count(index) if self._has_counts else None
-                        outcomes = early.pop(index).decode(count, bridge.trusts(self._trust_workers), classes)
+                        is_trusted = bridge.trusts(self._trust_workers)
+                        outcomes = early.pop(index).decode(count, is_trusted, classes, paths_of(index))
                     else:
                         hint = f"continue it with `phalanx batch retry {self.name}`"
                         error = concurrent.futures.CancelledError(f"{self.name} was cancelled; {hint}")

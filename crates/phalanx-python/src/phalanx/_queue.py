@@ -29,8 +29,9 @@ from ._errors import UntrustedResultError
 from ._event_loops import Backlog, is_in_event_loop
 from ._holders import Holder
 from ._named import submit_named
+from ._paths import NO_PATHS
 from ._serialization import Buffer
-from ._sharing import Blob, Message
+from ._sharing import Blob, Message, SharedValue
 from ._unpickler import Classes
 
 T = TypeVar("T")
@@ -71,6 +72,9 @@ class Future(concurrent.futures.Future[T]):
         # The script's classes that the result may have. A call that waits for it brings their current state.
         self._uses: Sequence[type] = ()
         self._classes: Classes | None = None
+        self._paths = NO_PATHS
+        # The copies of the result that calls have taken. They are current until the caller gets the object.
+        self._copies: dict[object, SharedValue] | None = {}
 
     def cancel(self) -> bool:
         """Cancels the call unless it has started, and returns whether it is cancelled.
@@ -92,6 +96,7 @@ class Future(concurrent.futures.Future[T]):
 
     def result(self, timeout: float | None = None) -> T:
         self._check_wait(timeout)
+        self._copies = None
         try:
             return super().result(timeout)
         finally:
@@ -463,17 +468,20 @@ class Queue:
         contents = [content for result in results for content in result.contents]
         inline = sum(len(content) for content in contents if isinstance(content, bytearray))
         stored = sum(content["Stored"]["len"] for content in contents if isinstance(content, dict))
-        self._account(inline + 32 * len(results), stored)
+        self._account(inline + 32 * len(results), stored + sum(result.file_bytes for result in results))
+        self.bridge.has_results |= bool(results)
         # A successor uploads the template again and, with `max_running`, waits for this queue's last item.
         template = self._template
         limit = _DELIVERED_BYTES_MAX + 4 * (len(template.runtime) + len(template.function or b""))
         is_cheap = template.options.max_running is None or len(self._pending) <= len(results)
         if results and is_cheap and self._file_bytes >= limit:
             self.close()
+
+        has_downloads = stored or any(result.files for result in results)
         for position, result in enumerate(results):
-            if stored:
-                for ahead in results[position : position + _DOWNLOADS_MAX]:
-                    ahead.download(self.bridge, self._id)
+            for ahead in results[position : position + _DOWNLOADS_MAX] if has_downloads else ():
+                if (future := self._pending.get(ahead.index)) is not None:
+                    ahead.download(self.bridge, self._id, future._paths)
             if (future := self._pending.get(result.index)) is not None:
                 self._resolve(future, result)
                 self._forget(result.index)
@@ -482,9 +490,8 @@ class Queue:
         if result.is_cancelled:
             return future._set_cancelled()
         try:
-            outcomes = result.decode(
-                future._count or 1, self.bridge.trusts(self._trust_workers), future._classes
-            )
+            is_trusted = self.bridge.trusts(self._trust_workers)
+            outcomes = result.decode(future._count or 1, is_trusted, future._classes, future._paths)
         except ClusterError as error:
             return future._settle(False, error)
         for _, value in outcomes:

@@ -46,6 +46,9 @@ class OwnModules:
         return names | named | self._explicit
 
     def _read(self, name: str) -> tuple[str, References] | None:
+        if name == "phalanx":
+            # The package's version is part of every key, and it imports none of the caller's modules.
+            return None
         if name not in self._known:
             files = [*self._uploaded[name].items()] if name in self._uploaded else _files_on_disk(name)
             extended = sorted(it for it in self._extensions if it.partition(".")[0] == name)

@@ -31,7 +31,7 @@ from ._wire import Buffer
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The version that a worker must have, because pickled functions contain bytecode."""
 
-_SHIPPED = "globals import_check import_hook initializer packages script values wire worker"
+_SHIPPED = "globals import_check import_hook initializer packages script staging values wire worker"
 
 _UPLOAD_BYTES_MAX = 256 << 20
 # The limits on a package that is uploaded automatically.

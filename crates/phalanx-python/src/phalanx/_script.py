@@ -217,6 +217,11 @@ def _delete(owner: object, names: Iterable[str], sent: dict[str, Any]) -> None:
             delattr(owner, name)
 
 
+def values_of(names: Iterable[str]) -> dict[str, object]:
+    """Returns those of the globals that exist."""
+    return {name: vars(main)[name] for name in names if name in vars(main)}
+
+
 def begin_call() -> None:
     assigned.clear()
     brought.clear()

@@ -98,7 +98,7 @@ class _Response:
             return True, _unpickler.load(segments, self.is_trusted)
         except UntrustedResultError as error:
             return False, error.with_traceback(None)
-        except Exception as error:
+        except (Exception, SystemExit) as error:
             failure = SerializationError(
                 f"cannot unpickle the result from {self.worker}: {_wire.summary(error)}. Use the same "
                 f"modules and package versions here and on the worker{self.version_note}"
@@ -123,6 +123,10 @@ class _Response:
                 f"call executor.upload({top})",
                 name=module,
             )
+        if kind == "outdated":
+            return WorkerError(f"{worker} is too old for an OutputPath: upgrade it to 0.1.15 or later")
+        if kind == "input":
+            return WorkerError(f"the input {message} on {worker}: copy it first, or write to an OutputPath")
         if kind == "initializer":
             return BrokenExecutorError(f"the executor's initializer failed on {worker}: {message}")
         if kind == "memory":

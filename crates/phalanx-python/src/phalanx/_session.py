@@ -16,9 +16,11 @@ from ._batches import Options, Template
 from ._bridge import Bridge
 from ._dependencies import WaitingCalls
 from ._encoder import Encoder, InitializerState
+from ._inputs import Inputs
+from ._paths import CallPaths
 from ._queue import Future, Queue
 from ._runtime import Runtime
-from ._sharing import Blob, Capture, Message, Sharing
+from ._sharing import Capture, Message, Sharing
 from ._wheelhouse import keep_wheels
 
 # A bridge has 16 connections for requests that wait. Further queues take turns.
@@ -53,6 +55,8 @@ class Lane:
     def __init__(self, template: Template) -> None:
         self.template = template
         self.queue: Queue | None = None
+        self.saved_files: dict[str, str] | None = None
+        """The files that the calls have written, if they belong to one map."""
 
     def close(self) -> None:
         if self.queue is not None:
@@ -66,13 +70,16 @@ class Session:
         self.runtime = Runtime(partial(keep_wheels, bridge))
         self._sharing = Sharing(bridge)
         self.initializer = InitializerState()
-        self._encoder = Encoder(self._sharing, False, self.initializer)
-        self.eager_encoder = Encoder(self._sharing, True, self.initializer)
-        self._initializer_blobs: tuple[Blob, ...] = ()
+        self.inputs = Inputs(bridge)
+        self._encoder = Encoder(self._sharing, self.inputs, False, self.initializer)
+        self.eager_encoder = Encoder(self._sharing, self.inputs, True, self.initializer)
+        self._initializer_call = Message([], [])
         self._waiting = WaitingCalls(self.defer, self._close_if_shut_down)
         self._lock = threading.RLock()
         self._lanes: dict[Template, Lane] = {}
         self._queues: dict[Queue, None] = {}
+        # The latest queue of the `submit` calls that share a `max_running`.
+        self._limited: dict[Options, Queue] = {}
         self._is_shut_down = False
         self._closed = threading.Event()
         self._chores: SimpleQueue[Callable[[], object] | None] = SimpleQueue()
@@ -96,14 +103,15 @@ class Session:
 
     def set_initializer(self, call: Message) -> None:
         self.runtime.add("initializer.pickle", b"".join(call))
-        self._initializer_blobs = call.blobs
+        self._initializer_call = call
 
     def template(self, options: Options, function: Message | None = None) -> Template:
         """Returns a template whose archive has the modules of everything that has been pickled."""
+        blobs, paths = self._initializer_call.blobs, self._initializer_call.paths
         if function is None:
-            return Template(options, self.runtime.archive, None, self._initializer_blobs)
+            return Template(options, self.runtime.archive, None, blobs, paths)
         return Template(
-            options, self.runtime.archive, function.joined, self._initializer_blobs + function.blobs
+            options, self.runtime.archive, function.joined, blobs + function.blobs, paths + function.paths
         )
 
     def lane(self, template: Template) -> Lane:
@@ -122,6 +130,8 @@ class Session:
             self._waiting.add(future, call, send)
 
     def add(self, lane: Lane, future: Future[Any], buffers: Message) -> None:
+        if paths := buffers.paths + lane.template.paths:
+            future._paths = CallPaths(paths, lane.saved_files)
         if (name := lane.template.options.name) is not None:
             return self._add_named(lane, name, future, buffers)
         queue = lane.queue
@@ -135,8 +145,19 @@ class Session:
                     )
                     self._queues[fresh] = None
                     lane.queue = fresh
-                    fresh.start(after=queue)
+                    fresh.start(after=self._predecessor(fresh, lane.template) or queue)
                 queue = lane.queue
+
+    def _predecessor(self, queue: Queue, template: Template) -> Queue | None:
+        """Returns the queue that shares a limit with a new one. After an edit, that has another template."""
+        if template.function is not None or template.options.max_running is None:
+            return None
+
+        earlier = self._limited.get(template.options)
+        self._limited[template.options] = queue
+        if earlier is not None:
+            earlier.close()
+        return earlier
 
     def _add_named(self, lane: Lane, name: str, future: Future[Any], buffers: Message) -> None:
         queue = Queue(self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end)
@@ -208,6 +229,7 @@ class Session:
             if queue is not None:
                 self._queues.pop(queue, None)
                 self._lanes = {key: lane for key, lane in self._lanes.items() if lane.queue is not queue}
+                self._limited = {key: it for key, it in self._limited.items() if it is not queue}
             if self._is_shut_down and not self._queues and not self._waiting:
                 self._chores.put(None)
 

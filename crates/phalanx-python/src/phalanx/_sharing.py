@@ -20,6 +20,7 @@ from ._values import REFERENCE_BYTES
 if TYPE_CHECKING:
     from ._bridge import Bridge
     from ._dependencies import Dependency
+    from ._paths import DeclaredPath
     from ._snapshots import Snapshot
 
 BUFFER_BYTES_MIN = 1 << 20
@@ -45,10 +46,26 @@ _OPCODES = {
 
 
 class Blob:
+    """Bytes to which a pickle refers by their size and hash."""
+
+    def __init__(self, reference: bytes) -> None:
+        self.reference = reference
+        self.size = int.from_bytes(reference[:8], "little")
+
+
+class FileBlob(Blob):
+    """The bytes that a file had when it was hashed."""
+
+    def __init__(self, path: bytes, reference: bytes) -> None:
+        super().__init__(reference)
+        self.path = path
+
+
+class MemoryBlob(Blob):
     def __init__(self, data: bytes, bridge: Bridge) -> None:
-        self.data = data
         content = bridge.send("Hash", [data]).result()[0]["Stored"]
-        self.reference = len(data).to_bytes(8, "little") + bytes(content["hash"])
+        super().__init__(len(data).to_bytes(8, "little") + bytes(content["hash"]))
+        self.data = data
 
     def equals(self, data: _wire.Buffer) -> bool:
         # Comparing memoryviews would take ten times as long.
@@ -58,17 +75,18 @@ class Blob:
 class SharedValue:
     """The copy of a value that `Executor.put` has taken. Calls receive the value in its place."""
 
-    def __init__(self, buffer: bytes, blobs: Sequence[Blob]) -> None:
+    def __init__(self, buffer: bytes, blobs: Sequence[Blob], paths: Sequence[DeclaredPath]) -> None:
         # A message, or a reference to one.
         self._buffer = buffer
         self._blobs = blobs
+        self._paths = paths
         # The script's classes in the value, and the names of the globals that the value's code uses.
         self._uses: Sequence[type | str] = ()
         # The imports of the caller's modules to whose classes and functions the value refers by name.
         self._snapshots: set[Snapshot] = set()
 
     def __repr__(self) -> str:
-        return f"<SharedValue of {len(self._buffer) + sum(len(it.data) for it in self._blobs)} bytes>"
+        return f"<SharedValue of {len(self._buffer) + sum(it.size for it in self._blobs)} bytes>"
 
     def __copy__(self) -> SharedValue:
         return self
@@ -95,6 +113,7 @@ class Capture(_wire.Large):
     def __init__(self, pickled: _wire.Pickled) -> None:
         super().__init__(*pickled)
         self.blobs: list[Blob] = []
+        self.paths: list[DeclaredPath] = []
         self.dependencies: dict[int, Dependency] = {}
         """The futures whose results are still missing, by the position of their buffers."""
         self.new_bytes = 0
@@ -107,6 +126,7 @@ class Capture(_wire.Large):
     def fill(self, position: int, value: SharedValue) -> None:
         self.pickled[1][position] = memoryview(value._buffer)
         self.blobs += value._blobs
+        self.paths += value._paths
         for snapshot in value._snapshots:
             if snapshot.is_superseded():
                 _warn_of_reload(snapshot)
@@ -126,11 +146,12 @@ class Capture(_wire.Large):
 
 
 class Message(list[_wire.Buffer]):
-    """The pieces of a message, and the blobs that its batch must have."""
+    """The pieces of a message, the blobs that its batch must have, and its inputs and outputs."""
 
-    def __init__(self, pieces: Iterable[_wire.Buffer], blobs: Iterable[Blob]) -> None:
+    def __init__(self, pieces: Iterable[_wire.Buffer], captures: Sequence[Capture]) -> None:
         super().__init__(pieces)
-        self.blobs = tuple(blobs)
+        self.blobs = tuple(blob for it in captures for blob in it.blobs)
+        self.paths = tuple(path for it in captures for path in it.paths)
 
     @functools.cached_property
     def joined(self) -> bytes:
@@ -144,7 +165,7 @@ class Sharing:
         self._bridge = bridge
         self._lock = threading.RLock()
         # The blob, if any, and the number of the last pickle with that buffer, least recently used first.
-        self._seen: dict[Hashable, tuple[Blob | None, int]] = {}
+        self._seen: dict[Hashable, tuple[MemoryBlob | None, int]] = {}
         self._pickles = 0
 
     @functools.cached_property
@@ -175,9 +196,9 @@ class Sharing:
         message = b"".join(_wire.pack(_wire.CALL, [capture.pickled])).ljust(REFERENCE_BYTES + 1)
         self._pickles += len(message) >= _MESSAGE_BYTES_MIN
         blob = len(message) >= _MESSAGE_BYTES_MIN and self._is_possible and self._find(message, capture, True)
-        return SharedValue(blob.reference if blob else message, capture.blobs)
+        return SharedValue(blob.reference if blob else message, capture.blobs, capture.paths)
 
-    def _find(self, data: _wire.Buffer, capture: Capture, is_eager: bool) -> Blob | None:
+    def _find(self, data: _wire.Buffer, capture: Capture, is_eager: bool) -> MemoryBlob | None:
         key: Hashable = len(data), bytes(data[:: len(data) // _SAMPLE_BYTES | 1])
         with self._lock:
             blob = self._seen.get(key, (None,))[0]
@@ -188,7 +209,7 @@ class Sharing:
                 blob = blob if blob and blob.equals(data) else None
             is_new = blob is None
             if self._seen.pop(key, None) is not None or is_eager:
-                blob = blob or Blob(bytes(data), self._bridge)
+                blob = blob or MemoryBlob(bytes(data), self._bridge)
                 capture.blobs.append(blob)
                 capture.new_bytes += len(data) * is_new
             self._seen[key] = blob, self._pickles

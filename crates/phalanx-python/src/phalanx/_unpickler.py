@@ -12,7 +12,8 @@ import os
 import pickle
 import sys
 import sysconfig
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Any
 
 from . import _wire
@@ -162,6 +163,9 @@ class Classes:
 
 classes: contextvars.ContextVar[Classes | None] = contextvars.ContextVar("classes", default=None)
 
+find_path: contextvars.ContextVar[Callable[[str], Path]] = contextvars.ContextVar("find_path", default=Path)
+"""Returns the object for a path that the worker has got from the client."""
+
 
 def _resolve(name: _wire.ClassName, is_trusted: bool) -> type | None:
     module, qualname, identifier = name
@@ -280,6 +284,9 @@ class _Unpickler(pickle.Unpickler):
             # A new object each time, because a pickle can set the attributes of whatever it gets.
             function, is_trusted = (_find_class if name == "find_class" else _make_exception), self.is_trusted
             return lambda *args: function(is_trusted, *args)
+        if (module, name) == (f"{SHIPPED_PACKAGE}._wire", "find_path"):
+            find = find_path.get()
+            return lambda text: find(text)
         if self.is_trusted or (module, name) in _ALLOWED:
             return super().find_class(module, name)
         cls = _loaded_class(module, name)

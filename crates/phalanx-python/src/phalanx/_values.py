@@ -42,15 +42,19 @@ class BlobFiles:
     def begin_item(self) -> None:
         self._item += 1
 
+    def fetch(self, reference: _wire.Buffer, path: str) -> None:
+        """Puts a blob's read-only file at `path`."""
+        if not self._has_agent:
+            raise pickle.UnpicklingError("this worker is too old for shared values and files, so upgrade it")
+        self._request(bytes(reference))
+        os.rename(f"{self._directory}/in/shared", path)
+
     def read(self, reference: _wire.Buffer) -> memoryview:
         """Returns a private, writable copy of a blob."""
         path, size = f"{self._directory}/in/{reference.hex()}", int.from_bytes(reference[:8], "little")
         if self._files.pop(path, None) is None or not os.path.exists(path):
-            if not self._has_agent:
-                raise pickle.UnpicklingError("this worker is too old for shared values, so upgrade it")
             self._evict(size)
-            self._request(bytes(reference))
-            os.rename(f"{self._directory}/in/shared", path)
+            self.fetch(reference, path)
         self._files[path] = size, self._item
         with open(path, "rb") as file:
             if size < _MAPPED_BYTES_MIN or len(self._mappings) >= _MAPPINGS_MAX:
@@ -73,7 +77,7 @@ blobs = cast(BlobFiles, None)
 """Set by the main loop."""
 
 loaded_messages = 0
-"""The number of values of `put` that this interpreter has loaded."""
+"""The number of paths and values of `put` that this interpreter has loaded."""
 
 
 def load(segments: _wire.Segments) -> Any:

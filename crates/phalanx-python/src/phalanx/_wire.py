@@ -203,6 +203,11 @@ def find_class(name: ClassName) -> NoReturn:
     raise pickle.UnpicklingError("only the client can unpickle a result")
 
 
+def find_path(text: str) -> NoReturn:
+    """Stands for a path of the client in a result. The client's unpickler replaces this function."""
+    raise pickle.UnpicklingError("only the client can unpickle a result")
+
+
 def make_exception(lineage: list[ClassName], message: str, args: object, state: object) -> NoReturn:
     """Stands for an exception in a result. The client's unpickler replaces this function."""
     raise pickle.UnpicklingError("only the client can unpickle a result")

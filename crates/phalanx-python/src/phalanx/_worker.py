@@ -33,7 +33,7 @@ from typing import Any, NoReturn
 
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
-from . import _packages, _script, _values, _wire
+from . import _packages, _script, _staging, _values, _wire
 from ._values import load as _load
 
 _OUTPUT_BYTES_MAX = 1 << 20
@@ -48,8 +48,14 @@ _TEXT_MAX = 32 << 10
 _UNFIT = 0xFFFFFFFF
 """The position that makes another worker run the item, because this one lacks a module of the client."""
 
+_HAS_FILES = 0xFFFFFFFE
+"""The position that makes the agent collect `out/files`."""
+
 _INITIALIZER = 0xFFFFFFFD
 """The position that stands for the initializer, so that the agent reports its crash like that of a call."""
+
+_CHEAP_ITEM_TIME = 10.0
+"""The seconds of work that are worth repeating on other workers, for a module that the client lacks too."""
 
 _CLOCK_TICK_NS = 20_000_000
 """An upper bound on the resolution of a directory's modification time."""
@@ -149,6 +155,8 @@ class _ResultPickler(_script.Pickler):
             return type(obj), (obj._value_,)
         elif type(obj).__module__ == "zoneinfo" and getattr(obj, "key", None):
             return type(obj), (obj.key,)
+        elif type(obj).__name__ == "PosixPath" and (text := _staging.current.client_path(str(obj))):
+            return _wire.find_path, (text,)
         return super().reducer_override(obj)
 
     def reduce_exception(self, error: BaseException) -> Any:
@@ -179,6 +187,8 @@ def _describe(error: BaseException, kind: str, subject: str = "") -> _Failure:
     if isinstance(error, ModuleNotFoundError) and isinstance(error.name, str):
         is_elsewhere = kind == "load" or error.name.partition(".")[0] in _packages.client_modules
         return "unfit" if is_elsewhere else "module", message, text, (error.name, sys.executable)
+    if isinstance(error, _staging.OldWorkerError):
+        return "outdated", "the worker is too old for an OutputPath", "", None
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     if isinstance(error, MemoryError) and limit != resource.RLIM_INFINITY:
         return "memory", message, text, limit
@@ -253,6 +263,7 @@ class _Worker:
         self.number = 0
         self.item: _wire.Buffer = b""
         _values.blobs = _values.BlobFiles(directory, self.request_blob)
+        _staging.current = self.staging = _staging.Staging(directory)
         # Every call starts in this directory.
         self.start = os.open(".", os.O_PATH)
         self.scratch = _Scratch(f"{directory}/work")
@@ -261,8 +272,9 @@ class _Worker:
             self.initializer = zipimport.zipimporter(sys.argv[0]).get_data("initializer.pickle")
         self.report_imports = report_imports
         self.function: Any = None
-        # The function's message if it has values of `put`, of which each call gets its own copy.
+        # The function's message if it has paths or values of `put`, of which each call gets its own copy.
         self.function_message: memoryview | None = None
+        self.loaded_globals: dict[str, object] = {}
         self.function_failure: _Failure | None = None
         self.function_globals: frozenset[str] = frozenset()
         # The position of the running call and the number of calls, which the agent reads after a crash.
@@ -289,6 +301,7 @@ class _Worker:
             return _describe(error, "initializer")
         finally:
             self.progress[0] = self.progress[1] = 0
+        self.staging.pin()
         self.scratch.expected = self.scratch.names()
         os.close(self.start)
         self.initializer, self.start = None, os.open(".", os.O_PATH)
@@ -309,6 +322,17 @@ class _Worker:
                 self.function_failure = self.function_failure or _describe(error, "load", "the function")
             _script.drop_leftovers()
         self.function_globals = frozenset(_script.brought)
+        self.loaded_globals = _script.values_of(self.function_globals) if self.function_message else {}
+
+    def reload_function(self, message: memoryview) -> Any:
+        """Keeps the globals that calls have assigned, such as a lazily loaded model."""
+        current = _script.values_of(self.loaded_globals)
+        assigned = {name: it for name, it in current.items() if it is not self.loaded_globals[name]}
+
+        function = _load(_wire.unpack(message)[1][0])
+        self.loaded_globals = _script.values_of(self.function_globals)
+        vars(_script.main).update(assigned)
+        return function
 
     def run_calls(self, item: _wire.Buffer, failures: dict[int, _Failure]) -> list[_wire.Entry]:
         """Runs the calls that are not in `failures`, and returns a value or an exception for each."""
@@ -330,7 +354,7 @@ class _Worker:
             stage = "load"
             try:
                 if self.function_message:
-                    function = _load(_wire.unpack(self.function_message)[1][0])
+                    function = self.reload_function(self.function_message)
                 if kind == _wire.CALL:
                     _script.begin_call()
                     function, args, kwargs = _load(segments)
@@ -355,6 +379,9 @@ class _Worker:
                 # The next call may modify the value.
                 flat = (value,) if type(value) in _wire.SCALARS else _wire.copy_flat(value)
                 results[position] = flat or record(value, position + 1 < len(calls))
+            except SystemExit as error:
+                failures[position] = _describe(error, "raised")
+                results[position] = record(error)
             except Exception as error:
                 subject = f"{type(value).__module__}.{type(value).__qualname__}"
                 failures.setdefault(position, _describe(error, "result", subject))
@@ -379,7 +406,13 @@ class _Worker:
         if is_new_batch:
             self.load_function(initializer_crash)
         self.item = _map_file(f"{self.directory}/in/item") if is_in_file else item
+
+        start = time.monotonic()
         values = self.run_calls(self.item, failures)
+        is_cheap = time.monotonic() - start < _CHEAP_ITEM_TIME
+        if has_paths := bool(self.staging.client_paths):
+            self.check_inputs(len(values), failures)
+
         parts = _encode(values, failures)
         if sum(map(len, parts)) > _FRAME_BYTES_MAX:
             parts = self.write_result(parts, len(values), failures)
@@ -387,13 +420,22 @@ class _Worker:
             stream.flush()
         self.report_imports()
         self.scratch.report()
+
+        if has_paths and self.staging.finish_item(bool(failures)):
+            self.progress[0] = _HAS_FILES
         if failures:
-            self.progress[0] = _UNFIT if any(it[0] == "unfit" for it in failures.values()) else 0
+            unfit = ("unfit", "outdated", "module") if is_cheap else ("unfit", "outdated")
+            self.progress[0] = _UNFIT if any(it[0] in unfit for it in failures.values()) else 0
             # The agent shows the last line as the item's error.
             kind, message, _, details = failures[min(failures)]
             line = " ".join((details if kind == "crash" else message)[:500].split())
             parts.append(b"\n" + line.encode(errors="replace"))
         return bool(failures), b"".join(parts)
+
+    def check_inputs(self, count: int, failures: dict[int, _Failure]) -> None:
+        """Fails the calls if an input was modified, which a read-only mode does not prevent for root."""
+        if (path := self.staging.check_inputs()) is not None:
+            failures.update(dict.fromkeys(range(count), ("input", f"{path} was modified", "", None)))
 
     def write_result(
         self, parts: list[_wire.Buffer], count: int, failures: dict[int, _Failure]
@@ -434,6 +476,8 @@ class _Worker:
     def serve(self) -> None:
         while values := self.receive():
             self.respond(*self.run_item(*values))
+            if self.staging.is_damaged:
+                os._exit(0)
             # Freeing a large item's pages would have delayed its result.
             self.item = b""
 

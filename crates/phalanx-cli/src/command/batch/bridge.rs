@@ -16,8 +16,8 @@ use futures_util::future::join_all;
 use futures_util::{TryStreamExt, stream};
 use memmap2::MmapMut;
 use phalanx::{BatchError, BatchErrorKind, Batches, JobClass, NodeStatus};
-use phalanx_base::Resources;
 use phalanx_base::sorted::SortedMap;
+use phalanx_base::{Resources, fields};
 use phalanx_batch::internal::{
     ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Feature, Filter, ItemKeys, Items, Patch, ResultReader,
     Spec, Start, Status, WorkIdentity, Writer,
@@ -25,7 +25,7 @@ use phalanx_batch::internal::{
 use phalanx_commands::staging::content::Discard;
 use phalanx_jobs::internal::{SecretRef, infer_release};
 use phalanx_jobs::items::{
-    BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, NamedFile, Piece, Word,
+    BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, ItemEnd, NamedFile, Piece, Word,
 };
 use phalanx_jobs::wire::ClassId;
 use phalanx_placement::Selector;
@@ -36,6 +36,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::call_files::{InputHashes, OutputTarget, save_outputs, store_inputs};
 use super::call_output;
 use super::connection::Connection;
 use super::earlier_batches::{Unfinished, attach};
@@ -111,6 +112,12 @@ enum Operation {
     Store(BatchId),
     /// Returns the content that `Store` would.
     Hash,
+    /// Lists and hashes the file or directory whose path is the payload.
+    ListInput,
+    /// Stores the files at these paths, which must still have these contents.
+    StoreInputs(BatchId, Vec<(Bytes, Content)>),
+    /// Saves the files of the result that is the payload, each for the first target that covers it.
+    SaveOutputs(BatchId, Vec<OutputTarget>),
     /// Returns whether all workers that run Python can provide shared values.
     CanShare,
     /// Returns the content as the payload.
@@ -131,7 +138,8 @@ enum Operation {
     Keep(BatchId),
     /// Announces a deliberate exit, which also ends cached work.
     Exit,
-    /// Waits for results. Each is a row of index, cause, message, worker, output and log.
+    /// Waits for results. Each is a row of index, cause, message, worker, size of the files, output, log, and
+    /// the payload for `SaveOutputs`.
     Results { id: BatchId, cursor: u64, wait: Duration },
     /// Returns how many items with these needs the matching workers can run at once.
     Capacity { needs: String, selector: String },
@@ -203,6 +211,7 @@ struct Bridge {
     owned: Mutex<SortedMap<BatchId, Change>>,
     held: Arc<HeldItems>,
     interpreters: Interpreters,
+    input_hashes: InputHashes,
 }
 
 /// Serves requests until the socket closes, and then ends the client's unnamed batches.
@@ -212,6 +221,7 @@ async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
         held: HeldItems::new(connection.clone()),
         batches: connection.batches.persistent(),
         interpreters: Interpreters::default(),
+        input_hashes: InputHashes::default(),
         connection,
         embedded: target.embedded(),
         owned: Mutex::default(),
@@ -318,6 +328,14 @@ fn status_json(mut status: Status) -> Result<Value, BatchError> {
     serde_json::to_value(status).map_err(invalid)
 }
 
+/// Encodes a result for `SaveOutputs`. One without files or directories is empty.
+fn encode_files(end: &ItemEnd) -> Result<Bytes, BatchError> {
+    if end.files.is_empty() && end.listings().next().is_none() {
+        return Ok(Bytes::new());
+    }
+    fields::encode(end).map(Bytes::from).map_err(invalid)
+}
+
 /// Removes and returns the first `len` bytes of a payload.
 fn take(payload: &mut Bytes, len: usize) -> Result<Bytes, BatchError> {
     (len <= payload.len()).then(|| payload.split_to(len)).ok_or_else(|| invalid("the payload is too short"))
@@ -354,6 +372,8 @@ impl Bridge {
                     | Operation::Get(..)
                     | Operation::Put(_)
                     | Operation::Store(_)
+                    | Operation::StoreInputs(..)
+                    | Operation::SaveOutputs(..)
             );
 
             let reply = self.run(operation, payload.clone()).await;
@@ -375,6 +395,12 @@ impl Bridge {
             },
             Operation::Store(id) => store(connection, id, &payload).await?,
             Operation::Hash => json!(Content::write(&Discard, &payload).await.map_err(storage)?),
+            Operation::ListInput => return Box::pin(self.input_hashes.list(&payload)).await,
+            Operation::StoreInputs(id, files) => json!(Box::pin(store_inputs(connection, id, &files)).await?),
+            Operation::SaveOutputs(id, targets) => {
+                let end = fields::decode(&payload).map_err(invalid)?;
+                Box::pin(save_outputs(connection, id, &end, &targets)).await?
+            }
             Operation::CanShare => json!(self.can_share().await),
             Operation::Get(id, content) => return Ok((Value::Null, load(connection, id, &content).await?)),
             Operation::Add { id, first, items, keys } => {
@@ -565,9 +591,23 @@ impl Bridge {
         for result in page.results {
             self.held.release(id, result.index);
             self.interpreters.note_result(id, &result.worker);
-            let (cause, message) = result.end.failure.map(|it| (it.cause.to_string(), it.message)).unzip();
-            let (output, log) = (part(result.end.output), part(result.end.log));
-            rows.push(json!([result.index, cause, message, result.worker.as_str(), output, log]));
+
+            let mut end = result.end;
+            let (cause, message) = end.failure.take().map(|it| (it.cause.to_string(), it.message)).unzip();
+            let output = part(std::mem::take(&mut end.output));
+            let log = part(std::mem::take(&mut end.log));
+            let file_bytes = end.files.iter().map(|file| file.content.size()).fold(0, u64::saturating_add);
+            let files = part(Content::Inline(encode_files(&end)?));
+            rows.push(json!([
+                result.index,
+                cause,
+                message,
+                result.worker.as_str(),
+                file_bytes,
+                output,
+                log,
+                files
+            ]));
         }
         Ok((json!([rows, reader.cursor(), page.is_end]), pieces))
     }

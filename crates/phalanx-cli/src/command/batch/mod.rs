@@ -3,6 +3,7 @@
 mod add;
 mod bridge;
 mod cache;
+mod call_files;
 mod call_output;
 mod connection;
 mod dry_run;

@@ -246,11 +246,21 @@ pub(super) struct Listed {
 
 impl Listed {
     pub(super) async fn read(site: &Site, run: &ItemRun, bytes_max: u64) -> Result<Self, ItemFailure> {
+        Self::read_below(site, "out", run, bytes_max).await
+    }
+
+    /// Lists another directory of the slot in place of `out/`.
+    pub(super) async fn read_below(
+        site: &Site,
+        path: &'static str,
+        run: &ItemRun,
+        bytes_max: u64,
+    ) -> Result<Self, ItemFailure> {
         let directory = site.directory.clone();
         let owner = site.owner;
         let store = run.store.clone();
         let prepare = move || {
-            let out = directory.descend("out".as_ref(), None)?;
+            let out = directory.descend(path.as_ref(), None)?;
             let mut outputs = list(&out, bytes_max);
             for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
                 output.location.opened = Some(Box::new(open(&out, output, owner, &*store)?));

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use super::deliveries::{Deliveries, held_len};
 use super::environments::Entry;
 use super::shared_values;
-use crate::items::{Capture, Invocation, Spool, Template, before_start, blocking};
+use crate::items::{Capture, Collected, Invocation, Spool, Template, before_start, blocking};
 use crate::process::linux::items::directory::Owner;
 use crate::process::linux::items::pool::Exchange;
 use crate::process::linux::items::slot::{Attempt, Outcome, Slot};
@@ -28,6 +28,16 @@ use crate::process::linux::usage::children;
 const ITEM: &[u8] = b"in/item";
 const RESULT: &str = "out/result";
 const PROGRESS: &str = "out/progress";
+
+/// The directory of the files that a call has written, and the environment variable that shows an interpreter that the
+/// agent collects them.
+const OUTPUT_FILES: &str = "out/files";
+pub(super) const OUTPUT_FILES_VARIABLE: &str = "PHALANX_OUTPUT_FILES";
+
+/// The values that replace the position in [`PROGRESS`] after an item that another worker should run, and after one that
+/// has left [`OUTPUT_FILES`].
+const UNFIT: u32 = u32::MAX;
+const HAS_FILES: u32 = u32::MAX - 1;
 
 /// The time between two measurements of an interpreter whose memory no cgroup limits.
 const MEMORY_INTERVAL: Duration = Duration::from_millis(200);
@@ -145,10 +155,38 @@ impl Interpreter {
         }
     }
 
+    fn position(&self) -> Option<u32> {
+        let mut position = [0; 4];
+        self.progress.read_exact_at(&mut position, 0).ok().map(|()| u32::from_ne_bytes(position))
+    }
+
     /// Returns whether the last item has failed for lack of a module that another worker may have.
     pub(super) fn lacks_module(&self) -> bool {
-        let mut position = [0; 4];
-        self.progress.read_exact_at(&mut position, 0).is_ok() && position == [0xff; 4]
+        self.position() == Some(UNFIT)
+    }
+
+    /// Stores and removes the files that the last item has written.
+    pub(super) async fn take_files(
+        &mut self,
+        template: &Template,
+        run: &ItemRun,
+        bytes_max: u64,
+    ) -> Result<Collected, ItemFailure> {
+        match self.position() {
+            Some(HAS_FILES) => {}
+            Some(_) => return Ok(Collected::default()),
+            None => {
+                return Err(ItemFailure::new(Cause::Storage, "cannot read the interpreter's progress file"));
+            }
+        }
+
+        let site = &self.slot.site;
+        let listed = Box::pin(files::Listed::read_below(site, OUTPUT_FILES, run, bytes_max)).await?;
+        let collected = Box::pin(listed.store(template, run, None)).await?;
+
+        let directory = site.directory.clone();
+        blocking(move || directory.descend("out".as_ref(), None)?.remove(Path::new(OUTPUT_FILES))).await?;
+        Ok(collected)
     }
 
     /// Blames the call that was running, if the item has several.

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::deliveries::Deliveries;
 use super::environments::{Environments, Recipe, blame_worker, prepend_path};
-use super::interpreter::{Interpreter, Response};
+use super::interpreter::{Interpreter, OUTPUT_FILES_VARIABLE, Response};
 use super::shared_values;
-use crate::items::{Cache, Capture, Collected, THREAD_VARIABLES, Template, not_started, threads};
+use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
 use crate::process::linux::isolation::{DENIAL_HINT, reports_denial};
 use crate::process::linux::items::supervision::{Request, Spawn};
@@ -244,7 +244,9 @@ impl PythonLauncher {
             SecretStore::new(&policy.logs).write("", &key.secrets, policy.user).map_err(not_started)?;
         environment.extend(files.variables(&key.secrets).into_iter().map(|(name, text)| (name, text.into())));
         slot.site.secrets = (key.secrets.clone(), files);
-        environment.insert(shared_values::VARIABLE.to_owned(), "1".into());
+        for feature in [shared_values::VARIABLE, OUTPUT_FILES_VARIABLE] {
+            environment.insert(feature.to_owned(), "1".into());
+        }
         add_default_variables(&mut environment, policy.inherited(), policy, &slot.site);
         for name in THREAD_VARIABLES {
             environment.entry(name.to_owned()).or_insert_with(|| threads(run).to_string().into());
@@ -289,7 +291,8 @@ impl PythonLauncher {
         let failure = loop {
             match interpreter.run(run, &batch.function, &self.deliveries, &crashes, &mut capture).await? {
                 Response::Result(output, failure) => {
-                    return Box::pin(self.finish(key, interpreter, capture, (output, failure), run)).await;
+                    let finishing = self.finish(&batch, key, interpreter, capture, (output, failure), run);
+                    return Box::pin(finishing).await;
                 }
                 Response::Unread(_) if is_warm => {}
                 Response::Unread(ItemFailure { cause: OTHER_PACKAGES, message, .. }) => {
@@ -322,6 +325,7 @@ impl PythonLauncher {
     /// Returns the interpreter to the pool, and stores its response.
     async fn finish(
         self: &Arc<Self>,
+        batch: &Batch,
         key: Key,
         mut interpreter: Interpreter,
         mut capture: Capture,
@@ -340,13 +344,19 @@ impl PythonLauncher {
         {
             capture.write(Stream::Stderr, format!("phalanx: {DENIAL_HINT}\n").as_bytes()).await?;
         }
+
+        let outcome = match failure {
+            Some(failure) => Err(failure),
+            None => Ok(interpreter.take_files(&batch.function, run, self.policy.item_bytes_max).await?),
+        };
         self.put(key, interpreter);
+
         // An executor has no summary, but shows the output of its calls.
         if let Some(warning) = &capture.warning {
             let line = format!("phalanx: warning: {}\n", warning.describe("a call"));
             capture.write(Stream::Stderr, line.as_bytes()).await?;
         }
-        let mut end = capture.finish(failure.map_or(Ok(Collected::default()), Err), &*run.store).await?;
+        let mut end = capture.finish(outcome, &*run.store).await?;
         end.output = match file {
             Some(file) => file.store(0..file.len(), &*run.store).await?,
             None if output.len() <= INLINE_OUTPUT_BYTES_MAX => Content::Inline(output),

@@ -1,0 +1,217 @@
+//! The files and directories that Python calls take and write. They use the transfers of commands.
+
+use std::ffi::OsStr;
+use std::fs::{self, Metadata};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use phalanx::{BatchError, BatchErrorKind};
+use phalanx::{SystemWallClock, WallClock};
+use phalanx_base::sorted::{Entry, SortedMap};
+use phalanx_batch::internal::{Destination, Output, SaveError, SaveTime, list_outputs};
+use phalanx_commands::staging::content::{Discard, send_file};
+use phalanx_commands::staging::directory::open_directory;
+use phalanx_commands::staging::upload_paths::{Kind, Root, find};
+use phalanx_jobs::items::{BatchId, Content, ItemEnd, transfer_files};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::connection::Connection;
+
+/// The size from which a file's hash is remembered, and the number of such hashes.
+const REMEMBERED_BYTES_MIN: u64 = 1 << 20;
+const REMEMBERED_MAX: usize = 65_536;
+
+/// The coarsest resolution of file times. A younger file could be written again without getting another time.
+const TIME_RESOLUTION: Duration = Duration::from_secs(2);
+
+fn as_path(bytes: &[u8]) -> &Path {
+    OsStr::from_bytes(bytes).as_ref()
+}
+
+fn as_bytes(path: &Path) -> Bytes {
+    Bytes::copy_from_slice(path.as_os_str().as_bytes())
+}
+
+fn invalid(message: String) -> BatchError {
+    BatchError::new(BatchErrorKind::Invalid, message)
+}
+
+fn storage(message: String) -> BatchError {
+    BatchError::new(BatchErrorKind::Storage, message)
+}
+
+#[derive(PartialEq, Eq)]
+struct Version {
+    inode: (u64, u64),
+    len: u64,
+    times: [(i64, i64); 2],
+}
+
+impl Version {
+    /// Returns the version of a large file, unless the file has changed too recently to have a reliable one.
+    fn of(it: &Metadata) -> Option<Self> {
+        let settled_at = Duration::from_secs(it.ctime().unsigned_abs() + 1) + TIME_RESOLUTION;
+        if it.len() < REMEMBERED_BYTES_MIN || Duration::from_millis(SystemWallClock.unix_ms()) < settled_at {
+            return None;
+        }
+
+        let times = [(it.mtime(), it.mtime_nsec()), (it.ctime(), it.ctime_nsec())];
+        Some(Self { inode: (it.dev(), it.ino()), len: it.len(), times })
+    }
+}
+
+/// The hashes of large inputs, so that a file which many calls take is read once.
+#[derive(Default)]
+pub(super) struct InputHashes(Mutex<SortedMap<PathBuf, (Version, (Content, bool))>>);
+
+impl InputHashes {
+    /// Lists a file or directory. Each row has a kind, and the sizes of a relative path and of its data in the pieces.
+    pub(super) async fn list(&self, path: &[u8]) -> Result<(Value, Vec<Bytes>), BatchError> {
+        let roots = [Root::new(Path::new("/"), as_path(path), false).map_err(invalid)?];
+        let mut rows = Vec::new();
+        let mut pieces = Vec::new();
+
+        for found in find(&roots, &[]).map_err(invalid)? {
+            let path = found.path();
+            let (kind, is_executable, data) = match &found.kind {
+                Kind::Directory => ("directory", false, Bytes::new()),
+                Kind::Link(target) => ("link", false, as_bytes(target)),
+                // A link to a file outside the directory is sent as that file.
+                Kind::Skipped(reason) if !path.is_file() => {
+                    return Err(invalid(format!("{}: {reason}", path.display())));
+                }
+                Kind::File { .. } | Kind::Skipped(_) => match self.hash(path).await? {
+                    (Content::Inline(bytes), is_executable) => ("inline", is_executable, bytes),
+                    (Content::Stored { len, hash }, is_executable) => {
+                        ("blob", is_executable, [&len.to_le_bytes()[..], &hash].concat().into())
+                    }
+                },
+            };
+
+            let name = as_bytes(found.name.strip_prefix(&roots[0].name).unwrap_or(&found.name));
+            rows.push(json!([kind, is_executable, name.len(), data.len()]));
+            pieces.extend([name, data]);
+        }
+        Ok((rows.into(), pieces))
+    }
+
+    /// Returns a file's content, and whether it is executable.
+    async fn hash(&self, path: PathBuf) -> Result<(Content, bool), BatchError> {
+        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(version) = fs::metadata(&path).ok().as_ref().and_then(Version::of) else {
+            return send_file(&Discard, &path).await;
+        };
+        if let Some((earlier, hashed)) = known().get(&path)
+            && *earlier == version
+        {
+            return Ok(hashed.clone());
+        }
+
+        let hashed = send_file(&Discard, &path).await?;
+        let mut known = known();
+        if known.len() == REMEMBERED_MAX {
+            known.clear();
+        }
+        known.insert(path, (version, hashed.clone()));
+        Ok(hashed)
+    }
+}
+
+/// Stores files, of which the cluster may have chunks already. Fails if one no longer has the given content.
+pub(super) async fn store_inputs(
+    to: &Connection,
+    id: BatchId,
+    files: &[(Bytes, Content)],
+) -> Result<(), BatchError> {
+    let chunks = &to.uplink(&()).linked_store(id);
+    let transfers = files.iter().map(|(path, expected)| {
+        (expected.size(), async move {
+            let path = as_path(path);
+            if send_file(chunks, path).await?.0 == *expected {
+                return Ok(());
+            }
+            Err(storage(format!("{} changed before it was sent: submit the call again", path.display())))
+        })
+    });
+    transfer_files(stream::iter(transfers)).try_collect().await.map_err(|error| chunks.explain(error))
+}
+
+/// A file or directory that a call may write.
+#[derive(Deserialize)]
+pub(super) struct OutputTarget {
+    /// The path among the item's files. It is empty for all of them.
+    name: Bytes,
+    /// The real path on this machine.
+    path: Bytes,
+}
+
+impl OutputTarget {
+    /// Returns the directory in which an item's output is saved and its path there, if it belongs to this target.
+    fn place(&self, output: &[u8]) -> Option<(&Path, Bytes)> {
+        let below = as_path(output).strip_prefix(as_path(&self.name)).ok()?;
+        let path = as_path(&self.path);
+        if path.is_dir() {
+            return Some((path, as_bytes(below)));
+        }
+
+        let name = Path::new(path.file_name()?);
+        Some((path.parent()?, as_bytes(&PathBuf::from_iter(name.iter().chain(below)))))
+    }
+}
+
+/// Saves the files of a result. Returns the path and the hash of each, and the name of one that has no target.
+pub(super) async fn save_outputs(
+    from: &Connection,
+    id: BatchId,
+    end: &ItemEnd,
+    targets: &[OutputTarget],
+) -> Result<Value, BatchError> {
+    let chunks = from.chunks(id);
+    let time = SaveTime::default();
+    let mut directories = SortedMap::new();
+    let mut saved = Vec::new();
+    let mut discarded = None;
+
+    let mut outputs = list_outputs(0, end, &chunks);
+    while let Some((index, output)) = outputs.next().await {
+        let mut output = output
+            .map_err(|error| chunks.explain(storage(format!("cannot list a call's files: {error}"))))?;
+        let (name, hash) = match &mut output {
+            Output::File { file, .. } => (&mut file.path, Some(file.content.token().to_string())),
+            Output::EmptyDirectory(path) => (path, None),
+        };
+
+        let Some((root, path)) = targets.iter().find_map(|target| target.place(name)) else {
+            if hash.is_some() {
+                discarded = Some(String::from_utf8_lossy(name).into_owned());
+            }
+            continue;
+        };
+        if path.is_empty() && hash.is_none() {
+            continue;
+        }
+        saved.extend(hash.map(|hash| (root.join(as_path(&path)).to_string_lossy().into_owned(), hash)));
+        *name = path;
+
+        let directory = match directories.entry(root) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(open_directory(root)?),
+        };
+        let saving = directory.save_output(&Destination::Top, (index, Ok(output)), &time, &chunks);
+        if let Err(SaveError { path, cause, .. }) = saving.await {
+            let path = root.join(as_path(&path));
+            return Err(chunks.explain(storage(format!("cannot save {}: {cause}", path.display()))));
+        }
+    }
+
+    for directory in directories.values() {
+        directory.sync().await?;
+    }
+    Ok(json!([saved, discarded]))
+}

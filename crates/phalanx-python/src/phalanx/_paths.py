@@ -1,0 +1,93 @@
+"""`InputPath` and `OutputPath`, and what the client must know about those of a call."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path, PosixPath
+
+from ._unpickler import SHIPPED_PACKAGE
+
+
+class _ClientPath(PosixPath):
+    def __fspath__(self) -> str:
+        if f"{SHIPPED_PACKAGE}._worker" in sys.modules:
+            raise RuntimeError(
+                f"{self!r} was created on a worker, which does not have the file: create it in your script, "
+                "and pass it to the call"
+            )
+        return str(self)
+
+
+class InputPath(_ClientPath):
+    """A file or directory that a call reads. The call gets the `Path` of a read-only copy in its place.
+
+    The content is part of the call's cache key, and reaches each worker once.
+    """
+
+
+class OutputPath(_ClientPath):
+    """A file or directory that a call writes. The call gets a `Path` on its worker in its place.
+
+    If the call succeeds, what it has written there is saved here before its result is returned.
+    """
+
+
+@dataclass(frozen=True)
+class DeclaredPath:
+    """An `InputPath` or `OutputPath` at the time of its submission."""
+
+    name: str
+    """The relative path on a worker, and among the files of a result."""
+    real_path: str
+    is_output: bool
+
+    @classmethod
+    def of(cls, path: Path) -> DeclaredPath:
+        return cls(worker_name(path), os.path.realpath(path), isinstance(path, OutputPath))
+
+
+def worker_name(path: Path) -> str:
+    """Keeps all components of a path, because a call may use the names of its directories."""
+    if path.is_absolute() or ".." in path.parts:
+        return f"_root{os.path.abspath(path)}".rstrip("/")
+    return "/".join(path.parts)
+
+
+def has_outputs(paths: Iterable[DeclaredPath]) -> bool:
+    return any(it.is_output for it in paths)
+
+
+@dataclass(frozen=True)
+class CallPaths:
+    """The paths of one call. Its worker is not trusted, so its result can read and write no others."""
+
+    declared: tuple[DeclaredPath, ...] = ()
+    saved: dict[str, str] | None = None
+    """The hash of each file that the calls of the same map have written."""
+
+    def targets(self) -> list[dict[str, list[int]]]:
+        """Returns the outputs in the bridge's format. A nested one precedes its directory."""
+        outputs = sorted({it for it in self.declared if it.is_output}, key=lambda it: -len(it.name))
+        return [{"name": [*os.fsencode(it.name)], "path": [*os.fsencode(it.real_path)]} for it in outputs]
+
+    def find(self, text: str) -> Path:
+        """Returns a path in the result. A later call that takes it gets the file."""
+        name = Path(worker_name(path := Path(text)))
+        for declared in self.declared:
+            if name.is_relative_to(declared.name):
+                # The working directory may have changed, or the reader may have chosen another directory.
+                saved = InputPath(declared.real_path, name.relative_to(declared.name))
+                return InputPath(path) if os.path.realpath(path) == os.path.realpath(saved) else saved
+        return path
+
+    def conflict(self, files: Iterable[tuple[str, str]]) -> str | None:
+        """Records the saved files. Returns one to which another call of the map has written other bytes."""
+        saved = {} if self.saved is None else self.saved
+        conflicts = [path for path, digest in files if saved.setdefault(path, digest) != digest]
+        return conflicts[0] if conflicts else None
+
+
+NO_PATHS = CallPaths()

@@ -1,0 +1,189 @@
+"""Calls that take and write files."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import functools
+import os
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest  # type: ignore[import-not-found, unused-ignore]
+from conftest import DevCluster
+
+import phalanx
+from phalanx import InputPath, OutputPath
+from phalanx._paths import CallPaths, DeclaredPath
+
+# Files that are empty, part of the pickle, one chunk, and shared between interpreters.
+SIZES = 0, 40, 5_000, 1_500_000
+
+
+@pytest.fixture(autouse=True)
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("in/sub/empty").mkdir(parents=True)
+    for size in SIZES:
+        Path("in", str(size)).write_bytes(os.urandom(size))
+
+
+@pytest.fixture(params=["local", "cluster"])
+def pool(request: pytest.FixtureRequest, directory: None) -> Iterator[phalanx.Executor]:
+    if request.param == "cluster":
+        request.getfixturevalue("cluster")
+    with phalanx.Executor() if request.param == "cluster" else phalanx.Executor.local(2) as executor:
+        yield executor
+
+
+@pytest.fixture
+def single(directory: None) -> Iterator[phalanx.Executor]:
+    with phalanx.Executor.local(1) as executor:
+        yield executor
+
+
+def tree(root: str) -> dict[Path, object]:
+    return {
+        path.relative_to(root): path.is_dir() or (path.read_bytes(), os.access(path, os.X_OK))
+        for path in Path(root).rglob("*")
+    }
+
+
+def test_files_and_directories_arrive_and_return_unchanged(pool: phalanx.Executor) -> None:
+    Path("in/sub/tool").write_bytes(os.urandom(2_000))
+    Path("in/sub/tool").chmod(0o755)
+    Path(os.fsdecode(b"in/sub/a b\n\xff")).write_text("odd")
+    Path("outside").write_text("linked")
+    Path("in/sub/inner").symlink_to("../40")
+    Path("in/sub/outer").symlink_to(Path("outside").absolute())
+
+    assert pool.submit(shutil.copytree, InputPath("in"), OutputPath("new/out")).result() == Path("new/out")
+    assert tree("new/out") == tree("in")
+
+
+def test_cache_repeats_only_the_calls_whose_inputs_have_changed(pool: phalanx.Executor) -> None:
+    def append(source: InputPath, target: OutputPath, suffix: InputPath) -> tuple[str, bytes]:
+        target.write_bytes(source.read_bytes() + suffix.read_bytes())
+        return f"{source.parent.name}/{source.name}", os.urandom(8)
+
+    sources = [InputPath("in", str(size)) for size in SIZES]
+    targets = [OutputPath("out", it.name) for it in sources]
+    suffix = InputPath("suffix")
+
+    def run() -> list[tuple[str, bytes]]:
+        results = [*pool.options(cache=True).map(functools.partial(append, suffix=suffix), sources, targets)]
+        for source, target, (name, _) in zip(sources, targets, results, strict=True):
+            assert (name, target.read_bytes()) == (str(source), source.read_bytes() + suffix.read_bytes())
+        return results
+
+    suffix.write_bytes(os.urandom(3_000))
+    first = run()
+    shutil.rmtree("out")
+    sources[2].write_bytes(os.urandom(SIZES[2]))
+    assert [a == b for a, b in zip(first, run(), strict=True)] == [True, True, False, True]
+
+    suffix.write_bytes(os.urandom(3_000))
+    assert set(first).isdisjoint(run())
+
+
+def test_returned_output_is_the_input_of_a_later_call(single: phalanx.Executor) -> None:
+    def double(source: Path, target: Path) -> Path:
+        target.write_bytes(source.read_bytes() * 2)
+        return target
+
+    first = single.submit(double, InputPath("in/5000"), OutputPath("a"))
+    second = single.submit(double, first, OutputPath("b").absolute())
+    assert single.submit(lambda it: (it.stat().st_size, it.is_relative_to(os.getcwd())), second).result() == (
+        20_000,
+        False,
+    )
+
+
+def test_failed_call_saves_nothing_and_fails_no_other(single: phalanx.Executor) -> None:
+    def write(directory: Path, number: int) -> None:
+        (directory / str(number)).write_text("x")
+        assert number != 1
+
+    Path("out").mkdir()
+    write_out = functools.partial(write, OutputPath("out"))
+    results = single.map(write_out, range(3), chunksize=3, return_exceptions=True)
+    assert [it is None for it in results] == [True, False, True]
+    assert sorted(os.listdir("out")) == ["0", "2"]
+
+    sizes = single.map(os.path.getsize, [InputPath("missing"), InputPath("in/40")], return_exceptions=True)
+    missing, size = sizes
+    assert "cannot send InputPath('missing')" in str(missing) and size == 40
+
+
+@pytest.mark.parametrize("size", SIZES[1:])
+def test_write_to_an_input_fails_and_reaches_no_other_call(single: phalanx.Executor, size: int) -> None:
+    def spoil(path: Path) -> None:
+        path.chmod(0o644)
+        path.write_text("spoiled")
+
+    path = InputPath("in", str(size))
+    with pytest.raises(phalanx.WorkerError, match=f"in/{size} was modified"):
+        single.submit(spoil, path).result()
+    assert single.submit(lambda it: it.read_bytes(), path).result() == path.read_bytes()
+
+
+def test_lost_writes_are_reported(single: phalanx.Executor, caplog: pytest.LogCaptureFixture) -> None:
+    def write_beside(path: Path) -> bool:
+        existed = path.with_name("extra").exists()
+        path.with_name("extra").write_text("x")
+        return existed
+
+    paths = InputPath("in/40"), InputPath("in/40"), OutputPath("out/a")
+    assert [single.submit(write_beside, it).result() for it in paths] == [False] * 3
+    assert "beside an InputPath" in caplog.text and "out/extra, which is discarded" in caplog.text
+    assert not Path("out/extra").exists()
+
+    with pytest.raises(phalanx.InvalidRequestError, match="two calls of the map wrote"):
+        list(single.map(lambda path, text: path.write_text(text), [OutputPath("same")] * 2, "ab"))
+
+    single.options(cache=True).submit(os.path.getsize, Path("in/40")).result()
+    assert "does not notice changes to the file in/40" in caplog.text
+
+
+def test_file_that_changes_while_its_call_waits_is_an_error(single: phalanx.Executor) -> None:
+    gate = concurrent.futures.Future[None]()
+    future = single.submit(lambda path, _: path.read_bytes(), InputPath("in/5000"), gate)
+    Path("in/5000").write_bytes(os.urandom(5_000))
+    gate.set_result(None)
+    assert "changed before it was sent" in str(future.exception())
+
+
+def test_initializer_and_cached_function_keep_their_inputs() -> None:
+    def remember(path: Path) -> None:
+        os.environ["MODEL"] = str(path)
+
+    model = InputPath("in/5000")
+    load = functools.cache(lambda: model.read_bytes())
+    with phalanx.Executor.local(1, initializer=remember, initargs=[InputPath("in/1500000")]) as pool:
+        for _ in range(2):
+            model.write_bytes(os.urandom(5_000))
+            assert pool.submit(lambda: load()).result() == model.read_bytes()
+            assert pool.submit(lambda: os.path.getsize(os.environ["MODEL"])).result() == 1_500_000
+
+
+def test_named_map_saves_its_files_in_any_process(cluster: DevCluster) -> None:
+    def copy(source: Path, target: Path) -> Any:
+        return shutil.copyfile(source, target)
+
+    with phalanx.Executor() as pool:
+        results = pool.map(copy, [InputPath("in/5000")], [OutputPath("out/a")], name="copies")
+        assert list(results) == [Path("out/a")]
+
+    named = phalanx.batch("copies")
+    with pytest.raises(phalanx.InvalidRequestError, match="directory="):
+        list(named.results())
+    assert list(named.results(directory="other")) == [Path("other/out/a").resolve()]
+    assert Path("out/a").read_bytes() == Path("other/out/a").read_bytes() == Path("in/5000").read_bytes()
+    named.remove()
+
+
+def test_result_cannot_name_another_file_as_an_input() -> None:
+    paths = CallPaths((DeclaredPath.of(OutputPath("out")),))
+    names = "out/a", "out/../in/40", "in/40", "/etc/passwd"
+    assert [type(paths.find(it)) is InputPath for it in names] == [True, False, False, False]
