@@ -37,12 +37,12 @@ for source, target in zip(sources, targets):
 PYTHON
 lab put laptop1 packages job.py
 
-step "two workers get pyarrow and allow Python"
+step "two of the workers get pyarrow"
 for worker in w1 w2; do
     lab put $worker packages
     on $worker bash -ec 'python3 -m venv --without-pip venv
         mv packages/pyarrow* venv/lib/*/site-packages
-        printf "[drivers.python]\ninterpreter = \"%s\"\n" "$PWD/venv/bin/python" >> .config/phalanx/worker.toml'
+        sed -i "/^.drivers.python.$/a interpreter = \"$PWD/venv/bin/python\"" .config/phalanx/worker.toml'
     lab stop $worker
     lab start $worker
     eventually on laptop1 phalanx exec $worker -n -- true
