@@ -100,6 +100,33 @@ def test_returned_output_is_the_input_of_a_later_call(single: phalanx.Executor) 
     )
 
 
+def test_returned_output_has_only_what_its_own_call_wrote(single: phalanx.Executor) -> None:
+    def split(directory: Path, texts: str) -> Path:
+        directory.mkdir(exist_ok=True)
+        for number, text in enumerate(texts):
+            (directory / str(number)).write_text(text)
+        return directory
+
+    def join(directory: Path) -> str:
+        return "".join(it.read_text() for it in sorted(directory.iterdir()))
+
+    first, second = (single.submit(split, OutputPath("parts"), it).result() for it in ("abc", "d"))
+    assert [single.submit(join, it).result() for it in (second, InputPath(second))] == ["d", "dbc"]
+    assert "has changed since a call wrote it" in str(single.submit(join, first).exception())
+
+    unwritten = single.submit(lambda it: it, OutputPath("in/40"))
+    assert "did not write it" in str(single.submit(os.path.getsize, unwritten).exception())
+
+
+def test_call_sees_its_own_files_side_by_side(single: phalanx.Executor) -> None:
+    def siblings(paths: list[Path]) -> list[str]:
+        return sorted(os.listdir(paths[0].parent))
+
+    groups = [[InputPath("in/40"), InputPath("in/5000")], [InputPath("in/40")]]
+    assert list(single.map(siblings, groups, chunksize=2)) == [["40", "5000"], ["40"]]
+    assert "created on a worker" in str(single.submit(lambda: InputPath("in/40").read_bytes()).exception())
+
+
 def test_failed_call_saves_nothing_and_fails_no_other(single: phalanx.Executor) -> None:
     def write(directory: Path, number: int) -> None:
         (directory / str(number)).write_text("x")
@@ -186,4 +213,4 @@ def test_named_map_saves_its_files_in_any_process(cluster: DevCluster) -> None:
 def test_result_cannot_name_another_file_as_an_input() -> None:
     paths = CallPaths((DeclaredPath.of(OutputPath("out")),))
     names = "out/a", "out/../in/40", "in/40", "/etc/passwd"
-    assert [type(paths.find(it)) is InputPath for it in names] == [True, False, False, False]
+    assert [type(paths.find({}, it)) is InputPath for it in names] == [True, False, False, False]

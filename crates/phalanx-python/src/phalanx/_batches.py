@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 import functools
+import os
 import secrets
 import time
 from collections.abc import Iterator, Mapping, Sequence
@@ -22,7 +23,7 @@ from ._fingerprint import Fingerprint
 from ._holders import Holder
 from ._identity import Identity, installed_packages
 from ._live import LiveOutput, Printed, print_rest
-from ._paths import NO_PATHS, CallPaths, DeclaredPath
+from ._paths import NO_PATHS, CallPaths, DeclaredPath, Written
 from ._runtime import PYTHON_VERSION, Archive
 from ._serialization import decode_result
 from ._sharing import Blob
@@ -214,21 +215,23 @@ class Result:
         if isinstance(self.files, bytearray) and self.files and (targets := paths.targets()):
             self.files = bridge.send({"SaveOutputs": [batch, targets]}, [self.files])
 
-    def _await_files(self, paths: CallPaths) -> None:
+    def _await_files(self, paths: CallPaths) -> Written:
         if isinstance(self.files, bytearray):
             if self.files:
                 raise InvalidRequestError(
                     "the call has written files: pass results(directory=...), or submit the same work again"
                 )
-            return
+            return {}
 
         saved, discarded = self.files.result()[0]
+        written = {os.fsdecode(bytes(path)): digest for path, digest in saved}
         if discarded is not None:
             logger.warning(
                 "phalanx: a call wrote %s, which is discarded: pass it as an OutputPath", discarded
             )
-        if (path := paths.conflict(saved)) is not None:
+        if (path := paths.conflict(written)) is not None:
             raise InvalidRequestError(f"two calls of the map wrote {path}: give each call its own file")
+        return written
 
     def decode(
         self,
@@ -246,14 +249,13 @@ class Result:
         if log:
             print_rest(bytes(log), self.printed)
 
-        if self.files:
-            try:
-                self._await_files(paths)
-            except ClusterError as error:
-                return [(False, error.with_traceback(None))] * (count or 1)
+        try:
+            written = self._await_files(paths)
+        except ClusterError as error:
+            return [(False, error.with_traceback(None))] * (count or 1)
 
         _unpickler.classes.set(classes)
-        _unpickler.find_path.set(paths.find)
+        _unpickler.find_path.set(functools.partial(paths.find, written))
         return decode_result(
             output,
             count=count,

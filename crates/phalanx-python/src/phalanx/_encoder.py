@@ -39,12 +39,22 @@ sent_files: set[str] = set()
 _GENERATORS = {"Random": ("random", "_inst"), "RandomState": ("numpy.random.mtrand", "_rand")}
 
 # The functions that pickles call on a worker, where this package has another name.
-_LOAD_MESSAGE, _LOAD_INPUT, _LOAD_OUTPUT, _NAMESPACE, _SET_STATE, _REFRESH, _LASTING_CACHE = (
+(
+    _LOAD_MESSAGE,
+    _LOAD_INPUT,
+    _LOAD_OUTPUT,
+    _UNSENT_PATH_CLASS,
+    _NAMESPACE,
+    _SET_STATE,
+    _REFRESH,
+    _LASTING_CACHE,
+) = (
     Reduction(pkgutil.resolve_name, f"{SHIPPED_PACKAGE}.{name}")
     for name in (
         "_values:load_message",
         "_staging:load_input",
         "_staging:load_output",
+        "_staging:unsent_path_class",
         "_script:namespace",
         "_script:set_state",
         "_script:refresh",
@@ -90,7 +100,7 @@ class _Pickler(_script.Pickler):
             return _LOAD_OUTPUT, (_placeholder(describe_output(obj)), obj.is_dir())
         if obj is InputPath or obj is OutputPath:
             # An annotation must not need this package on the worker.
-            return pkgutil.resolve_name, ("pathlib:Path",)
+            return _UNSENT_PATH_CLASS, ()
         _imports.note(obj)
         if type(obj) is CodeType:
             # Some versions of cloudpickle drop the file name, which a traceback needs.

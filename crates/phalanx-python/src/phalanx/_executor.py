@@ -23,7 +23,7 @@ from ._encoder import Encoder, pack_call
 from ._environment import Declaration, Environment
 from ._errors import NESTED_SUBMIT, SerializationError
 from ._named import NamedMap, submit_named
-from ._paths import CallPaths, DeclaredPath, has_outputs
+from ._paths import CallPaths, DeclaredPath, Written, has_outputs
 from ._program import StrPath, connection_flags
 from ._progress import Progress
 from ._queue import Future
@@ -337,7 +337,7 @@ class Executor(concurrent.futures.Executor):
 
             named = NamedMap(name, batch, shape, self._flags, session.trust_workers, classes)
             common = template.paths
-            saved: dict[str, str] = {}
+            saved: Written = {}
             return named._read(
                 deadline, return_exceptions, progress, lambda it: CallPaths(paths.get(it, ()) + common, saved)
             )

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from ._bridge import Bridge
 from ._cluster_errors import BrokenExecutorError, ClusterError
 from ._errors import SerializationError
-from ._paths import DeclaredPath, InputPath, OutputPath
+from ._paths import DeclaredPath, InputPath, OutputPath, Written
 from ._sharing import FileBlob, SharedValue
 from ._values import REFERENCE_BYTES
 
@@ -32,6 +32,18 @@ def describe_output(path: OutputPath) -> SharedValue:
     return SharedValue(_message(str(path), declared.name), (), [declared])
 
 
+def _select(listed: dict[_Entry, str | None], root: str, written: Written) -> list[_Entry]:
+    """Returns the entries of exactly the files that a call has written. Others may have been there before."""
+    found = {os.path.normpath(os.path.join(root, os.fsdecode(it[2]))): it for it in listed}
+    for path, digest in written.items():
+        if path not in found or listed[found[path]] != digest:
+            raise SerializationError(
+                f"cannot send {path}, which has changed since a call wrote it: give each call its own "
+                "OutputPath or, to send the current file, pass InputPath(path)"
+            )
+    return [entry for path, entry in found.items() if path in written]
+
+
 class Inputs:
     """The files that an executor's calls take."""
 
@@ -43,7 +55,11 @@ class Inputs:
     def describe(self, path: InputPath) -> SharedValue:
         """Hashes a file or directory, and returns the argument of `_staging.load_input`."""
         declared = DeclaredPath.of(path)
-        entries = [*self._list(path, declared.real_path)]
+        if path._written == {}:
+            raise SerializationError(f"cannot send {path!r}: the call that returned it did not write it")
+
+        listed = dict(self._list(path, declared.real_path))
+        entries = [*listed] if path._written is None else _select(listed, declared.real_path, path._written)
         listing = marshal.dumps(entries, 2)
         digest = hashlib.sha256(os.fsencode(path) + b"\0" + listing).hexdigest()[:32]
 
@@ -62,15 +78,17 @@ class Inputs:
                 del self._recent[next(iter(self._recent))]
         return value
 
-    def _list(self, path: InputPath, real_path: str) -> Iterator[_Entry]:
+    def _list(self, path: InputPath, real_path: str) -> Iterator[tuple[_Entry, str | None]]:
+        """Yields each entry, with the hash of a file."""
         try:
             rows, payload = self._bridge.send("ListInput", [os.fsencode(real_path)]).result()
         except BrokenExecutorError:
             raise
         except ClusterError as error:
-            raise SerializationError(f"cannot send {path!r}: {error}") from None
+            hint = "" if os.path.lexists(path) else "; a file that the call writes must be an OutputPath"
+            raise SerializationError(f"cannot send {path!r}: {error}{hint}") from None
 
-        for kind, is_executable, name_size, data_size in rows:
+        for kind, is_executable, digest, name_size, data_size in rows:
             end = name_size + data_size
-            yield kind, is_executable, bytes(payload[:name_size]), bytes(payload[name_size:end])
+            yield (kind, is_executable, bytes(payload[:name_size]), bytes(payload[name_size:end])), digest
             del payload[:end]

@@ -8,16 +8,17 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path, PosixPath
 
+from ._staging import unsent_path_error
 from ._unpickler import SHIPPED_PACKAGE
+
+Written = dict[str, str | None]
+"""The hash of each file by its real path. An empty directory has none."""
 
 
 class _ClientPath(PosixPath):
     def __fspath__(self) -> str:
         if f"{SHIPPED_PACKAGE}._worker" in sys.modules:
-            raise RuntimeError(
-                f"{self!r} was created on a worker, which does not have the file: create it in your script, "
-                "and pass it to the call"
-            )
+            raise unsent_path_error(str(self))
         return str(self)
 
 
@@ -26,6 +27,9 @@ class InputPath(_ClientPath):
 
     The content is part of the call's cache key, and reaches each worker once.
     """
+
+    _written: Written | None = None
+    """If a call has returned this path, the files that it has written there."""
 
 
 class OutputPath(_ClientPath):
@@ -65,7 +69,7 @@ class CallPaths:
     """The paths of one call. Its worker is not trusted, so its result can read and write no others."""
 
     declared: tuple[DeclaredPath, ...] = ()
-    saved: dict[str, str] | None = None
+    saved: Written | None = None
     """The hash of each file that the calls of the same map have written."""
 
     def targets(self) -> list[dict[str, list[int]]]:
@@ -73,20 +77,30 @@ class CallPaths:
         outputs = sorted({it for it in self.declared if it.is_output}, key=lambda it: -len(it.name))
         return [{"name": [*os.fsencode(it.name)], "path": [*os.fsencode(it.real_path)]} for it in outputs]
 
-    def find(self, text: str) -> Path:
-        """Returns a path in the result. A later call that takes it gets the file."""
+    def find(self, written: Written, text: str) -> Path:
+        """Returns a path in the result of a call that has `written` some files."""
         name = Path(worker_name(path := Path(text)))
-        for declared in self.declared:
-            if name.is_relative_to(declared.name):
-                # The working directory may have changed, or the reader may have chosen another directory.
-                saved = InputPath(declared.real_path, name.relative_to(declared.name))
-                return InputPath(path) if os.path.realpath(path) == os.path.realpath(saved) else saved
-        return path
+        found = None
+        for declared in (it for it in self.declared if name.is_relative_to(it.name)):
+            # The working directory may have changed, or the reader may have chosen another directory.
+            real = Path(declared.real_path, name.relative_to(declared.name))
+            candidate = InputPath(path if os.path.realpath(path) == os.path.realpath(real) else real)
+            if not declared.is_output:
+                found = candidate
+                continue
 
-    def conflict(self, files: Iterable[tuple[str, str]]) -> str | None:
+            candidate._written = {
+                it: digest for it, digest in written.items() if Path(it).is_relative_to(real)
+            }
+            if candidate._written:
+                return candidate
+            found = found or candidate
+        return found or path
+
+    def conflict(self, written: Written) -> str | None:
         """Records the saved files. Returns one to which another call of the map has written other bytes."""
         saved = {} if self.saved is None else self.saved
-        conflicts = [path for path, digest in files if saved.setdefault(path, digest) != digest]
+        conflicts = [path for path, digest in written.items() if saved.setdefault(path, digest) != digest]
         return conflicts[0] if conflicts else None
 
 

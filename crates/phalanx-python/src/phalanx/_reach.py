@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -65,6 +67,16 @@ class OwnModules:
         return self._known[name]
 
 
+@functools.lru_cache(maxsize=64)
+def _installed_names(directory: Path) -> frozenset[str]:
+    """Returns the top-level files and directories of the packages that `pip --target` has put somewhere."""
+    names = set[str]()
+    for record in directory.glob("*.dist-info/RECORD"):
+        with suppress(OSError):
+            names.update(re.findall(r"(?m)^[^/,]+", record.read_text(errors="replace")))
+    return frozenset(names)
+
+
 def _files_on_disk(name: str) -> list[tuple[str, bytes]]:
     """Returns the code of an own module that is not uploaded. A worker may import it from a shared disk."""
     spec = None
@@ -74,6 +86,8 @@ def _files_on_disk(name: str) -> list[tuple[str, bytes]]:
 
     files = []
     for root in (Path(it).absolute() for it in roots or () if it and _is_own_file(it)):
+        if root.name in _installed_names(root.parent):
+            continue
         for path in sorted(root.rglob("*.py")) + sorted(root.rglob("*.so")) if root.is_dir() else [root]:
             relative = str(path.relative_to(root.parent))
             with suppress(OSError):

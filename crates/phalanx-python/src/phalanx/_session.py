@@ -17,7 +17,7 @@ from ._bridge import Bridge
 from ._dependencies import WaitingCalls
 from ._encoder import Encoder, InitializerState
 from ._inputs import Inputs
-from ._paths import CallPaths
+from ._paths import CallPaths, Written
 from ._queue import Future, Queue
 from ._runtime import Runtime
 from ._sharing import Capture, Message, Sharing
@@ -55,7 +55,7 @@ class Lane:
     def __init__(self, template: Template) -> None:
         self.template = template
         self.queue: Queue | None = None
-        self.saved_files: dict[str, str] | None = None
+        self.saved_files: Written | None = None
         """The files that the calls have written, if they belong to one map."""
 
     def close(self) -> None:

@@ -1,11 +1,13 @@
 """Gives a call on a worker the files of its `InputPath`s, and a place for those of its `OutputPath`s.
 
 An input consists of hard links to the agent's cache, in a directory that is named after its content. The
-directory stays for as long as consecutive items use it.
+directory stays for as long as consecutive items use it. A call gets its single files through further links in
+one *view*, so that an index is still beside its data.
 """
 
 from __future__ import annotations
 
+import functools
 import marshal
 import os
 from contextlib import suppress
@@ -19,6 +21,25 @@ _State = dict[str, tuple[int, int]]
 
 class OldWorkerError(Exception):
     """The agent cannot collect the files of a call."""
+
+
+def unsent_path_error(path: str) -> RuntimeError:
+    return RuntimeError(
+        f"the InputPath or OutputPath {path!r} was created on a worker, which does not have your files: "
+        "create it in your script, and pass it to the call"
+    )
+
+
+@functools.cache
+def unsent_path_class() -> type:
+    """Returns what stands for `InputPath` and `OutputPath` in the code of a call."""
+    import pathlib
+
+    class UnsentPath(pathlib.PosixPath):
+        def __fspath__(self) -> str:
+            raise unsent_path_error(str(self))
+
+    return UnsentPath
 
 
 def _remove(path: str) -> None:
@@ -61,6 +82,7 @@ class Staging:
     def __init__(self, directory: str) -> None:
         self._inputs_directory = f"{directory}/in/paths"
         self._outputs_directory = f"{directory}/out/files"
+        self._view_directory = f"{directory}/in/view"
         self._is_supported = os.environ.pop("PHALANX_OUTPUT_FILES", None) is not None
         self._inputs: dict[str, _State] = {}
         # The inputs of the initializer, and of the current item.
@@ -68,6 +90,9 @@ class Staging:
         self._used: set[str] = set()
         self._has_outputs = False
         self._has_warned = False
+        self.view: dict[str, str] = {}
+        """The staged file behind each link in the current call's view."""
+        self.is_initializing = False
         self.client_paths: dict[str, str] = {}
         """The client's spelling of each staged path."""
         self.is_damaged = False
@@ -84,7 +109,25 @@ class Staging:
 
         self._used.add(root)
         self.client_paths[path] = text
+        if not self.is_initializing and os.path.isfile(path):
+            path = self._add_to_view(path, name)
+            self.client_paths[path] = text
         return path
+
+    def _add_to_view(self, path: str, name: str) -> str:
+        link = f"{self._view_directory}/{name}"
+        if link not in self.view:
+            os.makedirs(os.path.dirname(link), exist_ok=True)
+            os.link(path, link)
+            self.view[link] = path
+        # A value of `put` may have an earlier version of the same file.
+        return link if self.view[link] == path else path
+
+    def clear_view(self) -> None:
+        if _state(self._view_directory).keys() - self.view.keys():
+            self._warn_of_added_files()
+        self.view.clear()
+        _remove(self._view_directory)
 
     def add_output(self, text: str, name: str, is_directory: bool) -> str:
         if not self._is_supported:
@@ -112,6 +155,9 @@ class Staging:
 
     def check_inputs(self) -> str | None:
         """Removes the unused and the changed inputs. Returns a file that the item has modified."""
+        if self.view:
+            self.clear_view()
+
         modified = None
         for root, expected in [*self._inputs.items()]:
             is_used = root in self._used or root in self._pinned

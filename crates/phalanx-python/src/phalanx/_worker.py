@@ -245,7 +245,7 @@ class _Scratch:
             os.write(
                 2,
                 b"phalanx: warning: calls wrote files that are discarded with their working directory: "
-                b"return the data or write it to shared storage, and delete temporary files\n",
+                b"write to an OutputPath or to shared storage, and delete temporary files\n",
             )
 
 
@@ -294,6 +294,7 @@ class _Worker:
             return "initializer", f"the interpreter died ({crash[3]}) {crash[1]}".strip(), "", None
         self.progress[0], self.progress[1] = _INITIALIZER, _INITIALIZER + 1
         try:
+            self.staging.is_initializing = True
             call, lasting = map(_load, _wire.unpack(message)[1])
             initialize(call[0], call[1], functools.partial(_await, keeps_tasks=True))
             _script.lasting.update(lasting)
@@ -301,6 +302,7 @@ class _Worker:
             return _describe(error, "initializer")
         finally:
             self.progress[0] = self.progress[1] = 0
+            self.staging.is_initializing = False
         self.staging.pin()
         self.scratch.expected = self.scratch.names()
         os.close(self.start)
@@ -344,6 +346,7 @@ class _Worker:
             failures.update(dict.fromkeys(range(len(calls)), self.function_failure))
         function, progress, record = self.function, self.progress, _wire.Recorder(_ResultPickler).record
         brought, function_globals = _script.brought, len(self.function_globals)
+        view = self.staging.view
         kwargs: dict[str, Any] = {}
         progress[1] = len(calls)
         for position, args in enumerate(calls):
@@ -351,6 +354,8 @@ class _Worker:
             if position in failures:
                 continue
             progress[0] = position
+            if view:
+                self.staging.clear_view()
             stage = "load"
             try:
                 if self.function_message:

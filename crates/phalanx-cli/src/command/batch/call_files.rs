@@ -71,7 +71,8 @@ impl Version {
 pub(super) struct InputHashes(Mutex<SortedMap<PathBuf, (Version, (Content, bool))>>);
 
 impl InputHashes {
-    /// Lists a file or directory. Each row has a kind, and the sizes of a relative path and of its data in the pieces.
+    /// Lists a file or directory. Each row has a kind, the executable bit, a file's token, and the sizes of a relative
+    /// path and of its data in the pieces.
     pub(super) async fn list(&self, path: &[u8]) -> Result<(Value, Vec<Bytes>), BatchError> {
         let roots = [Root::new(Path::new("/"), as_path(path), false).map_err(invalid)?];
         let mut rows = Vec::new();
@@ -79,23 +80,24 @@ impl InputHashes {
 
         for found in find(&roots, &[]).map_err(invalid)? {
             let path = found.path();
-            let (kind, is_executable, data) = match &found.kind {
-                Kind::Directory => ("directory", false, Bytes::new()),
-                Kind::Link(target) => ("link", false, as_bytes(target)),
+            let mut file = None;
+            let (kind, data) = match &found.kind {
+                Kind::Directory => ("directory", Bytes::new()),
+                Kind::Link(target) => ("link", as_bytes(target)),
                 // A link to a file outside the directory is sent as that file.
                 Kind::Skipped(reason) if !path.is_file() => {
                     return Err(invalid(format!("{}: {reason}", path.display())));
                 }
-                Kind::File { .. } | Kind::Skipped(_) => match self.hash(path).await? {
-                    (Content::Inline(bytes), is_executable) => ("inline", is_executable, bytes),
-                    (Content::Stored { len, hash }, is_executable) => {
-                        ("blob", is_executable, [&len.to_le_bytes()[..], &hash].concat().into())
-                    }
+                Kind::File { .. } | Kind::Skipped(_) => match &file.insert(self.hash(path).await?).0 {
+                    Content::Inline(bytes) => ("inline", bytes.clone()),
+                    Content::Stored { len, hash } => ("blob", [&len.to_le_bytes()[..], hash].concat().into()),
                 },
             };
+            let is_executable = file.as_ref().is_some_and(|(_, is_executable)| *is_executable);
+            let token = file.map(|(content, _)| content.token().to_string());
 
             let name = as_bytes(found.name.strip_prefix(&roots[0].name).unwrap_or(&found.name));
-            rows.push(json!([kind, is_executable, name.len(), data.len()]));
+            rows.push(json!([kind, is_executable, token, name.len(), data.len()]));
             pieces.extend([name, data]);
         }
         Ok((rows.into(), pieces))
@@ -165,7 +167,8 @@ impl OutputTarget {
     }
 }
 
-/// Saves the files of a result. Returns the path and the hash of each, and the name of one that has no target.
+/// Saves the files of a result. Returns the path and the token of each, and the name of one that has no target. An
+/// empty directory has no token.
 pub(super) async fn save_outputs(
     from: &Connection,
     id: BatchId,
@@ -193,10 +196,10 @@ pub(super) async fn save_outputs(
             }
             continue;
         };
+        saved.push((as_bytes(&PathBuf::from_iter(root.iter().chain(as_path(&path)))), hash.clone()));
         if path.is_empty() && hash.is_none() {
             continue;
         }
-        saved.extend(hash.map(|hash| (root.join(as_path(&path)).to_string_lossy().into_owned(), hash)));
         *name = path;
 
         let directory = match directories.entry(root) {
