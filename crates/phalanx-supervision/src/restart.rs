@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use phalanx_base::NodeId;
+
 use crate::end::{End, EndKind};
 use crate::instance::{Context, Instance};
 use crate::policy::{LostPolicy, RestartWhen};
@@ -12,6 +14,9 @@ use crate::state::InstanceState;
 /// The minimum restart backoff for an instance whose task was stopped externally twice in a row, each time
 /// before it became healthy.
 const INTERRUPTED_BACKOFF_MIN: Duration = Duration::from_secs(1);
+
+/// The number of consecutive failures from which an instance avoids their workers.
+const AVOIDING_FAILURES_MIN: u32 = 2;
 
 /// The in-memory failure counters of an instance, which its record does not hold.
 #[derive(Debug, Default)]
@@ -91,6 +96,18 @@ impl InstanceRecord {
 }
 
 impl Instance {
+    /// Returns the workers of the latest consecutive failures and refusals, unless there was only one of those.
+    pub(crate) fn failing_workers(&self) -> Vec<&NodeId> {
+        let count = self.failures.streak.saturating_add(self.refusals);
+        if count < AVOIDING_FAILURES_MIN {
+            return Vec::new();
+        }
+
+        let failed =
+            self.record.ended.iter().rev().filter(|it| it.state == InstanceState::Failed && !it.was_asked);
+        failed.filter_map(|ended| ended.node.as_ref()).take(count as usize).collect()
+    }
+
     /// Records that the task ended without being asked to stop. Such an end counts for the restart policy.
     pub(crate) fn end(&mut self, end: End, spec: &JobSpec, context: &mut Context<'_>) {
         let is_over = |since: Instant| context.now.saturating_duration_since(since) > spec.restart.window;

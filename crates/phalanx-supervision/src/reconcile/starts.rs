@@ -177,8 +177,17 @@ fn choose(
 ) -> Result<NodeId, Reason> {
     let (rules, refusals, now) = (job.placement_of(instance), &job.refusals, pass.now);
     let seed = hashed(pass.seed, job.spec.name.as_str()).wrapping_add(job.placements);
+    let failing = instance.failing_workers();
     let place = |allowed: &dyn Fn(&NodeId) -> bool| {
-        rules.place(pass.nodes, counts, instance.avoided.as_ref(), seed, allowed)
+        let among = |allowed| rules.place(pass.nodes, counts, instance.avoided.as_ref(), seed, allowed);
+        if failing.is_empty() {
+            return among(allowed);
+        }
+
+        let is_untried = |node: &NodeId| allowed(node) && !failing.contains(&node);
+        rules
+            .place(pass.nodes, counts, instance.avoided.as_ref(), seed, &is_untried)
+            .or_else(|_| among(allowed))
     };
     let retry = |node: &NodeId| {
         rules.check(pass.nodes.node(node)?).ok()?;

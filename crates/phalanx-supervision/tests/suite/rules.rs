@@ -193,6 +193,18 @@ fn a_worker_that_refuses_is_avoided() {
 }
 
 #[test]
+fn instances_leave_the_workers_on_which_they_keep_failing() {
+    let mut world = World::new(&["a", "b", "good"], spec(Count::Exactly(6)));
+    for _ in 0..8 {
+        for (tag, node) in world.running(true).into_iter().filter(|(_, node)| *node != id("good")) {
+            world.end(&tag, &node, EndKind::Failed);
+        }
+        world.advance(seconds(10));
+    }
+    assert_eq!(world.count_at("good"), 6);
+}
+
+#[test]
 fn refused_start_is_not_a_failure_if_the_previous_supervisor_may_have_sent_it() {
     let mut world = World::new(&["a", "b"], spec(Count::Exactly(1)));
     let first = world.node_of(0).unwrap();
