@@ -13,9 +13,11 @@ use phalanx::{
 };
 use phalanx_base::saved_text;
 use phalanx_base::sorted::SharedSort;
+use phalanx_operator::api::access::role_and_classes;
 use phalanx_operator::{Client, ConnectError};
 use zeroize::Zeroizing;
 
+use crate::command::batch::command_line;
 use crate::exit::{Exit, Failure};
 
 const DIRECTORY_MODE: u32 = 0o700;
@@ -234,7 +236,8 @@ pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Clie
         let name = &login.passport().name;
         let message = format!(
             "the certificate of {name} was signed with a secret that the cluster has retired or never had: \
-             ask an admin to run `phalanx invite operator {name} --role ROLE --out FILE`"
+             ask an admin to run `{}`",
+            renewal_command(login)
         );
         Failure::new(Exit::Denied, message)
     })
@@ -324,14 +327,28 @@ pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     saved_text(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(io::Error::other)
 }
 
+/// Returns the command that invites a login again, with the same permissions.
+fn renewal_command(login: &Login) -> String {
+    let certificate = login.passport();
+    let (role, classes) = role_and_classes(certificate.rights.as_ref());
+    let mut words =
+        Vec::from(["phalanx", "invite", "operator", certificate.name.as_str()].map(str::to_owned));
+
+    words.extend(["--role".to_owned(), role.unwrap_or("ROLE".to_owned())]);
+    if let Some(classes) = classes {
+        words.extend(["--classes".to_owned(), classes.join(",")]);
+    }
+    format!("{} --out FILE", command_line(&words))
+}
+
 fn warn_if_expiring(login: &Login) {
     let remaining = login.passport().until_unix_ms.saturating_sub(SystemWallClock.unix_ms());
     if remaining > 0 && remaining < WARN_DAYS * DAY_MS {
         let name = &login.passport().name;
         errln!(
-            "phalanx: the certificate of {name} expires soon (days left: {}): ask an admin to run \
-             `phalanx invite operator {name} --role ROLE --out FILE`",
-            remaining / DAY_MS
+            "phalanx: the certificate of {name} expires soon (days left: {}): ask an admin to run `{}`",
+            remaining / DAY_MS,
+            renewal_command(login)
         );
     }
 }

@@ -17,13 +17,16 @@ use crate::login::{Logins, connect, read_text};
 use crate::output::{Format, FormatArguments, Table, print, print_table};
 use crate::target::Target;
 
+/// The length from which an argument that names no file is taken for an invitation.
+const FILE_NAME_BYTES_MAX: usize = 128;
+
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Later commands use the login if neither --socket nor a secret is given and no agent is running on this \
 machine.
 Example: phalanx login invitation")]
 pub(crate) struct Login {
-    /// Invitation file, or - to read from standard input
+    /// Invitation or its file, or - to read from standard input
     #[arg(required_unless_present = "trust_workers")]
     file: Option<LocalPath>,
     /// Let Python read results of any type, by which a worker could run code here; without FILE, change your login
@@ -42,8 +45,14 @@ pub(crate) struct Login {
 impl Login {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let Some(file) = &self.file else { return self.change_trust() };
-        let from = file.display();
-        let text = read_text(file).map_err(|error| Failure::usage(format!("{from}: {error}")))?;
+        let (from, text) = match (read_text(file), file.to_str()) {
+            (Ok(text), _) => (file.display().to_string(), text),
+            // No error may quote an invitation.
+            (Err(_), Some(text)) if text.starts_with("phalanx-") && text.len() > FILE_NAME_BYTES_MAX => {
+                ("the argument".to_owned(), text.to_owned().into())
+            }
+            (Err(error), _) => return Err(Failure::usage(format!("{}: {error}", file.display()))),
+        };
         let invitation: SavedLogin = text.parse().map_err(|error| {
             Failure::usage(format!("{from}: {error}; create an invitation with `phalanx invite operator`"))
         })?;

@@ -16,7 +16,7 @@ export const useCluster = () => useContext(ClusterContext);
 function accessOf({ value, error }) {
   // A worker or an older node cannot report the permissions, so offer everything there.
   const isUnreported = !recording && error !== null && error.status >= 400 && error.status < 500 && error.status !== 429;
-  const { name, may, classes, logs } = value ?? { may: isUnreported ? "admin" : "read" };
+  const { name, user, may, classes, logs } = value ?? { may: isUnreported ? "admin" : "read" };
   const isAdmin = may === "admin";
   const hasClass = (kind) => !classes || !kind || classes.includes(kind.replace(/\/\d+$/, ""));
   const mayRun = (kind) => (isAdmin || may === "run") && hasClass(kind);
@@ -26,7 +26,7 @@ function accessOf({ value, error }) {
     mayRun,
     mayReadLogs: (kind) => logs === true || mayRun(kind),
     /** Returns whether the user may change a batch or a schedule. */
-    mayChange: (owner, kind) => isAdmin || (owner === name && mayRun(kind)),
+    mayChange: (owner, kind) => isAdmin || (owner === (user ?? name) && mayRun(kind)),
   };
 }
 
