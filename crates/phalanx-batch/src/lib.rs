@@ -54,7 +54,7 @@ pub mod internal {
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
     pub use crate::backup_model::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
-    pub use crate::catalog::ItemLoss;
+    pub use crate::catalog::{BatchEnd, ItemLoss};
     pub use crate::client::{
         ALL_ITEMS, Addition, CLEANUP_TIMEOUT, Chunks, ResultPage, ResultReader, ResultSink, TAIL_BYTES,
         Until, Writer, Written, read_results,

@@ -71,6 +71,15 @@ impl Extension for AwaitsClass {
     const IS_CRITICAL: bool = false;
 }
 
+/// Whether every end of the batch gives a notice, or none. Without the field, only a failure does.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Notify(pub bool);
+
+impl Extension for Notify {
+    const TAG: u16 = 33;
+    const IS_CRITICAL: bool = false;
+}
+
 /// Limits the thread pools of an item to the cores that it needs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ThreadLimit;
@@ -175,6 +184,7 @@ impl Extensible for Spec {
         InPlace::TAG,
         Tick::TAG,
         AwaitsClass::TAG,
+        Notify::TAG,
     ];
 }
 
@@ -239,6 +249,7 @@ impl Spec {
         ignore::<DryRun>(&mut spec)?;
 
         spec.fields.remove::<AwaitsClass>();
+        spec.fields.remove::<Notify>();
         spec.fields.remove::<Refresh>();
         spec.fields.remove::<TrackedOutput>();
         spec.fields.remove::<UploadExclusions>();

@@ -61,6 +61,13 @@ impl Control {
     }
 
     #[doc(hidden)]
+    pub async fn batch_ends(
+        &self,
+    ) -> Result<Vec<phalanx_batch::internal::BatchEnd>, phalanx_batch::BatchError> {
+        self.node.service::<BatchService>().ends().await
+    }
+
+    #[doc(hidden)]
     pub async fn batch_demand(&self) -> Vec<(Spec, Option<u64>)> {
         self.node.service::<BatchService>().demand().await
     }

@@ -12,6 +12,7 @@ mod audit;
 mod cache;
 mod compactor;
 mod edits;
+mod ends;
 mod expiry;
 mod feed;
 mod group;
@@ -58,6 +59,7 @@ use crate::files::{BatchIndex, Files};
 use crate::model::ItemResult;
 pub(crate) use additions::{Added, NewItems};
 use cache::Cache;
+pub use ends::BatchEnd;
 pub(crate) use group::Group;
 pub(crate) use layout::Stored;
 use layout::{PROGRESS, child_key, claim_key, decode, encode};
@@ -163,6 +165,7 @@ impl Catalog {
             edits: Default::default(),
             results: Default::default(),
         }));
+        cx.spawn(catalog.clone().emit_ends(cx.events.clone()));
         cx.spawn(catalog.clone().expire());
         cx.spawn(catalog.clone().expire_leases());
         cx.spawn(catalog.clone().evict_abandoned());

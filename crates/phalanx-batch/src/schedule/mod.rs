@@ -95,6 +95,19 @@ impl ScheduleService {
         Ok(entry)
     }
 
+    /// Returns why a batch no longer exists, if the history of a schedule has it.
+    pub(crate) fn explain_missing_run(&self, batch: &str) -> Option<String> {
+        let loaded = self.0.loaded.borrow();
+        let has_run =
+            |record: &&Record| record.history.iter().any(|(run, _)| run.batch.as_deref() == Some(batch));
+        let schedule = &loaded.values().flatten().map(|loaded| &loaded.record).find(has_run)?.schedule;
+        Some(format!(
+            "run {batch} has expired or was removed: schedule {} keeps the results of its latest {} successful runs, and \
+             of as many others; to keep more, apply it again with --keep",
+            schedule.name, schedule.keep
+        ))
+    }
+
     fn user(&self, record: &Record) -> String {
         self.0.certificates.user_of(&record.owner.name)
     }

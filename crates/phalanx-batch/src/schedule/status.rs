@@ -3,7 +3,9 @@
 use super::cursor::SKEW;
 use super::record::{GRACE, Record};
 use crate::error::BatchError;
-use crate::schedule_model::{ScheduleProblem, ScheduleProblemKind as Kind, ScheduleState, ScheduleStatus};
+use crate::schedule_model::{
+    RunOutcome, ScheduleProblem, ScheduleProblemKind as Kind, ScheduleState, ScheduleStatus,
+};
 use crate::timetable::{Timetable, milliseconds, seconds};
 
 const HOUR: i64 = 3_600;
@@ -65,22 +67,34 @@ impl Record {
         } else if let Some((message, advice)) = self.stall(timetable, now, for_alerts) {
             add(Kind::Stalled, message, advice);
         }
-        let advice = || {
+
+        let advice = |failed_run: Option<&str>| {
+            let action = match failed_run {
+                Some(run) => format!("Run that tick again with `phalanx batch retry {run}`"),
+                None => format!("Start a run for the current time with `phalanx schedule run {name}`"),
+            };
             format!(
-                "See `phalanx schedule describe {name}`. Run it again with `phalanx schedule run {name}`, or \
-                 acknowledge this with `phalanx schedule resume {name}`."
+                "See `phalanx schedule describe {name}`. {action}, or acknowledge this with `phalanx schedule resume \
+                 {name}`."
             )
         };
         if let Some(failure) = &self.failure {
-            add(Kind::Failed, failure.clone(), advice());
+            add(Kind::Failed, failure.clone(), advice(self.failed_run()));
         }
         if let (Some(missed), Ok(timetable)) = (self.missed, timetable)
             && (!missed.is_followed || (now - missed.recorded).abs() < HOUR)
         {
             let last = timetable.format(milliseconds(missed.last_tick));
-            add(Kind::Missed, format!("it has missed ticks, most recently {last}"), advice());
+            add(Kind::Missed, format!("it has missed ticks, most recently {last}"), advice(None));
         }
         problems
+    }
+
+    /// Returns the batch of the latest conclusive run, if that has failed and can be retried.
+    fn failed_run(&self) -> Option<&str> {
+        let is_conclusive = |outcome| matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed);
+        let (run, _) = self.history.iter().rfind(|(run, _)| is_conclusive(run.outcome))?;
+        if run.outcome == RunOutcome::Failed && run.is_kept { run.batch.as_deref() } else { None }
     }
 
     /// Returns why an active schedule starts no runs, and what to do.

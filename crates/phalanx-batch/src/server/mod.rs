@@ -127,6 +127,14 @@ impl BatchService {
         &self.0.removals
     }
 
+    /// Returns the ends of all finished batches and pipelines.
+    ///
+    /// # Errors
+    /// Fails without a quorum.
+    pub async fn ends(&self) -> Result<Vec<crate::catalog::BatchEnd>, BatchError> {
+        self.0.parts.catalog.ends().await
+    }
+
     /// Returns the handle through which a provisioner describes its workers.
     #[must_use]
     pub fn supply(&self) -> Supply {

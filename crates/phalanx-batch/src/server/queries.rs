@@ -153,10 +153,12 @@ impl Session {
         match found.as_slice() {
             [group] => Ok(Response::Status(Box::new(self.group_status(group, is_fresh).await))),
             [] if !is_fresh => Err(BatchError::no_quorum()),
-            [] => Err(BatchError::new(
-                BatchErrorKind::NotFound,
-                format!("there is no batch named {name:.128}; `phalanx batch ls` lists the batches"),
-            )),
+            [] => {
+                let unknown =
+                    || format!("there is no batch named {name:.128}; `phalanx batch ls` lists the batches");
+                let message = self.parts.schedules.explain_missing_run(name).unwrap_or_else(unknown);
+                Err(BatchError::new(BatchErrorKind::NotFound, message))
+            }
             several => Err(BatchError::conflict(format!(
                 "a merge or restore of the cluster state has left several batches named {name}; use an ID: {}",
                 several.iter().map(|group| group.id.to_string()).collect::<Vec<_>>().join(", ")

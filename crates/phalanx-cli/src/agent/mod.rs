@@ -17,10 +17,12 @@ mod memory;
 mod metrics;
 mod mqtt;
 mod node;
+mod notify;
 mod ownership;
 mod pem;
 mod personal;
 mod probe;
+mod program;
 mod provision;
 mod reload;
 mod scratch;
@@ -127,6 +129,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
         () = reload.follow(&operated) => ShutdownReason::Requested,
         never = secrets.follow(&node) => match never {},
         never = Box::pin(ownership::maintain(&operated, settings.enforce_ownership)) => match never {},
+        never = Box::pin(notify::run(&operated, settings.notify.as_deref())) => match never {},
         () = server.leave_asked() => ShutdownReason::Requested,
         () = node.stopped() => ShutdownReason::NodeStopped,
         message = gave_up(&operated) => ShutdownReason::GaveUp(message),

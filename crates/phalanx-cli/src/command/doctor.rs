@@ -3,14 +3,19 @@
 use clap::Args;
 use phalanx_operator::Facts;
 use phalanx_operator::api::cluster::{FindingView, gather};
+use phalanx_operator::api::notifications::TestNotifications;
 
+use crate::compat::remote_failure;
 use crate::exit::{Exit, Failure};
-use crate::output::{FormatArguments, print};
+use crate::output::{FormatArguments, escape, print};
 use crate::target::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Exits with 1 if there is a current problem. Example: phalanx doctor -o json")]
 pub(crate) struct Arguments {
+    /// Send a test notice instead, and show the errors of the notification program
+    #[arg(long)]
+    notify: bool,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -19,6 +24,10 @@ pub(crate) struct Arguments {
 
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
+        if self.notify {
+            return self.test_notifications().await;
+        }
+
         // The rules of this version diagnose the cluster, even if its nodes are older.
         let facts = gather(&self.target.local().context().await?).await?;
         let findings = FindingView::all(&facts);
@@ -36,6 +45,16 @@ impl Arguments {
             1 => Err(Failure::new(Exit::Failed, "found 1 problem")),
             count => Err(Failure::new(Exit::Failed, format!("found {count} problems"))),
         }
+    }
+
+    async fn test_notifications(self) -> Result<(), Failure> {
+        let test = self.target.invoke(TestNotifications {}).await?;
+        if let Some(error) = &test.error {
+            return Err(remote_failure(&format!("{} cannot deliver the test notice", test.node), error));
+        }
+        self.format.print(&test, |test| {
+            print(&escape::lines([format!("{} has delivered a test notice", test.node)]))
+        })
     }
 }
 

@@ -194,6 +194,12 @@ pub(crate) const KEYS: &[Key] = &[
         "Let only its owner or an admin change a job or task, in the whole cluster; false turns that off again",
     ),
     one(
+        "notify",
+        "PATH",
+        None,
+        "Program with which a control node delivers notices, such as of a failed batch",
+    ),
+    one(
         "audit",
         "MODE",
         Some("log"),

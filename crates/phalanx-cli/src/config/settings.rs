@@ -72,6 +72,7 @@ pub(crate) struct Settings {
     pub(crate) is_audit_required: bool,
     /// The value to store in the cluster state. `None` leaves it as it is.
     pub(crate) enforce_ownership: Option<bool>,
+    pub(crate) notify: Option<PathBuf>,
     pub(crate) http: Option<Http>,
     pub(crate) services: ServiceSettings,
     pub(crate) mqtt: Mqtt,
@@ -184,6 +185,15 @@ impl Settings {
         if data_dir.is_none() {
             report_missing_data_dir(&mut reader, is_audit_required);
         }
+
+        let notify = reader.one("notify");
+        if notify.is_some() && role != Role::Control {
+            reader.add_error(
+                "notify",
+                "notify: only control nodes deliver notices: set it on a control node".to_owned(),
+            );
+        }
+
         let relative_paths = RelativePaths::of(layers);
         let warnings = layers.overrides().map(str::to_owned).chain(relative_paths.warnings()).collect();
         let settings = Self {
@@ -192,6 +202,7 @@ impl Settings {
             socket,
             is_audit_required,
             enforce_ownership: reader.one("enforce-ownership"),
+            notify,
             drivers,
             data_dir,
             cluster,

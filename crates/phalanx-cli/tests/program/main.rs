@@ -74,6 +74,8 @@ mod manual;
 mod name_conflicts;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod nodes;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod notifications;
 mod operators;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod output_links;

@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use phalanx_base::TimeSpan;
 use phalanx_batch::internal::{
-    KillWhenLost, PAGE_BYTES_MAX, Refresh, Requirements, Retention, RetryPolicy, Spec, Strict, ThreadLimit,
+    KillWhenLost, Notify, PAGE_BYTES_MAX, Refresh, Requirements, Retention, RetryPolicy, Spec, Strict,
+    ThreadLimit,
 };
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::Command;
@@ -85,6 +86,11 @@ pub struct BatchForm {
     pub lost_after: Option<Text<TimeSpan>>,
     /// Make an unreachable worker kill its items before they run elsewhere.
     pub kill_when_lost: bool,
+    /// Send a notice however the batch ends. By default, only a failure gives one.
+    pub notify: bool,
+    /// Whether the submitting command reports a failure itself, so that it gives no notice.
+    #[serde(skip)]
+    pub is_followed: bool,
     /// How long to keep the finished batch, and each result of an open queue. Defaults to 7d, and no limit while open.
     pub retention: Option<Text<TimeSpan>>,
     /// The data set that stores the outputs. By default, the control nodes store them.
@@ -193,6 +199,8 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         retention: section.one("retention").map(Text),
         lost_after: section.one("lost-after").map(Text),
         kill_when_lost: section.one("kill-when-lost").unwrap_or(false),
+        notify: section.one("notify").unwrap_or(false),
+        is_followed: false,
         data_set: section.one("data"),
         cache: section.one("cache"),
         refresh: section.one("refresh").unwrap_or(false),
@@ -304,6 +312,8 @@ impl BatchForm {
             retention: step.retention.or(self.retention),
             lost_after: step.lost_after.or(self.lost_after),
             kill_when_lost: step.kill_when_lost || self.kill_when_lost,
+            notify: step.notify || self.notify,
+            is_followed: self.is_followed,
             data_set: step.data_set.or_else(|| self.data_set.clone()),
             cache: CacheSetting::inherit(self.cache.as_ref(), step.cache),
             edition: self.edition,
@@ -358,6 +368,9 @@ impl BatchForm {
         }
         if self.kill_when_lost {
             spec.fields.set(&KillWhenLost).map_err(|error| FormError::new("kill-when-lost", error))?;
+        }
+        if self.notify || self.is_followed {
+            spec.fields.set(&Notify(self.notify)).map_err(|error| FormError::new("notify", error))?;
         }
         if self.strict {
             spec.fields.set(&Strict).map_err(|error| FormError::new("strict", error))?;

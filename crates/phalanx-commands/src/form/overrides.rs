@@ -20,6 +20,7 @@ impl BatchForm {
         self.edition = flags.edition.or(self.edition);
         self.max_memory = flags.max_memory.or(self.max_memory);
         self.kill_when_lost |= flags.kill_when_lost;
+        self.notify |= flags.notify;
         self.refresh |= flags.refresh;
     }
 

@@ -21,6 +21,8 @@ pub mod jobs;
 pub mod kv;
 pub mod mqtt;
 pub mod nodes;
+#[doc(hidden)]
+pub mod notifications;
 mod operation;
 #[cfg(test)]
 mod quorum_tests;
@@ -79,6 +81,7 @@ pub fn operations() -> impl Iterator<Item = &'static Entry> {
         batches::OPERATIONS,
         schedules::OPERATIONS,
         quotas::OPERATIONS,
+        notifications::OPERATIONS,
         data::OPERATIONS,
         topics::OPERATIONS,
         mqtt::OPERATIONS,

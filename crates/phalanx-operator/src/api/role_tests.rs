@@ -24,7 +24,7 @@ const ACCESS: &[(&str, &str)] = &[
          describe_schedule list_data get_data_set_health list_orphaned_sets list_topics list_topic_rules
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
-         get_usage list_quotas wait_for_job
+         get_usage list_quotas wait_for_job get_notifications
          list_schedules_with_lost_files list_batch_items get_resources list_storage_workers",
     ),
     ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
@@ -53,7 +53,7 @@ const ACCESS: &[(&str, &str)] = &[
          import_topic_rules revoke_mqtt reinstate_mqtt invite_operator invite_worker invite_workers
          list_certificates revoke_access create_token list_tokens revoke_token list_audit_entries put_secret
          write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret
-         set_quota remove_quota store_on_node assign_user",
+         set_quota remove_quota store_on_node assign_user test_notifications",
     ),
 ];
 

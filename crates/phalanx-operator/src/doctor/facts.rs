@@ -45,6 +45,8 @@ pub struct Facts {
     pub(crate) unreadable_secrets: Vec<String>,
     /// The problems of schedules: the schedule's name, and the problem's kind, description and remedy.
     pub(crate) schedule_problems: Vec<[String; 4]>,
+    /// Why notices are not delivered.
+    pub(crate) notification_error: Option<String>,
     /// The subject of a check that has failed or timed out.
     pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.

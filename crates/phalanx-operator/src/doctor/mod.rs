@@ -86,6 +86,7 @@ const RULES: &[Rule] = &[
     #[cfg(feature = "json")]
     work::stalled_batches,
     work::schedule_problems,
+    work::failing_notifications,
     work::unchecked,
     work::batch_files,
     work::storage_workers,

@@ -6,7 +6,6 @@
 //! recorded in the cluster state from before its start until after its stop, so a failover forgets none.
 
 mod plan;
-mod program;
 mod provider;
 mod slurm;
 mod survey;
@@ -26,9 +25,9 @@ use serde_json::json;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use super::program::{self, FailureKind};
 use crate::config::{ProviderSettings, Provision};
 use plan::{Order, Plan, Snapshot, Traits};
-use program::FailureKind;
 use provider::Provider;
 pub(crate) use slurm::Shape as SlurmShape;
 use slurm::Slurm;

@@ -146,6 +146,9 @@ pub(super) struct SchedulingArguments {
     /// Make an unreachable worker kill its items before they run elsewhere, as a shared file system needs
     #[arg(long)]
     kill_when_lost: bool,
+    /// Send a notice however the batch ends [default: only if a detached or scheduled batch fails]
+    #[arg(long)]
+    notify: bool,
     /// How long to keep the finished batch, and each result of an open queue [default: 7d, and no limit while open]
     #[arg(long, value_name = "DURATION")]
     retention: Option<TimeSpan>,
@@ -249,6 +252,7 @@ impl SchedulingArguments {
             retention: self.retention.map(Text),
             lost_after: self.lost_after.map(Text),
             kill_when_lost: self.kill_when_lost,
+            notify: self.notify,
             data_set: self.data.clone(),
             ..form
         })

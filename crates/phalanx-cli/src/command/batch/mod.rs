@@ -100,8 +100,29 @@ pub(crate) struct List {
     /// Only those of this user
     #[arg(long, value_name = "USER")]
     owner: Option<String>,
+    /// Only those that have not finished
+    #[arg(long)]
+    active: bool,
+    /// Only those that have failed, or have a failed item; with --active, both kinds
+    #[arg(long)]
+    failed: bool,
     #[command(flatten)]
     common: Common,
+}
+
+impl List {
+    async fn run(self) -> Result<(), Failure> {
+        let Self { prefix, owner, active, failed, common: Common { target, format } } = self;
+        let mut batches = target.invoke(ListBatches { prefix, owner, ..ListBatches::default() }).await?;
+
+        if active || failed {
+            batches.retain(|batch| {
+                let has_failed = batch.state == "failed" || batch.failed > 0;
+                (active && batch.finished.is_none()) || (failed && has_failed)
+            });
+        }
+        format.print(&batches, |batches| print_table(&views::table(batches)))
+    }
 }
 
 #[derive(Debug, Args)]
@@ -137,10 +158,7 @@ impl Command {
             Self::Cache(cache) => Box::pin(cache.run()).await,
             Self::Pin(pin) => pin.run(),
             Self::Bridge(bridge) => Box::pin(bridge.run()).await,
-            Self::Ls(List { prefix, owner, common: Common { target, format } }) => {
-                let batches = target.invoke(ListBatches { prefix, owner, ..ListBatches::default() }).await?;
-                format.print(&batches, |batches| print_table(&views::table(batches)))
-            }
+            Self::Ls(list) => list.run().await,
             Self::Describe(Named { batch, common }) => {
                 let batch = common.target.invoke(DescribeBatch { name: batch }).await?;
                 common.format.print(&batch, |batch| {

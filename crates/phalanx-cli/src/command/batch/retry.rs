@@ -7,6 +7,7 @@ use phalanx_commands::staging::upload_overlay::replace_uploads;
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::Text;
 use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
+use phalanx_operator::api::schedules::{ListSchedules, ScheduleView};
 use phalanx_operator::forms::TimeSpan;
 
 use super::connection::Connection;
@@ -15,7 +16,7 @@ use super::progress::Progress;
 use super::{Named, views, warnings};
 use crate::exit::Failure;
 use crate::local_path::{LocalPath, to_path_bufs};
-use crate::output::print;
+use crate::output::{escape, print};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -92,11 +93,17 @@ impl Set {
             retention: self.retention.map(Text),
             lost_after: self.lost_after.map(Text),
         };
+        let amends_settings = self.timeout.is_some()
+            || self.selector.is_some()
+            || self.resources.max_memory.is_some()
+            || !self.resources.needs()?.is_empty();
+
         let Named { batch, common } = &self.named;
         let connection = Connection::open(&common.target).await?;
         let status = find(&connection.cx, batch).await?;
         let mut amendment = form.amendment(&status, retry)?;
-        if !self.upload.is_empty() || !self.share.is_empty() {
+        let has_uploads = !self.upload.is_empty() || !self.share.is_empty();
+        if has_uploads {
             let (progress, warnings) = (Progress::new(common.format.output), warnings::sink());
             let uplink = connection.uplink(&progress);
             let uploads = to_path_bufs(&self.upload);
@@ -106,7 +113,23 @@ impl Set {
             progress.transfer("uploaded", Box::pin(replace)).await?;
         }
         let batch = amend(&connection.cx, &status, amendment).await?;
+        if has_uploads || amends_settings {
+            mention_schedule(&connection, status.spec.name.split(':').next().unwrap_or_default()).await;
+        }
         common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
+    }
+}
+
+/// Explains that the correction of a schedule's run does not reach the later runs.
+async fn mention_schedule(connection: &Connection, run: &str) {
+    let schedules = connection.cx.invoke(ListSchedules::default()).await.unwrap_or_default();
+    let has_run = |it: &&ScheduleView| it.runs.iter().any(|other| other.batch.as_deref() == Some(run));
+    if let Some(schedule) = schedules.iter().find(has_run) {
+        errln!(
+            "phalanx: this changes only one run of schedule {}; to correct the later ones, repeat the `batch run --every` \
+             or `schedule apply` that created it",
+            escape::line(&schedule.name)
+        );
     }
 }
 

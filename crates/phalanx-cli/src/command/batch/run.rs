@@ -43,6 +43,7 @@ use super::results::{check_downloads, report_files, report_in_place, summarize};
 use super::source::SourceArguments;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
+use super::views::DEFAULT_RETENTION;
 use super::views::quote;
 use super::warnings::{self, Warnings};
 use super::{dry_run, earlier_steps};
@@ -244,6 +245,7 @@ impl Run {
         }
         if self.schedule.every.is_none() {
             set_trial_tick(&mut definition.form);
+            definition.form.is_followed = !self.detach && !self.local && !self.dry_run;
         }
         Ok(definition)
     }
@@ -315,6 +317,11 @@ impl Run {
                 steps => (plural(steps, "step"), "pipeline"),
             };
             errln!("submitted {what}; follow the {noun} with `phalanx batch wait {name}`");
+            if !form.local.in_place && !form.open {
+                let retention =
+                    form.retention.map_or(DEFAULT_RETENTION.to_owned(), |period| period.0.to_string());
+                errln!("its results expire {retention} after it has finished; --retention changes that");
+            }
             print(&format!("{name}\n"))
         })
     }

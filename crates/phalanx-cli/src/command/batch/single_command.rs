@@ -150,6 +150,7 @@ impl Submit {
             priority: Some(self.priority),
             lost_after: self.lost_after.map(Text),
             kill_when_lost: self.kill_when_lost,
+            is_followed: self.wait,
             retention: self.retention.map(Text),
             ..BatchForm::default()
         };

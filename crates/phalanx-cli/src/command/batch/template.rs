@@ -78,6 +78,12 @@ pub(crate) async fn apply_schedule(
     if out.is_some() && !is_in_place {
         errln!("phalanx: a schedule ignores `out`; download the files of a run with `phalanx batch get`");
     }
+    if !is_in_place {
+        errln!(
+            "phalanx: only the latest {} successful runs keep their results; raise --keep, or save them with --in-place",
+            status.schedule.keep
+        );
+    }
     format.print(&ScheduleView::from(&status), |view| match status.next_ms.first() {
         Some(next) if view.state == "active" => {
             print(&format!("schedule {name} is active; its next run is at {}\n", timetable.format(*next)))

@@ -129,7 +129,13 @@ pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> Str
     let others = group.count.saturating_sub(items.len() as u64);
     items.extend((others > 0).then(|| format!("and {others} more")));
     let noun = if group.count == 1 { "item" } else { "items" };
-    let example = if others > 0 { ", for example" } else { "" };
+
+    // The message is only that of the first item.
+    let example = match items.first() {
+        _ if group.count == 1 => String::new(),
+        Some(first) if !group.items.is_empty() => format!(", for example {first}"),
+        _ => ", for example".to_owned(),
+    };
     let message =
         if group.message.is_empty() { String::new() } else { format!("{example}: {}", group.message) };
     let items = if items.is_empty() { String::new() } else { format!(" for {noun} {}", items.join(", ")) };
@@ -237,6 +243,19 @@ fn diagnosis(batch: &BatchView) -> Vec<(&'static str, String)> {
     lines
 }
 
+/// The time for which the cluster keeps a finished batch that has no retention.
+pub(super) const DEFAULT_RETENTION: &str = "7d";
+
+fn expiry(batch: &BatchView) -> String {
+    let mut retentions = [batch].into_iter().chain(&batch.steps).map(|it| it.retention.as_deref());
+    match retentions.any(|retention| retention.is_some()) {
+        true => "after its retention, counted from its end".to_owned(),
+        false => {
+            format!("{DEFAULT_RETENTION} after its end; a schedule's run stays until later ones replace it")
+        }
+    }
+}
+
 pub(super) fn description(batch: &BatchView) -> String {
     let workers: Vec<String> =
         batch.workers.iter().map(|(worker, count)| format!("{worker} ({count})")).collect();
@@ -257,6 +276,7 @@ pub(super) fn description(batch: &BatchView) -> String {
         ("stored", batch.storage.as_ref().map(stored)),
         ("created", Some(batch.created.clone())),
         ("finished", batch.finished.clone()),
+        ("expires", (!batch.open).then(|| expiry(batch))),
         ("scheduler", batch.scheduler.clone()),
         ("workers", (!workers.is_empty()).then(|| workers.join(", "))),
     ]);
@@ -319,6 +339,6 @@ mod tests {
         let (cause, message) = ("exit code 1".to_owned(), "a\n\u{1b}[2J".to_owned());
         let line =
             failure(&FailureView { cause, count: 9, items: vec![3, 5], message }, |item| item.to_string());
-        assert_eq!(line, r"exit code 1 for items 3, 5, and 7 more, for example: a\n\u{1b}[2J");
+        assert_eq!(line, r"exit code 1 for items 3, 5, and 7 more, for example 3: a\n\u{1b}[2J");
     }
 }

@@ -17,6 +17,7 @@ use super::orphans::orphaned_tasks;
 use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::mqtt::ListMqttClients;
+use crate::api::notifications::GetNotifications;
 use crate::api::schedules::{ListSchedules, ListSchedulesWithLostFiles};
 use crate::api::state::{CheckState, ClusterStateView, GetStateMetrics, ListStateLosses};
 use crate::api::topics::live_controls;
@@ -111,6 +112,7 @@ pub fn gather(cx: &Context) -> BoxFuture<'_, Result<Facts, ApiError>> {
                 && check_state(&cx, state, &mut facts).await
             {
                 facts.unchecked = check_batches(&cx, &mut facts).await.err().or(facts.unchecked);
+                facts.notification_error = query(&cx, GetNotifications {}).await.and_then(|it| it.error);
             }
             let has_all_jobs =
                 |it: ClusterStateView| it.rivals.is_empty() && it.forked.is_empty() && it.blocked.is_none();

@@ -1,4 +1,4 @@
-//! Runs a provider's programs, and captures the end of their output.
+//! Runs the programs that provision workers and deliver notices, and captures the end of their output.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -10,8 +10,7 @@ use std::{fmt, io};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, interval};
 
-/// Time limit of a provisioning program, which should only initiate a machine's start or stop, not wait for
-/// it.
+/// Time limit of a program. One that starts or stops a machine should not wait for it.
 const RUN_MAX: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -25,7 +24,7 @@ pub(super) const OUTPUT_MAX: usize = 1_024;
 /// Number of bytes kept from the end of each output stream.
 const STREAM_MAX: usize = 1 << 20;
 
-/// The failure of a provisioning program.
+/// The failure of a program.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) kind: FailureKind,

@@ -1,0 +1,138 @@
+//! Tests of a cluster that nobody watches: its notices, and the advice that follows a failed night.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
+
+/// Appends each notice to `notices`. It fails while the file `refuse` exists, and hangs while `hang` does.
+const PROGRAM: &str = r#"#!/bin/sh
+cd "$(dirname "$0")"
+[ ! -e refuse ] || { echo "mailbox full" >&2; exit 3; }
+[ ! -e hang ] || { touch hanging; while [ -e hang ]; do sleep 0.05; done; exit 1; }
+cat >> notices
+"#;
+
+fn environment() -> TestEnv {
+    let env = TestEnv::new();
+    env.write("notify", PROGRAM).unwrap();
+    fs::set_permissions(env.path("notify"), fs::Permissions::from_mode(0o755)).unwrap();
+    env
+}
+
+fn start(env: &TestEnv, name: &str, flags: &str) -> Agent {
+    let root = env.path(&format!("{name}-work"));
+    fs::create_dir(&root).unwrap();
+    let flags = format!(
+        "--notify {} --drivers.process.programs true --drivers.process.programs false --drivers.process.roots {} {flags}",
+        env.path("notify").display(),
+        root.display()
+    );
+    env.agent(name, &Vec::from_iter(flags.split_whitespace()))
+}
+
+fn cli(env: &TestEnv, node: &str, line: &str) -> CommandOutput {
+    let (command, program) = line.split_at(line.find(" -- ").unwrap_or(line.len()));
+    env.run(&Vec::from_iter(format!("{command} --socket {node}.sock {program}").split_whitespace()))
+}
+
+/// Returns the node that delivers notices, once there is one.
+fn sender(env: &TestEnv) -> String {
+    eventually("a test notice is delivered", || {
+        let test: Value = serde_json::from_str(&cli(env, "c1", "doctor --notify -o json").out).ok()?;
+        Some(test["node"].as_str()?.to_owned())
+    })
+}
+
+/// Returns the kind and the name of each delivered notice but the tests, sorted. A repetition counts once.
+fn delivered(env: &TestEnv) -> Vec<String> {
+    let text = fs::read_to_string(env.path("notices")).unwrap_or_default();
+    let notices = BTreeSet::from_iter(text.lines())
+        .into_iter()
+        .filter_map(|line| serde_json::from_str::<Value>(line).ok());
+    let describe = |it: Value| format!("{} {}", it["kind"].as_str().unwrap(), it["name"].as_str().unwrap());
+
+    let mut described = Vec::from_iter(notices.filter(|notice| notice["kind"] != "test").map(describe));
+    described.sort();
+    described
+}
+
+#[test]
+fn failed_night_is_reported_although_its_sender_is_killed_before_the_delivery() {
+    let env = environment();
+    let first = start(&env, "c1", "--expected-controls 3");
+    let flags = format!("--expected-controls 3 --discover {}", first.listen());
+    let nodes = [("c1", first), ("c2", start(&env, "c2", &flags)), ("c3", start(&env, "c3", &flags))];
+    nodes.iter().for_each(|(_, node)| node.wait_until_ready());
+    let sender = sender(&env);
+
+    env.write("hang", "").unwrap();
+    cli(&env, "c1", "batch run --name night --every @yearly -- false").exits_with(0);
+    let run = cli(&env, "c1", "schedule run night").exits_with(0).out;
+    eventually("the program hangs", || env.path("hanging").exists().then_some(()));
+    cli(&env, "c1", "batch run --range 1..2 -- true").exits_with(0);
+
+    nodes.iter().find(|(name, _)| *name == sender).unwrap().1.signal(Signal::KILL);
+    fs::remove_file(env.path("hang")).unwrap();
+    let expected = [format!("batch-failed {}", run.trim())];
+    eventually("another node delivers the notice", || (delivered(&env) == expected).then_some(()));
+}
+
+#[test]
+fn notices_follow_the_settings_and_outlast_a_failing_program() {
+    let env = environment();
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    sender(&env);
+
+    env.write("refuse", "").unwrap();
+    for (name, flags, program) in [
+        ("watched", "", "false"),
+        ("fine", "--detach", "true"),
+        ("wanted", "--notify", "true"),
+        ("broken", "--detach", "false"),
+    ] {
+        cli(&env, "c1", &format!("batch run --name {name} {flags} --range 1..1 -- {program}"));
+        cli(&env, "c1", &format!("batch wait {name}"));
+    }
+    let has_finding = || cli(&env, "c1", "doctor").out.contains("notify-failing");
+    eventually("the failure is a finding", || has_finding().then_some(()));
+    assert!(cli(&env, "c1", "doctor --notify").exits_with(1).err.contains("mailbox full"));
+
+    fs::remove_file(env.path("refuse")).unwrap();
+    eventually("the notices are delivered", || (delivered(&env).len() >= 2 && !has_finding()).then_some(()));
+    assert_eq!(delivered(&env), ["batch-failed broken", "batch-succeeded wanted"]);
+
+    let failed = cli(&env, "c1", "batch ls --failed").exits_with(0).out;
+    assert_eq!(
+        Vec::from_iter(failed.lines().skip(1).filter_map(|it| it.split(' ').next())),
+        ["broken", "watched"]
+    );
+    assert!(!cli(&env, "c1", "batch ls --active").exits_with(0).out.contains("broken"));
+}
+
+#[test]
+fn advice_after_a_failed_night_names_its_run_and_an_expired_run_says_so() {
+    let env = environment();
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    let created = cli(&env, "c1", "batch run --name night --every @yearly --keep 1 -- false").exits_with(0);
+    assert!(created.err.contains("only the latest 1 "), "{created:?}");
+
+    let [first, second] = [(); 2].map(|()| {
+        let run = cli(&env, "c1", "schedule run night").exits_with(0).out.trim().to_owned();
+        cli(&env, "c1", &format!("batch wait {run}")).exits_with(1);
+        run
+    });
+    let has_expired = || cli(&env, "c1", &format!("batch get {first} out")).err.contains("has expired");
+    eventually("the first run has expired", || has_expired().then_some(()));
+
+    let advice = format!("batch retry {second}");
+    assert!(cli(&env, "c1", "doctor").exits_with(1).out.contains(&format!("`phalanx {advice}`")));
+    let retried = cli(&env, "c1", &format!("{advice} --timeout 1m")).exits_with(0);
+    assert!(retried.err.contains("only one run of schedule night"), "{retried:?}");
+}

@@ -1,0 +1,292 @@
+//! The record of the notices that are due and of their causes, and the decisions about it. Nothing here does I/O.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use phalanx::NodeId;
+use phalanx_batch::internal::BatchEnd;
+use serde::{Deserialize, Serialize};
+
+use crate::api::cluster::FindingView;
+
+/// The limit on undelivered notices. Further ends and findings wait outside the ledger.
+const PENDING_MAX: usize = 256;
+
+/// The limit on the findings that are tracked, each counted once for every name that it concerns.
+const REPORTED_MAX: usize = 2_048;
+
+/// The length limit of a line of text, which is below that of a mail.
+const LINE_BYTES_MAX: usize = 900;
+
+const MINUTE_MS: u64 = 60_000;
+const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+
+/// The interval at which the sender renews its claim, and the age at which a claim has lapsed.
+const RENEWAL_MS: u64 = 2 * MINUTE_MS;
+const CLAIM_MS: u64 = 10 * MINUTE_MS;
+
+/// A finding's code, and one of the names that it concerns. The name is empty for the whole cluster.
+pub(super) type Subject = (String, String);
+
+/// The input of the notification program.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Message {
+    /// Stays the same if the notice is delivered again.
+    pub id: String,
+    pub kind: String,
+    /// The name of the batch, or the code of the finding.
+    pub name: String,
+    pub owner: Option<String>,
+    pub text: String,
+}
+
+impl Message {
+    pub(super) fn new(id: String, kind: &str, name: &str, lines: &[&str]) -> Self {
+        let line =
+            |text: &&str| text[..text.floor_char_boundary(LINE_BYTES_MAX)].replace(char::is_control, " ");
+        let text = Vec::from_iter(lines.iter().map(line)).join("\n");
+        Self { id, kind: kind.to_owned(), name: line(&name), owner: None, text }
+    }
+
+    fn of_end(end: &BatchEnd) -> Self {
+        let BatchEnd { id, round, name, outcome, items, failed, .. } = end;
+        let summary = format!("Batch {name} {outcome}: {failed} of {items} items failed.");
+        let advice = format!("See `phalanx batch describe {name}`.");
+        let message =
+            Self::new(format!("{id}-{round}"), &format!("batch-{outcome}"), name, &[&summary, &advice]);
+        Self { owner: Some(end.owner.replace(char::is_control, " ")), ..message }
+    }
+}
+
+/// Why the program has not delivered a notice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeliveryError {
+    /// The exit status, which every operator may read.
+    pub summary: String,
+    /// The same with the end of the program's output, which may contain secrets.
+    pub details: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Pending {
+    pub(super) message: Message,
+    pub(super) error: Option<DeliveryError>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Ledger {
+    /// The control node that adds and delivers notices, and when it last renewed that claim.
+    pub(super) sender: NodeId,
+    renewed_ms: u64,
+    alive_ms: u64,
+    /// The round of each existing batch for which a notice has been added.
+    ended: BTreeMap<u64, u32>,
+    reported: BTreeSet<Subject>,
+    pub(super) pending: Vec<Pending>,
+}
+
+pub(super) fn subjects(finding: &FindingView) -> Vec<Subject> {
+    let names = if finding.about.is_empty() { &[String::new()][..] } else { &finding.about };
+    names.iter().map(|name| (finding.finding.clone(), name.clone())).collect()
+}
+
+impl Ledger {
+    /// Creates a ledger that has no notices for the earlier `ends`.
+    pub(super) fn new(sender: NodeId, now_ms: u64, ends: &[BatchEnd]) -> Self {
+        Self {
+            sender,
+            renewed_ms: now_ms,
+            alive_ms: now_ms,
+            ended: ends.iter().filter(|end| end.is_notified).map(|end| (end.id.0, end.round)).collect(),
+            reported: BTreeSet::new(),
+            pending: Vec::new(),
+        }
+    }
+
+    /// Returns whether some control node has had a notification program recently.
+    pub(super) fn is_claimed(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.renewed_ms) < CLAIM_MS
+    }
+
+    /// Renews the claim of `node`, or takes over one that has lapsed. Returns whether the node is the sender.
+    pub(super) fn claim(&mut self, node: &NodeId, is_sender_alive: bool, now_ms: u64) -> bool {
+        let is_own = self.sender == *node;
+        if !is_own && is_sender_alive && self.is_claimed(now_ms) {
+            return false;
+        }
+
+        if !is_own || now_ms.abs_diff(self.renewed_ms) >= RENEWAL_MS {
+            self.sender = node.clone();
+            self.renewed_ms = now_ms;
+        }
+        true
+    }
+
+    /// Adds a notice, and returns whether there was capacity for it.
+    pub(super) fn add(&mut self, message: Message) -> bool {
+        let has_capacity = self.pending.len() < PENDING_MAX;
+        if has_capacity {
+            self.pending.push(Pending { message, error: None });
+        }
+        has_capacity
+    }
+
+    pub(super) fn remove(&mut self, id: &str) {
+        self.pending.retain(|pending| pending.message.id != id);
+    }
+
+    pub(super) fn add_ends(&mut self, ends: &[BatchEnd]) {
+        let earlier = std::mem::take(&mut self.ended);
+        for end in ends.iter().filter(|end| end.is_notified) {
+            if earlier.get(&end.id.0) == Some(&end.round) || self.add(Message::of_end(end)) {
+                self.ended.insert(end.id.0, end.round);
+            }
+        }
+    }
+
+    /// Adds the daily notice, in place of an undelivered one.
+    pub(super) fn add_alive(&mut self, cluster: &str, now_ms: u64) {
+        if now_ms.abs_diff(self.alive_ms) < DAY_MS {
+            return;
+        }
+
+        self.remove(&format!("alive-{}", self.alive_ms));
+        let text = format!("The cluster {cluster} is running.");
+        if self.add(Message::new(format!("alive-{now_ms}"), "alive", cluster, &[&text])) {
+            self.alive_ms = now_ms;
+        }
+    }
+
+    /// Adds a notice for each finding that has a `lasting` subject which is not reported yet.
+    pub(super) fn add_findings(
+        &mut self,
+        findings: &[FindingView],
+        lasting: &BTreeSet<Subject>,
+        now_ms: u64,
+    ) {
+        for (position, finding) in findings.iter().enumerate() {
+            let mut new = subjects(finding);
+            if !new.iter().any(|subject| lasting.contains(subject) && !self.reported.contains(subject)) {
+                continue;
+            }
+
+            // The notice also names the subjects that have not lasted yet.
+            new.truncate(REPORTED_MAX.saturating_sub(self.reported.len()));
+            let id = format!("finding-{now_ms}-{position}");
+            if new.iter().any(|subject| !self.reported.contains(subject))
+                && self.add(Message::new(id, "finding", &finding.finding, &[&finding.text, &finding.remedy]))
+            {
+                self.reported.extend(new);
+            }
+        }
+    }
+
+    /// Adds a notice for each code of which reported subjects are no longer `current`.
+    pub(super) fn clear_findings(&mut self, current: &BTreeSet<Subject>, now_ms: u64) {
+        let cleared = Vec::from_iter(self.reported.difference(current).cloned());
+        for group in cleared.chunk_by(|one, other| one.0 == other.0) {
+            let code = &group[0].0;
+            let names =
+                Vec::from_iter(group.iter().map(|(_, name)| name.clone()).filter(|it| !it.is_empty()));
+            let text = if names.is_empty() {
+                format!("The finding {code} has cleared.")
+            } else {
+                format!("The finding {code} has cleared for {}.", crate::doctor::name_list(&names))
+            };
+
+            if self.add(Message::new(format!("cleared-{now_ms}-{code}"), "finding-cleared", code, &[&text])) {
+                self.reported.retain(|subject| !group.contains(subject));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_jobs::items::BatchId;
+
+    use super::*;
+
+    fn node(name: &str) -> NodeId {
+        NodeId::new(name).unwrap()
+    }
+
+    fn failure(id: u64, round: u32) -> BatchEnd {
+        BatchEnd {
+            id: BatchId(id),
+            round,
+            name: format!("night\r\n{id}"),
+            owner: "anna".to_owned(),
+            outcome: "failed",
+            items: 2,
+            failed: 1,
+            is_notified: true,
+        }
+    }
+
+    fn deliver(ledger: &mut Ledger) -> Vec<String> {
+        ledger.pending.drain(..).map(|it| format!("{} {}", it.message.kind, it.message.name)).collect()
+    }
+
+    #[test]
+    fn each_end_gives_one_notice_even_after_a_backlog() {
+        let mut ledger = Ledger::new(node("a"), 0, &[failure(0, 0)]);
+        let mut ends = Vec::from_iter((0..300).map(|id| failure(id, 0)));
+        ends.push(BatchEnd { is_notified: false, ..failure(300, 0) });
+
+        let counts = [(); 3].map(|()| {
+            ledger.add_ends(&ends);
+            deliver(&mut ledger).len()
+        });
+        assert_eq!(counts, [PENDING_MAX, 299 - PENDING_MAX, 0]);
+
+        ledger.add_ends(&[failure(7, 1)]);
+        assert_eq!(deliver(&mut ledger), ["batch-failed night  7"]);
+        assert_eq!(ledger.ended.len(), 1);
+    }
+
+    #[test]
+    fn lasting_finding_is_reported_once_and_cleared_once() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        let findings = [FindingView {
+            finding: "disk-full".to_owned(),
+            about: vec!["a".to_owned(), "b".to_owned()],
+            past: false,
+            text: String::new(),
+            remedy: String::new(),
+        }];
+        let all = BTreeSet::from_iter(subjects(&findings[0]));
+
+        ledger.add_findings(&findings, &BTreeSet::new(), 1);
+        assert!(ledger.pending.is_empty());
+
+        for now_ms in [2, 3] {
+            ledger.add_findings(&findings, &all, now_ms);
+            ledger.clear_findings(&all, now_ms);
+        }
+        assert_eq!(deliver(&mut ledger), ["finding disk-full"]);
+
+        for now_ms in [4, 5] {
+            ledger.clear_findings(&BTreeSet::new(), now_ms);
+        }
+        assert_eq!(deliver(&mut ledger), ["finding-cleared disk-full"]);
+    }
+
+    #[test]
+    fn only_the_latest_daily_notice_waits() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        for hour in 0..400 * 24 {
+            ledger.add_alive("main", hour * DAY_MS / 24);
+        }
+        assert_eq!(ledger.pending[0].message.id, format!("alive-{}", 399 * DAY_MS));
+        assert_eq!(deliver(&mut ledger), ["alive main"]);
+    }
+
+    #[test]
+    fn claim_moves_only_if_its_node_is_dead_or_has_stopped_renewing() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        assert!(ledger.claim(&node("a"), true, CLAIM_MS));
+        assert!(!ledger.claim(&node("b"), true, CLAIM_MS + 1));
+        assert!(ledger.claim(&node("b"), false, CLAIM_MS + 1));
+        assert!(ledger.claim(&node("a"), true, 3 * CLAIM_MS));
+    }
+}

@@ -1,0 +1,168 @@
+//! Notices about the ends of batches and about lasting findings, which a program on a control node delivers at least once.
+//!
+//! The `ledger` is one key of the cluster state. The `sender` fills it, and removes a notice once it is delivered.
+
+mod ledger;
+mod sender;
+
+use std::time::Duration;
+
+use phalanx::OperatorRole::Admin;
+use phalanx::{Control, StateError, Transaction};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use self::ledger::Ledger;
+pub use self::ledger::{DeliveryError, Message};
+pub use self::sender::send_notices;
+use super::{ApiOperation, Context, Entry, Spec};
+use crate::forms::{ApiError, Code};
+
+pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<GetNotifications>(), Entry::of::<TestNotifications>()];
+
+/// The key of the ledger. It has no root, so a merge reports no conflict for it.
+const KEY: &str = "notices\0";
+
+/// The first byte of the ledger.
+const FORMAT: u8 = 1;
+
+/// How long a test waits for the program, and the interval at which it looks for the outcome.
+const TEST_TIMEOUT: Duration = Duration::from_secs(80);
+const TEST_POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+fn now_ms(control: &Control) -> u64 {
+    control.certificates().cluster_time_ms()
+}
+
+/// Returns the ledger in the local replica, and its revision.
+async fn read(control: &Control) -> Result<Option<(Ledger, u64)>, ApiError> {
+    let Some(entry) = control.consensus().local_entry(KEY.to_owned()).await? else { return Ok(None) };
+    let ledger = entry.value.strip_prefix(&[FORMAT]).and_then(|rest| postcard::from_bytes(rest).ok());
+    let unreadable =
+        || ApiError::new(Code::Failed, "a later version has written the notices; upgrade this node");
+    Ok(Some((ledger.ok_or_else(unreadable)?, entry.revision)))
+}
+
+/// Stores the ledger, unless it has changed since `revision`. Returns whether it has.
+async fn write(control: &Control, ledger: &Ledger, revision: Option<u64>) -> Result<bool, ApiError> {
+    let condition = match revision {
+        Some(revision) => Transaction::new().if_revision(KEY, revision),
+        None => Transaction::new().if_absent(KEY),
+    };
+    let value = postcard::to_extend(ledger, vec![FORMAT]).expect("numbers and strings always encode");
+
+    match control.consensus().commit(condition.put(KEY, value)).await {
+        Ok(_) => Ok(true),
+        Err(StateError::ConditionFailed { .. }) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Changes the current ledger, if there is one.
+async fn update<T>(control: &Control, change: impl Fn(&mut Ledger) -> T) -> Result<Option<T>, ApiError> {
+    loop {
+        control.consensus().catch_up().await?;
+        let Some((earlier, revision)) = read(control).await? else { return Ok(None) };
+
+        let mut ledger = earlier.clone();
+        let outcome = change(&mut ledger);
+        if ledger == earlier || write(control, &ledger, Some(revision)).await? {
+            return Ok(Some(outcome));
+        }
+    }
+}
+
+/// Get the state of the notification program.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct GetNotifications {}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct NotificationsView {
+    /// The control node that delivers notices. Null if none has the key `notify`.
+    pub(crate) node: Option<String>,
+    /// The number of undelivered notices.
+    pub(crate) pending: usize,
+    /// How the program has failed for one of them.
+    pub(crate) error: Option<String>,
+}
+
+impl ApiOperation for GetNotifications {
+    const SPEC: Spec = Spec::get("get_notifications", "notifications");
+    type Response = NotificationsView;
+
+    async fn run(self, cx: &Context) -> Result<NotificationsView, ApiError> {
+        let control = cx.control()?;
+        let Some((ledger, _)) = read(control).await?.filter(|(it, _)| it.is_claimed(now_ms(control))) else {
+            return Ok(NotificationsView::default());
+        };
+
+        let error = ledger.pending.iter().find_map(|pending| Some(pending.error.as_ref()?.summary.clone()));
+        Ok(NotificationsView { node: Some(ledger.sender.to_string()), pending: ledger.pending.len(), error })
+    }
+}
+
+/// Have the notification program deliver a test notice, and return its error.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TestNotifications {}
+
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct NotificationTest {
+    /// The control node that has run the program.
+    pub node: String,
+    /// The program's exit status and the end of its output. Null if it has succeeded.
+    pub error: Option<String>,
+}
+
+impl ApiOperation for TestNotifications {
+    const SPEC: Spec = Spec::post("test_notifications", "notifications/test", Admin);
+    type Response = NotificationTest;
+
+    async fn run(self, cx: &Context) -> Result<NotificationTest, ApiError> {
+        let control = cx.control()?;
+        let now = now_ms(control);
+        let text = "An admin has tested the notifications.";
+        let message = Message::new(format!("test-{now}"), "test", control.cluster_name(), &[text]);
+
+        match update(control, |ledger| ledger.is_claimed(now).then(|| ledger.add(message.clone()))).await? {
+            Some(Some(true)) => {}
+            Some(Some(false)) => {
+                let message =
+                    "too many notices are undelivered; the log of a control node has the program's errors";
+                return Err(ApiError::new(Code::Failed, message));
+            }
+            _ => {
+                let message =
+                    "no control node delivers notices: set `notify` on the control nodes, and restart them";
+                return Err(ApiError::usage(message));
+            }
+        }
+
+        let outcome = await_delivery(control, &message.id).await;
+        update(control, |ledger| ledger.remove(&message.id)).await?;
+        outcome
+    }
+}
+
+async fn await_delivery(control: &Control, id: &str) -> Result<NotificationTest, ApiError> {
+    let deadline = Instant::now() + TEST_TIMEOUT;
+    loop {
+        control.consensus().catch_up().await?;
+        let missing =
+            || ApiError::new(Code::Failed, "the cluster state was replaced during the test; try again");
+        let (ledger, _) = read(control).await?.ok_or_else(missing)?;
+
+        let error = match ledger.pending.iter().find(|pending| pending.message.id == id) {
+            None => None,
+            Some(ledger::Pending { error: Some(error), .. }) => Some(error.details.clone()),
+            Some(_) if Instant::now() >= deadline => Some("the program has not finished in time".to_owned()),
+            Some(_) => {
+                sleep(TEST_POLL_INTERVAL).await;
+                continue;
+            }
+        };
+        return Ok(NotificationTest { node: ledger.sender.to_string(), error });
+    }
+}

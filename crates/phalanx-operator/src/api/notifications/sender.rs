@@ -1,0 +1,209 @@
+//! The task of a control node that has a notification program.
+//!
+//! Its three loops run side by side, so that a hanging program delays no record of a notice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use phalanx::Control;
+use tokio::time::{Instant, sleep};
+
+use super::ledger::{DeliveryError, Ledger, Message, Subject, subjects};
+use super::{now_ms, read, update, write};
+use crate::api::Context;
+use crate::api::cluster::{FindingView, gather};
+use crate::api::schedules::ListSchedules;
+use crate::api::topics::live_controls;
+use crate::forms::ApiError;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a finding must last before it is reported.
+const FINDING_TIME: Duration = Duration::from_secs(5 * 60);
+
+/// The delay after a notice's first failure, and the limit up to which it doubles.
+const BACKOFF_MIN: Duration = Duration::from_secs(2);
+const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
+
+type Program = Box<dyn Fn(Message) -> BoxFuture<'static, Result<(), DeliveryError>> + Send + Sync>;
+
+struct Sender {
+    control: Control,
+    cx: Context,
+    program: Program,
+}
+
+/// Records and delivers notices, whenever no other control node does. `cx` must have the role `admin`.
+pub fn send_notices(control: Control, cx: Context, program: Program) -> BoxFuture<'static, Infallible> {
+    Box::pin(async move {
+        let sender = Sender { control, cx, program };
+        tokio::select! {
+            biased;
+            never = sender.record_ends() => never,
+            never = sender.record_findings() => never,
+            never = sender.deliver() => never,
+        }
+    })
+}
+
+impl Sender {
+    /// Returns the ledger in the local replica, if this node is its sender.
+    async fn own_ledger(&self) -> Option<Ledger> {
+        let (ledger, _) = read(&self.control).await.ok()??;
+        (ledger.sender == *self.control.id()).then_some(ledger)
+    }
+
+    async fn record_ends(&self) -> Infallible {
+        let mut usable_at = Instant::now();
+        let mut has_reported_outage = false;
+        loop {
+            // The ledger cannot record that it is unusable, so every node reports that from memory.
+            match self.record_once().await {
+                Ok(()) => {
+                    usable_at = Instant::now();
+                    if has_reported_outage {
+                        let text = "The cluster state accepts changes again.";
+                        has_reported_outage = !self.report_outage("finding-cleared", text).await;
+                    }
+                }
+                Err(error) if !has_reported_outage && usable_at.elapsed() >= FINDING_TIME => {
+                    let text =
+                        format!("{} cannot change the cluster state: {}", self.control.id(), error.message);
+                    has_reported_outage = self.report_outage("finding", &text).await;
+                }
+                Err(error) => tracing::debug!(error = error.message, "cannot record notices; retrying"),
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns whether the notice was delivered.
+    async fn report_outage(&self, kind: &str, text: &str) -> bool {
+        let id = format!("outage-{}-{}", self.control.id(), now_ms(&self.control));
+        let delivery = (self.program)(Message::new(id, kind, "state-not-writable", &[text])).await;
+        if let Err(error) = &delivery {
+            tracing::warn!(error = error.details, "cannot deliver a notice; retrying");
+            sleep(DIAGNOSIS_INTERVAL).await;
+        }
+        delivery.is_ok()
+    }
+
+    /// Claims the ledger if that is due, and adds the notices of batches and the daily one.
+    async fn record_once(&self) -> Result<(), ApiError> {
+        let control = &self.control;
+        let node = control.id();
+        control.consensus().catch_up().await?;
+        let Some((ledger, _)) = read(control).await? else {
+            let ledger = Ledger::new(node.clone(), now_ms(control), &control.batch_ends().await?);
+            return write(control, &ledger, None).await.map(drop);
+        };
+
+        let live = if ledger.sender == *node { Vec::new() } else { live_controls(self.cx.status().await?) };
+        let claim = |ledger: &mut Ledger| ledger.claim(node, live.contains(&ledger.sender), now_ms(control));
+        if !claim(&mut ledger.clone()) {
+            return Ok(());
+        }
+
+        let ends = control.batch_ends().await?;
+        let record = |current: &mut Ledger| {
+            if current.sender == ledger.sender && claim(current) {
+                current.add_ends(&ends);
+                current.add_alive(control.cluster_name(), now_ms(control));
+            }
+        };
+        update(control, record).await.map(drop)
+    }
+
+    async fn record_findings(&self) -> Infallible {
+        let mut first_seen = BTreeMap::new();
+        loop {
+            sleep(DIAGNOSIS_INTERVAL).await;
+            if self.own_ledger().await.is_none() {
+                first_seen.clear();
+            } else if let Err(error) = Box::pin(self.diagnose(&mut first_seen)).await {
+                tracing::debug!(error = error.message, "cannot diagnose the cluster for notices");
+            }
+        }
+    }
+
+    async fn diagnose(&self, first_seen: &mut BTreeMap<Subject, Instant>) -> Result<(), ApiError> {
+        let mut facts = gather(&self.cx).await?;
+        // Such a finding could be delivered only once it has cleared.
+        facts.notification_error = None;
+
+        // A failed run has a notice of its own.
+        let schedules = self.cx.invoke(ListSchedules::default()).await.unwrap_or_default();
+        facts.schedule_problems.retain(|[name, kind, ..]| {
+            let runs = schedules.iter().filter(|it| it.name == *name).flat_map(|it| &it.runs);
+            let mut conclusive = runs.filter(|run| run.outcome == "failed" || run.outcome == "succeeded");
+            let has_failed =
+                conclusive.next().is_some_and(|run| run.outcome == "failed" && run.batch.is_some());
+            !(kind == "failed" && has_failed)
+        });
+
+        let findings = Vec::from_iter(FindingView::all(&facts).into_iter().filter(|finding| !finding.past));
+        let current = BTreeSet::from_iter(findings.iter().flat_map(subjects));
+        // An incomplete diagnosis does not show that a finding has cleared.
+        let is_complete = facts.unchecked.is_none() && facts.silent.is_empty();
+        first_seen.retain(|subject, _| !is_complete || current.contains(subject));
+
+        let mut lasting = BTreeSet::new();
+        for subject in &current {
+            if first_seen.entry(subject.clone()).or_insert_with(Instant::now).elapsed() >= FINDING_TIME {
+                lasting.insert(subject.clone());
+            }
+        }
+
+        let now = now_ms(&self.control);
+        let record = |ledger: &mut Ledger| {
+            ledger.add_findings(&findings, &lasting, now);
+            if is_complete {
+                ledger.clear_findings(&current, now);
+            }
+        };
+        update(&self.control, record).await.map(drop)
+    }
+
+    async fn deliver(&self) -> Infallible {
+        // The time of each failed notice's next attempt, and its backoff.
+        let mut retries = BTreeMap::<String, (Instant, Duration)>::new();
+        loop {
+            let pending = self.own_ledger().await.map(|ledger| ledger.pending).unwrap_or_default();
+            retries.retain(|id, _| pending.iter().any(|it| it.message.id == *id));
+
+            // New notices come first, so that one which the program always refuses delays no other.
+            let due_at = |message: &Message| retries.get(&message.id).map(|(due_at, _)| *due_at);
+            let next = pending.into_iter().map(|it| it.message).min_by_key(due_at);
+            let Some(message) = next.filter(|it| due_at(it).is_none_or(|due_at| due_at <= Instant::now()))
+            else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
+
+            let id = message.id.clone();
+            let error = (self.program)(message).await.err();
+            if let Some(error) = &error {
+                tracing::warn!(notice = id, error = error.details, "cannot deliver a notice; retrying");
+                let backoff = retries.get(&id).map_or(BACKOFF_MIN, |(_, last)| BACKOFF_MAX.min(2 * *last));
+                retries.insert(id.clone(), (Instant::now() + backoff, backoff));
+            }
+            self.record_delivery(&id, error.as_ref()).await;
+        }
+    }
+
+    /// Waits for a quorum if necessary, so that a node which is cut off does not repeat its notices.
+    async fn record_delivery(&self, id: &str, error: Option<&DeliveryError>) {
+        let record = |ledger: &mut Ledger| match ledger.pending.iter_mut().find(|it| it.message.id == id) {
+            Some(pending) if error.is_some() => pending.error = error.cloned(),
+            _ => ledger.remove(id),
+        };
+        while update(&self.control, record).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+        // The local replica may not have the commit yet.
+        let _ = self.control.consensus().catch_up().await;
+    }
+}
