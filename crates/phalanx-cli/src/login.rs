@@ -17,7 +17,6 @@ use phalanx_operator::api::access::role_and_classes;
 use phalanx_operator::{Client, ConnectError};
 use zeroize::Zeroizing;
 
-use crate::command::batch::command_line;
 use crate::exit::{Exit, Failure};
 
 const DIRECTORY_MODE: u32 = 0o700;
@@ -331,14 +330,12 @@ pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
 fn renewal_command(login: &Login) -> String {
     let certificate = login.passport();
     let (role, classes) = role_and_classes(certificate.rights.as_ref());
-    let mut words =
-        Vec::from(["phalanx", "invite", "operator", certificate.name.as_str()].map(str::to_owned));
+    let role = role.as_deref().unwrap_or("ROLE");
 
-    words.extend(["--role".to_owned(), role.unwrap_or("ROLE".to_owned())]);
-    if let Some(classes) = classes {
-        words.extend(["--classes".to_owned(), classes.join(",")]);
-    }
-    format!("{} --out FILE", command_line(&words))
+    // A class such as `secret:db*` must not be expanded by the shell.
+    let quoted = |classes: Vec<String>| format!(" --classes '{}'", classes.join(",").replace('\'', r"'\''"));
+    let classes = classes.map(quoted).unwrap_or_default();
+    format!("phalanx invite operator {} --role {role}{classes} --out FILE", certificate.name)
 }
 
 fn warn_if_expiring(login: &Login) {
@@ -365,9 +362,12 @@ mod tests {
     use super::*;
 
     fn login(cluster: &str) -> Login {
+        login_with(cluster, Permissions::new(OperatorRole::Read))
+    }
+
+    fn login_with(cluster: &str, permissions: Permissions) -> Login {
         let control = Credential::from(Secret::random());
         let key = CertificateKey::generate(&SystemEntropy::new());
-        let permissions = Permissions::new(OperatorRole::Read);
         let certificate = Certificate::of_operator(
             CertificateKind::Passport,
             NodeId::new("night").unwrap(),
@@ -376,6 +376,15 @@ mod tests {
         );
         let signed = control.issue(cluster, &certificate).unwrap();
         Login::new(cluster, *control.control_public(), signed, key, Vec::new()).unwrap()
+    }
+
+    #[test]
+    fn renewal_keeps_the_role_and_the_classes() {
+        let permissions = Permissions::for_classes(OperatorRole::Run, ["process", "secret:db*"]).unwrap();
+        assert_eq!(
+            renewal_command(&login_with("media", permissions)),
+            "phalanx invite operator night --role run --classes 'process,secret:db*' --out FILE"
+        );
     }
 
     #[test]

@@ -66,9 +66,12 @@ impl Version {
     }
 }
 
+/// A file's content, and whether it is executable.
+type Hashed = (Content, bool);
+
 /// The hashes of large inputs, so that a file which many calls take is read once.
 #[derive(Default)]
-pub(super) struct InputHashes(Mutex<SortedMap<PathBuf, (Version, (Content, bool))>>);
+pub(super) struct InputHashes(Mutex<SortedMap<PathBuf, (Version, Hashed)>>);
 
 impl InputHashes {
     /// Lists a file or directory. Each row has a kind, the executable bit, a file's token, and the sizes of a relative
@@ -103,8 +106,7 @@ impl InputHashes {
         Ok((rows.into(), pieces))
     }
 
-    /// Returns a file's content, and whether it is executable.
-    async fn hash(&self, path: PathBuf) -> Result<(Content, bool), BatchError> {
+    async fn hash(&self, path: PathBuf) -> Result<Hashed, BatchError> {
         let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(version) = fs::metadata(&path).ok().as_ref().and_then(Version::of) else {
             return send_file(&Discard, &path).await;
