@@ -241,3 +241,16 @@ def test_max_running_holds_across_an_edit(tmp_path: Path) -> None:
         print(second.result())
     """
     assert run(tmp_path, script).stdout == "True\n"
+
+
+def test_edit_reaches_a_call_that_names_the_module_in_an_argument(tmp_path: Path) -> None:
+    script = """
+        import logging.config, phalanx, own
+        def work(name):
+            return logging.config.BaseConfigurator({}).resolve(name)
+        pool = phalanx.Executor().options(cache=True)
+        print(pool.submit(work, "own.V").result(), *pool.map(work, ["own.V"]))
+    """
+    for value in (1, 22):
+        (tmp_path / "own.py").write_text(f"V = {value}")
+        assert run(tmp_path, script).stdout == f"{value} {value}\n"

@@ -15,6 +15,7 @@ import marshal
 import os
 import pickle
 import re
+import sys
 import weakref
 from collections.abc import Iterable
 from dataclasses import dataclass, field
@@ -51,6 +52,8 @@ _DYNAMIC = """__import__ import_module resolve_name locate eval exec run_module 
     __subclasses__ load loads load_model from_pretrained read_pickle Unpickler instantiate executable"""
 _DYNAMIC_NAMES = frozenset(_DYNAMIC.split())
 
+_FIRST_WORD = re.compile(r"\w{1,256}")
+
 _shared_values: weakref.WeakKeyDictionary[MemoryBlob, Fingerprint] = weakref.WeakKeyDictionary()
 
 
@@ -60,7 +63,7 @@ class References:
 
     modules: set[str] = field(default_factory=set)
     words: set[str] = field(default_factory=set)
-    """The first words of the code's strings, as in `"module.Class"`."""
+    """The first words of strings, as in `"module.Class"`."""
     is_dynamic: bool = False
     """Whether the code can import modules that it does not name."""
 
@@ -73,6 +76,15 @@ class References:
         self.modules.add(module)
         # This package's own pickles use `marshal` and `pkgutil`, whose arguments the loader reads.
         self.is_dynamic |= name in _DYNAMIC_NAMES and module not in ("marshal", "pkgutil")
+
+    def add_text(self, value: object) -> None:
+        """A library may import what an argument names. Only loaded modules count, to bound the memory."""
+        if type(value) is str and (word := _FIRST_WORD.match(value)) and word[0] in sys.modules:
+            self.words.add(word[0])
+        elif type(value) in (tuple, list, dict):
+            flat: Any = value
+            for part in (*flat, *flat.values()) if type(value) is dict else flat:
+                self.add_text(part)
 
     def add_code(self, code: CodeType) -> None:
         self.modules.update(it.argval for it in dis.get_instructions(code) if it.opname == "IMPORT_NAME")
@@ -257,6 +269,7 @@ class Fingerprint:
                 continue
             try:
                 self._hash.update(marshal.dumps(entry, 2))
+                self.references.add_text(entry)
             except ValueError:
                 self.add(entry)
         self._blobs = {}
@@ -275,6 +288,8 @@ class Fingerprint:
             if kind in _wire.SCALARS or kind is complex or value is ...:
                 # Later versions of the format depend on reference counts.
                 update(marshal.dumps(value, 2))
+                if kind is str:
+                    self.references.add_text(value)
             elif kind is _Term and not value.steps:
                 update(b"!" + marshal.dumps(value.name, 2))
             elif id(value) in seen:
