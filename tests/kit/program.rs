@@ -24,9 +24,13 @@ pub fn program() -> PathBuf {
     let program = directory.join("phalanx");
     let advice = "use `cargo xtask test --quick --package tests`, which builds it";
     let Some(built) = modified(&program) else { panic!("{} is missing; {advice}", program.display()) };
-    let changed = sources(&program.with_extension("d"))
+
+    // `cargo test` rebuilds the binary without updating the list, which may then name a source that was deleted earlier.
+    let list = program.with_extension("d");
+    let is_list_current = modified(&list).is_some_and(|listed| listed >= built);
+    let changed = sources(&list)
         .into_iter()
-        .find(|source| modified(source).is_none_or(|changed| changed > built));
+        .find(|source| modified(source).map_or(is_list_current, |changed| changed > built));
     if let Some(source) = changed {
         panic!("{} is older than {}; {advice}", program.display(), source.display());
     }
