@@ -1,4 +1,4 @@
-//! Tests of a cluster that nobody watches: its notices, and the advice that follows a failed night.
+//! Tests of notifications, and of the advice that `doctor` gives after a scheduled run has failed.
 
 use std::collections::BTreeSet;
 use std::fs;
