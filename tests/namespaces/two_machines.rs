@@ -19,6 +19,7 @@ mod page;
 use page::{Block, Step, When, blocks, is_as_shown};
 
 const TUTORIAL: &str = include_str!("../../docs/tutorials/two-machines.md");
+const RECIPES: &str = include_str!("../../docs/guides/recipes.md");
 
 /// The tutorial's machines. The first gets the address that the tutorial uses.
 const MACHINES: [&str; 4] = ["server-1", "server-2", "server-3", "laptop"];
@@ -129,6 +130,8 @@ async fn tutorial_works_as_typed() {
     assert_eq!(lab.run("server-3", "grep ^strict-state .config/phalanx/control.toml").await.0, Some(0));
     let count = |name| fs::read_dir(lab.home("laptop").join(name)).unwrap().count();
     assert_eq!(count("packed"), count("originals"));
+    laptop_runs_the_recipes_on_the_cluster(&lab).await;
+
     let worker = fs::read_to_string(format!("/proc/{}/cmdline", lab.nodes[1].id())).unwrap();
     assert!(worker.contains("worker.toml") && !worker.contains("--join"), "the token is visible: {worker}");
 
@@ -146,7 +149,7 @@ async fn tutorial_works_as_typed() {
     let (code, repeated) = lab.run("server-1", "exec phalanx init").await;
     assert!(code == Some(0) && !repeated.contains("--join") && !repeated.contains("wrote"), "{repeated}");
     for flag in
-        ["--cluster other", "--allow-programs sh", "--peer 10.66.0.3 --secret-file .config/phalanx/secret"]
+        ["--cluster other", "--allow-programs xz", "--peer 10.66.0.3 --secret-file .config/phalanx/secret"]
     {
         let (code, printed) = lab.run("server-1", &format!("exec phalanx init {flag}")).await;
         let problem = format!("{} differs", flag.split(' ').next().unwrap());
@@ -164,6 +167,33 @@ async fn tutorial_works_as_typed() {
     let (_, warned) = lab.run("server-1", "phalanx invite workers --reach localhost").await;
     assert!(warned.contains("loopback address"), "{warned}");
     worker_keeps_its_name_after_an_interruption_and_a_revocation(&lab).await;
+}
+
+async fn laptop_runs_the_recipes_on_the_cluster(lab: &Lab) {
+    for block in blocks("recipes.md", RECIPES) {
+        match block {
+            Block::File { name, text } => fs::write(lab.home("laptop").join(name), text).unwrap(),
+            Block::Commands { when: When::InTurn, steps } => {
+                // A block runs as one script, because its commands share variables.
+                let script = Vec::from_iter(steps.iter().map(|step| step.command.replace(" --local", "")));
+                let (code, printed) = lab.run("laptop", &format!("set -e\n{}", script.join("\n"))).await;
+                assert_eq!(code, Some(0), "{script:?}: {printed}");
+
+                for step in steps.iter().filter(|step| !step.shown.is_empty()) {
+                    let shown = [&["…".to_owned()][..], &step.shown, &["…".to_owned()]].concat();
+                    assert!(
+                        is_as_shown(&shown, &Vec::from_iter(printed.lines())),
+                        "{}: {printed}",
+                        step.command
+                    );
+                }
+            }
+            Block::Commands { .. } => {}
+        }
+    }
+
+    // The machines share one file system, so the worker has saved the nightly report in the laptop's home.
+    assert_eq!(fs::read_dir(lab.home("laptop").join("reports")).unwrap().count(), 1);
 }
 
 async fn worker_keeps_its_name_after_an_interruption_and_a_revocation(lab: &Lab) {

@@ -80,6 +80,15 @@ impl Extension for Notify {
     const IS_CRITICAL: bool = false;
 }
 
+/// The batch file that defines the batch. A step has its own table, and the first one also the top of the file.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct DefinitionText(pub String);
+
+impl Extension for DefinitionText {
+    const TAG: u16 = 34;
+    const IS_CRITICAL: bool = false;
+}
+
 /// Limits the thread pools of an item to the cores that it needs.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct ThreadLimit;
@@ -185,6 +194,7 @@ impl Extensible for Spec {
         Tick::TAG,
         AwaitsClass::TAG,
         Notify::TAG,
+        DefinitionText::TAG,
     ];
 }
 
@@ -249,6 +259,7 @@ impl Spec {
         ignore::<DryRun>(&mut spec)?;
 
         spec.fields.remove::<AwaitsClass>();
+        spec.fields.remove::<DefinitionText>();
         spec.fields.remove::<Notify>();
         spec.fields.remove::<Refresh>();
         spec.fields.remove::<TrackedOutput>();
@@ -266,6 +277,12 @@ impl Spec {
             spec.columns.clear();
         }
         Some(spec)
+    }
+
+    /// Removes the command, which a list or the summary of a pipeline does not need.
+    pub(crate) fn abridge(&mut self) {
+        self.template = Bytes::new();
+        self.fields.remove::<DefinitionText>();
     }
 
     /// Returns whether the setting `E` is present.

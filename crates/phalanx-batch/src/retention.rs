@@ -15,6 +15,11 @@ const PERIODS: RangeInclusive<Duration> = Duration::from_secs(10)..=Duration::fr
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention(pub Duration);
 
+impl Retention {
+    /// The period for a finished batch that has no retention, and for the results of a Rust queue.
+    pub const DEFAULT: Duration = Duration::from_secs(7 * 24 * 3_600);
+}
+
 impl Extension for Retention {
     const TAG: u16 = 15;
     const IS_CRITICAL: bool = false;

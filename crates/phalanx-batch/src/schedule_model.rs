@@ -104,7 +104,7 @@ named! {
     ScheduleProblemKind {
         /// The latest run that has succeeded or failed has failed, or three runs in a row were replaced.
         Failed = "failed",
-        /// Ticks were missed. This lasts for an hour, and until a later run succeeds.
+        /// Ticks were missed. This lasts for an hour and until a later run succeeds, or until those ticks have been run.
         Missed = "missed",
         /// The owner was revoked, or has lost a permission.
         Revoked = "revoked",
@@ -290,4 +290,13 @@ pub enum ScheduleRequest {
     Resume(String),
     /// Deletes a schedule and its template, if it exists. Its runs stay. Returns `Done`.
     Remove(String),
+    /// Like `Run`, for a past tick instead of the current time. Since 0.1.15.
+    RunTick {
+        /// The schedule.
+        name: String,
+        /// The ID of the run's batch, which the client draws.
+        id: BatchId,
+        /// The tick, in Unix milliseconds.
+        tick_ms: u64,
+    },
 }

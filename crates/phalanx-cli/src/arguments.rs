@@ -135,6 +135,8 @@ pub(crate) enum Command {
     /// List the certificates of operators and workers
     #[command(alias = "passports")]
     Certificates(certificate::ListCertificates),
+    /// Let a login renew itself whenever it is used, or let it end
+    Renew(certificate::Renew),
     /// Revoke all credentials of an operator or a worker
     Revoke(certificate::Revoke),
     /// Create tokens for the HTTP API; list and revoke tokens and invitations

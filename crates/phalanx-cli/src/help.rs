@@ -10,7 +10,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Set up a cluster", "dev init worker agent config secret"),
     ("Monitor", "status doctor top ui usage events debug discover"),
     ("Data and messages", "cp data kv vault topic mqtt publish"),
-    ("Users and access", "invite login logout whoami certificates revoke token quota audit"),
+    ("Users and access", "invite login logout whoami certificates renew revoke token quota audit"),
     ("Manage nodes", "node join leave remove"),
     ("Back up and repair", "backup snapshot state recover"),
     ("Other", "completion version"),

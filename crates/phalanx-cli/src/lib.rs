@@ -12,6 +12,7 @@ mod command;
 mod compat;
 mod config;
 mod credential;
+mod delay;
 mod dev_sockets;
 mod exit;
 mod features;
@@ -101,6 +102,10 @@ fn run(command: Command) -> Result<(), Failure> {
 
 /// Runs a command that may connect to a node.
 async fn run_client_command(command: Command) -> Result<(), Failure> {
+    if matches!(command, Command::Batch(_) | Command::Submit(_) | Command::Schedule(_) | Command::Job(_)) {
+        delay::expect_quorum();
+    }
+
     match command {
         Command::Dev(arguments) => Box::pin(arguments.run()).await,
         Command::Status(arguments) => arguments.run().await,
@@ -122,6 +127,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Logout(arguments) => arguments.run(),
         Command::Whoami(arguments) => arguments.run().await,
         Command::Certificates(arguments) => arguments.run().await,
+        Command::Renew(arguments) => arguments.run().await,
         Command::Revoke(arguments) => arguments.run().await,
         Command::Audit(arguments) => arguments.run().await,
         Command::Discover(arguments) => arguments.run().await,

@@ -6,17 +6,22 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use phalanx::{
-    Address, CertificateKind, Credential, DialError, Login, MemoryStore, OperatorError, StartError, Store,
-    StoreError, SystemWallClock, WallClock,
+    Address, CertificateKind, Credential, DialError, Login, MemoryStore, OperatorError, SignedCertificate,
+    StartError, Store, StoreError, SystemWallClock, WallClock,
 };
 use phalanx_base::saved_text;
 use phalanx_base::sorted::SharedSort;
-use phalanx_operator::api::access::role_and_classes;
+use phalanx_operator::api::Context;
+use phalanx_operator::api::access::{GetIdentity, RenewLogin, invitation_command};
 use phalanx_operator::{Client, ConnectError};
+use tokio::time::timeout;
 use zeroize::Zeroizing;
 
+use crate::delay::{name_addresses, report_delay};
 use crate::exit::{Exit, Failure};
 
 const DIRECTORY_MODE: u32 = 0o700;
@@ -29,6 +34,12 @@ const TRUST: &str = "trusted-workers";
 /// Maximum number of bytes read from a login or invitation file: enough for the longest names, saved as
 /// UTF-16.
 const FILE_BYTES_MAX: u64 = 64 << 10;
+
+/// A login of 30 days is renewed once fewer days than these are left, and so at most once a day.
+const RENEWAL_DAYS: u64 = 29;
+
+/// How long a renewal may delay a command.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The user is warned if their certificate expires within this many days.
 const WARN_DAYS: u64 = 7;
@@ -132,7 +143,6 @@ impl Logins {
                 path.display()
             ))
         })?;
-        warn_if_expiring(&login);
         Ok(Some(login))
     }
 
@@ -168,16 +178,24 @@ impl Logins {
 
     /// Creates the file for a new login, so that a write error is detected before the invitation is used up.
     pub(crate) fn prepare(&self, cluster: &str) -> Result<PendingLogin, Failure> {
-        let failed = |error| {
+        self.create_pending(cluster).map_err(|error| {
             Failure::failed(format!(
                 "cannot write to {}: {error}; the invitation was not used",
                 self.0.display()
             ))
-        };
-        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.0).map_err(failed)?;
+        })
+    }
+
+    fn create_pending(&self, cluster: &str) -> io::Result<PendingLogin> {
+        DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(&self.0)?;
         let temporary = self.0.join(format!(".{cluster}.{}", std::process::id()));
-        let file = create(&temporary).map_err(failed)?;
-        Ok(PendingLogin { file, temporary, path: self.0.join(cluster) })
+        Ok(PendingLogin { file: create(&temporary)?, temporary, path: self.0.join(cluster) })
+    }
+
+    /// Returns the name under which a login with the key of this one is stored.
+    fn name_of(&self, login: &Login) -> Option<String> {
+        let has_key = |stored: Login| stored.passport().key == login.passport().key;
+        self.clusters().into_iter().find(|name| self.read(name).ok().flatten().is_some_and(has_key))
     }
 }
 
@@ -223,23 +241,30 @@ pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Clie
         }
         _ => Arc::new(MemoryStore::default()),
     };
-    Client::connect_following(login, addresses, store).await.map_err(|error| {
+    let tried = if addresses.is_empty() { login.addresses() } else { addresses };
+    let connecting = Box::pin(Client::connect_following(login, addresses, store));
+    let client = report_delay(tried, connecting).await.map_err(|error| {
         if let ConnectError::Network(OperatorError::Start(StartError::Store(error))) = &error {
             return Failure::failed(format!(
                 "cannot read the login's file in the directory phalanx/bookmarks: {}; delete it, or log in again", error.0
             ));
         }
         if !is_unknown_key(&error) {
-            return error.into();
+            return name_addresses(error.into(), tried);
         }
         let name = &login.passport().name;
         let message = format!(
             "the certificate of {name} was signed with a secret that the cluster has retired or never had: \
              ask an admin to run `{}`",
-            renewal_command(login)
+            invitation_command(login.passport())
         );
         Failure::new(Exit::Denied, message)
-    })
+    })?;
+
+    match login.passport().kind {
+        CertificateKind::Passport => Box::pin(keep_alive(client, login)).await,
+        _ => Ok(client),
+    }
 }
 
 /// Returns a login's file in another directory. It is named for the public key, so a new login starts without one.
@@ -287,19 +312,24 @@ pub(crate) struct PendingLogin {
 }
 
 impl PendingLogin {
-    pub(crate) fn save(mut self, login: &Login) -> Result<PathBuf, Failure> {
-        let text = Zeroizing::new(login.expose() + "\n");
-        let written = self.file.write_all(text.as_bytes()).and_then(|()| self.file.sync_all());
-        remove_side_files(&self.path);
-        let saved = written.and_then(|()| fs::rename(&self.temporary, &self.path));
-        let failed = |error| {
+    pub(crate) fn save(self, login: &Login) -> Result<PathBuf, Failure> {
+        let path = self.path.clone();
+        remove_side_files(&path);
+        self.replace(login).map_err(|error| {
             Failure::failed(format!(
                 "cannot save the login to {}: {error}; ask for a new invitation",
-                self.path.display()
+                path.display()
             ))
-        };
-        saved.map_err(failed)?;
-        Ok(self.path.clone())
+        })?;
+        Ok(path)
+    }
+
+    /// Like [`save`](Self::save), for a login with the same key, which keeps its side files.
+    fn replace(mut self, login: &Login) -> io::Result<()> {
+        let text = Zeroizing::new(login.expose() + "\n");
+        self.file.write_all(text.as_bytes())?;
+        self.file.sync_all()?;
+        fs::rename(&self.temporary, &self.path)
     }
 }
 
@@ -326,28 +356,55 @@ pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     saved_text(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(io::Error::other)
 }
 
-/// Returns the command that invites a login again, with the same permissions.
-fn renewal_command(login: &Login) -> String {
+/// Renews the stored login if it may renew itself. Otherwise warns if it expires soon. The command goes on either way.
+async fn keep_alive(client: Client, login: &Login) -> Result<Client, Failure> {
+    static CHECKED: AtomicBool = AtomicBool::new(false);
     let certificate = login.passport();
-    let (role, classes) = role_and_classes(certificate.rights.as_ref());
-    let role = role.as_deref().unwrap_or("ROLE");
+    let remaining = certificate.until_unix_ms.saturating_sub(SystemWallClock.unix_ms());
+    if remaining == 0 || remaining >= RENEWAL_DAYS * DAY_MS || CHECKED.swap(true, Ordering::Relaxed) {
+        return Ok(client);
+    }
 
-    // A class such as `secret:db*` must not be expanded by the shell.
-    let quoted = |classes: Vec<String>| format!(" --classes '{}'", classes.join(",").replace('\'', r"'\''"));
-    let classes = classes.map(quoted).unwrap_or_default();
-    format!("phalanx invite operator {} --role {role}{classes} --out FILE", certificate.name)
-}
-
-fn warn_if_expiring(login: &Login) {
-    let remaining = login.passport().until_unix_ms.saturating_sub(SystemWallClock.unix_ms());
-    if remaining > 0 && remaining < WARN_DAYS * DAY_MS {
-        let name = &login.passport().name;
+    let cx = Context::new(client, Arc::default());
+    let problem = match timeout(RENEWAL_TIMEOUT, renew(&cx, login)).await {
+        Ok(Ok(true)) => return Ok(cx.client().await?),
+        Ok(Ok(false)) => String::new(),
+        Ok(Err(failure)) => format!(", and cannot be renewed ({failure})"),
+        Err(_) => ", and its renewal has timed out".to_owned(),
+    };
+    if remaining < WARN_DAYS * DAY_MS {
         errln!(
-            "phalanx: the certificate of {name} expires soon (days left: {}): ask an admin to run `{}`",
+            "phalanx: the certificate of {} expires soon (days left: {}){problem}: ask an admin to run `{}`",
+            certificate.name,
             remaining / DAY_MS,
-            renewal_command(login)
+            invitation_command(certificate)
         );
     }
+    Ok(cx.client().await?)
+}
+
+/// Replaces the stored login with a renewed one. Returns `false` if it may not renew itself.
+async fn renew(cx: &Context, login: &Login) -> Result<bool, Failure> {
+    if !cx.invoke(GetIdentity {}).await.is_ok_and(|identity| identity.renews) {
+        return Ok(false);
+    }
+
+    // The cluster takes a renewal as stored, so it is requested only if the file can be written.
+    let logins = Logins::for_current_user()?;
+    let Some(name) = logins.name_of(login) else { return Ok(false) };
+    let unwritable = |error| Failure::failed(format!("cannot write to {}: {error}", logins.0.display()));
+    let pending = logins.create_pending(&name).map_err(unwritable)?;
+
+    let malformed = || Failure::failed("the control node has sent an invalid certificate");
+    let bytes = phalanx_base::hex::decode(&cx.invoke(RenewLogin {}).await?).ok_or_else(malformed)?;
+    let signed = SignedCertificate::from_bytes(&bytes).ok_or_else(malformed)?;
+    let renewed = login.renewed(signed).map_err(|_| malformed())?;
+
+    // The user may have logged out or in meanwhile.
+    if logins.name_of(login) == Some(name) {
+        pending.replace(&renewed).map_err(unwritable)?;
+    }
+    Ok(true)
 }
 
 #[cfg(test)]
@@ -382,7 +439,7 @@ mod tests {
     fn renewal_keeps_the_role_and_the_classes() {
         let permissions = Permissions::for_classes(OperatorRole::Run, ["process", "secret:db*"]).unwrap();
         assert_eq!(
-            renewal_command(&login_with("media", permissions)),
+            invitation_command(login_with("media", permissions).passport()),
             "phalanx invite operator night --role run --classes 'process,secret:db*' --out FILE"
         );
     }

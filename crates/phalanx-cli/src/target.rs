@@ -16,6 +16,7 @@ use phalanx_operator::{AskError, Calls, Client, ConnectError, FailureKind, Part,
 use crate::agent::Embedded;
 use crate::config::runtime_dir;
 use crate::credential::{VARIABLE, secret_text};
+use crate::delay::{name_addresses, report_delay, watch_quorum};
 use crate::dev_sockets::{self, DevSockets};
 use crate::exit::{Exit, Failure};
 use crate::installation::{own_nodes, running_nodes};
@@ -179,12 +180,17 @@ impl Target {
                  --secret-file, or run `phalanx login`"
             )));
         };
-        Ok(Client::connect_by(cluster, secrets, &self.address).await?)
+        let connecting = Box::pin(Client::connect_by(cluster, secrets, &self.address));
+        let connected = report_delay(&self.address, connecting).await;
+        connected.map_err(|error| name_addresses(error.into(), &self.address))
     }
 
     /// Connects to the selected node, and returns a context for operations that prints their notices.
     pub(crate) async fn context(&self) -> Result<Context, Failure> {
         let cx = Context::new(self.connect().await?, Arc::default()).with_trace(trace());
+        if !self.is_embedded() {
+            watch_quorum(&cx);
+        }
         Ok(cx.with_notices(|notice| match notice {
             Notice::Warning(text) => errln!("phalanx: {text}"),
             Notice::Progress { lines, .. } => lines.iter().for_each(|line| errln!("{line}")),
@@ -403,8 +409,8 @@ fn only_socket(directory: &Path) -> Result<PathBuf, Failure> {
         [] => Err(Failure::new(
             Exit::Unreachable,
             format!(
-                "no agent socket found in {}: start an agent or `phalanx dev`, or specify --socket or \
-                 --address",
+                "no agent socket found in {}: start an agent or `phalanx dev`, log in with `phalanx login`, or \
+                 specify --socket or --address",
                 directory.display()
             ),
         )),

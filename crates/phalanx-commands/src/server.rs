@@ -38,7 +38,7 @@ pub async fn submit_batch(batches: Batches, form: BatchForm) -> Outcome<Submitte
     with_warnings(move |warnings| async move {
         let id = BatchId(SystemEntropy::new().bits64());
         let name = form.name.clone().unwrap_or_else(|| format!("batch-{:08x}", id.0 >> 32));
-        let definition = Definition::of_request(form, warnings.clone());
+        let definition = Definition::of_request(form, warnings.clone())?;
         let parts = definition.prepare(&name, id, None).await?;
         if definition.form.dry_run {
             return Ok(Submitted { name, id: None, items: check(&batches, &warnings, parts).await? });
@@ -57,7 +57,7 @@ pub async fn submit_batch(batches: Batches, form: BatchForm) -> Outcome<Submitte
 /// Creates or updates a schedule. A dry run only checks it, and returns `None`.
 pub async fn apply_schedule(batches: Batches, form: BatchForm) -> Outcome<Option<ScheduleStatus>> {
     with_warnings(move |warnings| async move {
-        let definition = Definition::of_request(form, warnings.clone());
+        let definition = Definition::of_request(form, warnings.clone())?;
         let template = Template::prepare(&definition, None).await?;
         if definition.form.dry_run {
             return check(&batches, &warnings, template.parts).await.map(|_| None);

@@ -144,6 +144,9 @@ fn schedule_audit_action(request: &ScheduleRequest) -> Option<(&'static str, Str
             ("apply_schedule", format!("{name:.128} {template} every {every:.128} {time_zone:.64}"))
         }
         ScheduleRequest::Run { name, id } => ("run_schedule", format!("{name:.128} {id}")),
+        ScheduleRequest::RunTick { name, id, tick_ms } => {
+            ("run_schedule", format!("{name:.128} {id} {}", crate::audit::entry::time(*tick_ms)))
+        }
         ScheduleRequest::Pause(name) => ("pause_schedule", format!("{name:.128}")),
         ScheduleRequest::Resume(name) => ("resume_schedule", format!("{name:.128}")),
         ScheduleRequest::Remove(name) => ("remove_schedule", format!("{name:.128}")),

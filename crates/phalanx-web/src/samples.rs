@@ -48,17 +48,42 @@ pub(crate) struct Point {
     /// The calls per second since the previous sample.
     pub(crate) calls: Option<f64>,
     pub(crate) failures: Option<f64>,
+    /// The batch items that have ended per second, and those of them that have failed.
+    items: Option<f64>,
+    failed_items: Option<f64>,
     tasks: u64,
     workers: usize,
     cpu_percent: Option<f64>,
     memory_percent: Option<f64>,
 }
 
-/// The values of a control node's call counters.
-#[derive(Debug, Clone, Copy, Default)]
+/// The values of a control node's counters, or their rates.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
 struct Counts {
     calls: f64,
     failures: f64,
+    items: f64,
+    failed_items: f64,
+}
+
+impl Counts {
+    fn read(families: &[MetricFamily]) -> Self {
+        Self {
+            calls: sum(families, "phalanx_calls_total", &[]),
+            failures: sum(families, "phalanx_call_failures_total", &[]),
+            items: sum(families, "phalanx_batch_results_total", &[]),
+            failed_items: sum(families, "phalanx_batch_results_total", &["failed".to_owned()]),
+        }
+    }
+
+    fn combine(self, other: Self, combine: impl Fn(f64, f64) -> f64) -> Self {
+        Self {
+            calls: combine(self.calls, other.calls),
+            failures: combine(self.failures, other.failures),
+            items: combine(self.items, other.items),
+            failed_items: combine(self.failed_items, other.failed_items),
+        }
+    }
 }
 
 #[derive(Default)]
@@ -75,11 +100,11 @@ struct History {
 #[derive(Default)]
 pub(crate) struct Samples(Mutex<History>);
 
-/// Returns the sum of all series of the metric `name`.
-fn sum(families: &[MetricFamily], name: &str) -> f64 {
+/// Returns the sum of the series of the metric `name` whose first labels are these.
+fn sum(families: &[MetricFamily], name: &str, labels: &[String]) -> f64 {
     let series = families.iter().filter(|family| family.name == name).flat_map(|family| &family.series);
     let number = |value: &MetricValue| if let MetricValue::Number(number) = value { *number } else { 0.0 };
-    series.map(|series| number(&series.value)).sum()
+    series.filter(|series| series.labels.starts_with(labels)).map(|series| number(&series.value)).sum()
 }
 
 fn mean(values: impl Iterator<Item = Option<u8>>) -> Option<f64> {
@@ -93,6 +118,8 @@ impl Point {
         Self {
             calls: None,
             failures: None,
+            items: None,
+            failed_items: None,
             tasks: nodes.clone().map(|node| u64::from(node.tasks)).sum(),
             workers: nodes.clone().count(),
             cpu_percent: mean(nodes.clone().map(|node| node.usage.cpu_percent)),
@@ -100,21 +127,23 @@ impl Point {
         }
     }
 
-    fn with_calls(self, per_second: Option<(f64, f64)>) -> Self {
+    fn with_rates(self, per_second: Option<Counts>) -> Self {
         let rounded = |number: f64| (number * 10.0).round() / 10.0;
         Self {
-            calls: per_second.map(|each| rounded(each.0)),
-            failures: per_second.map(|each| rounded(each.1)),
+            calls: per_second.map(|each| rounded(each.calls)),
+            failures: per_second.map(|each| rounded(each.failures)),
+            items: per_second.map(|each| rounded(each.items)),
+            failed_items: per_second.map(|each| rounded(each.failed_items)),
             ..self
         }
     }
 }
 
-/// Returns the calls and failures per second between two readings. A counter that has decreased belongs to a
+/// Returns the increases per second between two readings. A counter that has decreased belongs to a
 /// restarted node, and counts from zero.
-fn rates(before: Counts, now: Counts, seconds: f64) -> (f64, f64) {
+fn rates(before: Counts, now: Counts, seconds: f64) -> Counts {
     let rate = |before: f64, now: f64| if now >= before { (now - before) / seconds } else { now / seconds };
-    (rate(before.calls, now.calls), rate(before.failures, now.failures))
+    before.combine(now, rate)
 }
 
 impl Samples {
@@ -170,6 +199,8 @@ impl Samples {
         let series = Series {
             calls: points.iter().map(|&point| point?.calls).collect(),
             failures: points.iter().map(|&point| point?.failures).collect(),
+            items: points.iter().map(|&point| point?.items).collect(),
+            failed_items: points.iter().map(|&point| point?.failed_items).collect(),
             tasks: points.iter().map(|&point| Some(point?.tasks)).collect(),
             workers: points.iter().map(|&point| Some(point?.workers)).collect(),
             cpu_percent: points.iter().map(|&point| point?.cpu_percent).collect(),
@@ -190,6 +221,9 @@ pub(crate) struct MetricHistory {
 struct Series {
     calls: Vec<Option<f64>>,
     failures: Vec<Option<f64>>,
+    /// The batch items that end per second.
+    items: Vec<Option<f64>>,
+    failed_items: Vec<Option<f64>>,
     tasks: Vec<Option<u64>>,
     workers: Vec<Option<usize>>,
     cpu_percent: Vec<Option<f64>>,
@@ -198,7 +232,7 @@ struct Series {
 
 impl History {
     fn points(&self, snapshot: &Snapshot, counts: &BTreeMap<NodeId, Counts>, age: Duration) -> Points {
-        let node_rates: BTreeMap<&NodeId, (f64, f64)> = match &self.last {
+        let node_rates: BTreeMap<&NodeId, Counts> = match &self.last {
             None => BTreeMap::new(),
             Some((_, before)) => {
                 let seconds = age.as_secs_f64();
@@ -206,21 +240,22 @@ impl History {
                 known.map(|(node, before, now)| (node, rates(before, now, seconds))).collect()
             }
         };
-        let all = node_rates.values().copied().reduce(|one, other| (one.0 + other.0, one.1 + other.1));
+        let all =
+            node_rates.values().copied().reduce(|sum, node| sum.combine(node, |one, other| one + other));
         let hosted = snapshot.nodes.nodes.iter();
         let (controls, workers) =
             hosted.clone().partition::<Vec<_>, _>(|node| counts.contains_key(&node.node));
         let requested = hosted.filter(|node| self.tracked.contains(&node.node));
         let nodes = controls.into_iter().chain(workers).take(NODES_MAX).chain(requested).map(|node| {
             let calls = node_rates.get(&node.node).copied();
-            (node.node.clone(), Point::from_nodes(std::iter::once(node)).with_calls(calls))
+            (node.node.clone(), Point::from_nodes(std::iter::once(node)).with_rates(calls))
         });
-        let all = Point::from_nodes(snapshot.nodes.nodes.iter()).with_calls(all);
+        let all = Point::from_nodes(snapshot.nodes.nodes.iter()).with_rates(all);
         Points { all, nodes: nodes.collect() }
     }
 }
 
-/// Queries the call counters of the live control nodes. Omits those that do not respond.
+/// Queries the counters of the live control nodes. Omits those that do not respond.
 async fn query_counts(cx: &Context, snapshot: &Snapshot) -> Result<BTreeMap<NodeId, Counts>, ApiError> {
     let members = snapshot.members();
     let is_live = |liveness| matches!(liveness, Liveness::Alive | Liveness::Suspect);
@@ -231,12 +266,8 @@ async fn query_counts(cx: &Context, snapshot: &Snapshot) -> Result<BTreeMap<Node
             (member.node.node.clone(), calls.worker(&member.node.node).with(options.clone()));
         async move { Some((node, NodeMetrics::ask(&worker).await.ok()?)) }
     });
-    let counted = join_all(queries).await.into_iter().flatten().map(|(node, families)| {
-        let calls = sum(&families, "phalanx_calls_total");
-        let failures = sum(&families, "phalanx_call_failures_total");
-        (node, Counts { calls, failures })
-    });
-    Ok(counted.collect())
+    let responses = join_all(queries).await.into_iter().flatten();
+    Ok(responses.map(|(node, families)| (node, Counts::read(&families))).collect())
 }
 
 #[cfg(test)]
@@ -245,9 +276,9 @@ mod tests {
 
     #[test]
     fn rates_handle_counter_resets() {
-        let counts = |calls, failures| Counts { calls, failures };
-        assert_eq!(rates(counts(100.0, 3.0), counts(200.0, 3.0), 10.0), (10.0, 0.0));
-        assert_eq!(rates(counts(100.0, 3.0), counts(20.0, 1.0), 10.0), (2.0, 0.1));
+        let counts = |calls, failures| Counts { calls, failures, items: calls, failed_items: failures };
+        assert_eq!(rates(counts(100.0, 3.0), counts(200.0, 3.0), 10.0), counts(10.0, 0.0));
+        assert_eq!(rates(counts(100.0, 3.0), counts(20.0, 1.0), 10.0), counts(2.0, 0.1));
         assert_eq!((mean([Some(1), None, Some(2)].into_iter()), mean([None].into_iter())), (Some(1.5), None));
     }
 }

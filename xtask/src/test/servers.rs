@@ -36,7 +36,11 @@ const SERVERS: &[Server] = &[
         package: "prometheus",
         tests: &[Within("deploy::metrics::promtool::"), Within("prometheus::")],
     },
-    Server { program: "faketime", package: "faketime", tests: &[Within("stored::version_0_1_")] },
+    Server {
+        program: "faketime",
+        package: "faketime",
+        tests: &[Within("stored::version_0_1_"), Within("unattended::")],
+    },
     Server { program: "bwa", package: "bwa", tests: &[Within("variant_calling::")] },
     Server { program: "samtools", package: "samtools", tests: &[Within("variant_calling::")] },
     Server { program: "bcftools", package: "bcftools", tests: &[Within("variant_calling::")] },

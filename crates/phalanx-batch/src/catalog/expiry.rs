@@ -19,13 +19,12 @@ use super::{Catalog, Group};
 use crate::entry::Phase;
 use crate::error::BatchError;
 use crate::model::BatchState;
+use crate::retention::Retention;
 
 /// The key of the [`Ages`]. It has no root, so a merge reports no conflict for it.
 const AGES: &str = "batch-ages\0";
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);
-
-const DEFAULT_RETENTION: Duration = HOUR.saturating_mul(7 * 24);
 
 /// For each batch that can expire, the revision of its last change and the whole hours since.
 type Ages = BTreeMap<BatchId, (u64, u32)>;
@@ -34,7 +33,7 @@ impl Group {
     /// Returns the longest retention of the batches, unless none has set one.
     pub(super) fn retention(&self) -> Option<Duration> {
         let periods = || self.members.iter().map(|(_, stored)| stored.entry.header.spec.retention());
-        periods().flatten().next().and(periods().map(|it| it.unwrap_or(DEFAULT_RETENTION)).max())
+        periods().flatten().next().and(periods().map(|it| it.unwrap_or(Retention::DEFAULT)).max())
     }
 
     /// Returns the revision of the last change or result.
@@ -50,7 +49,7 @@ fn lifetime(
     kept_runs: Option<&BTreeSet<BatchId>>,
 ) -> Option<u32> {
     let is_kept = group.first().template.is_some() && kept_runs.is_none_or(|runs| runs.contains(&group.id));
-    let retention = group.retention().or((!is_kept).then_some(DEFAULT_RETENTION));
+    let retention = group.retention().or((!is_kept).then_some(Retention::DEFAULT));
     match (group.first().header.phase, group.state()) {
         (Phase::Template, _) => None,
         _ if group.is_abandoned() => Some(24),

@@ -1,7 +1,5 @@
 //! Opens a queue, whether or not it exists.
 
-use std::time::Duration;
-
 use phalanx_base::Resources;
 use phalanx_jobs::JobClass;
 
@@ -9,11 +7,9 @@ use super::{Batch, BatchBuilder, BatchSettings};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::{Spec, Status};
 use crate::options::KillWhenLost;
+use crate::retention::Retention;
 use crate::reuse::CacheSalt;
 use crate::revision::Patch;
-
-/// The retention of a queue whose builder sets none. A queue that never closes would otherwise fill the cluster state.
-const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3_600);
 
 impl<C: JobClass> BatchBuilder<'_, C> {
     /// Creates a [queue](Self::queue) with this [name](Self::name), or attaches to it if it exists. Every instance of a
@@ -28,7 +24,7 @@ impl<C: JobClass> BatchBuilder<'_, C> {
     /// [`BatchErrorKind::Conflict`] if it is closed or has ended, or differs in `cache`, `kill_when_lost` or `data_set`, which cannot
     /// change. Choose a new name then.
     pub async fn open(self) -> Result<Batch<C>, BatchError> {
-        let retention = self.spec.retention().unwrap_or(DEFAULT_RETENTION);
+        let retention = self.spec.retention().unwrap_or(Retention::DEFAULT);
         let builder = self.retention(retention).queue();
         let batches = builder.batches.clone();
         let wanted = builder.spec.clone();

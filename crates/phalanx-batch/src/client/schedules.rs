@@ -123,7 +123,19 @@ impl Schedules {
     /// # Errors
     /// Returns [`Conflict`](crate::BatchErrorKind::Conflict) if the overlap policy forbids another run.
     pub async fn run(&self, name: &str) -> Result<ScheduleRun, BatchError> {
-        let request = ScheduleRequest::Run { name: name.to_owned(), id: BatchId(self.0.entropy.bits64()) };
+        self.start(ScheduleRequest::Run { name: name.to_owned(), id: BatchId(self.0.entropy.bits64()) }).await
+    }
+
+    /// Like [`run`](Self::run), for a past tick, in Unix milliseconds. The run uses the schedule's current definition.
+    ///
+    /// # Errors
+    /// Like [`run`](Self::run). Also fails if the time is not a past tick of the schedule.
+    pub async fn run_tick(&self, name: &str, tick_ms: u64) -> Result<ScheduleRun, BatchError> {
+        let id = BatchId(self.0.entropy.bits64());
+        self.start(ScheduleRequest::RunTick { name: name.to_owned(), id, tick_ms }).await
+    }
+
+    async fn start(&self, request: ScheduleRequest) -> Result<ScheduleRun, BatchError> {
         match self.0.call(Request::Schedule(request)).await? {
             Response::ScheduleRun(run) => Ok(run),
             _ => Err(unexpected()),

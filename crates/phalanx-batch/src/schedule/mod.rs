@@ -154,6 +154,7 @@ impl ScheduleService {
     /// Brings a record up to date with its runs and its owner.
     fn refresh(&self, record: &mut Record) {
         record.observe(|id| self.observe(id));
+        record.settle_missed();
         record.revoked = record.revoked.take().or_else(|| self.check_owner(&record.owner).err());
     }
 
@@ -225,7 +226,7 @@ impl ScheduleService {
             .catalog
             .instantiate(condition, record.template, id, (&name, tick_ms, &time), owner)
             .await?;
-        record.start(Some(tick), id, name.clone(), now_ms);
+        record.start(tick, id, name.clone(), now_ms);
         self.0.state.commit(transaction.put(key(&record.schedule.name), record.encode())).await?;
         tracing::debug!(schedule = record.schedule.name, batch = name, "started a run");
         Ok(())

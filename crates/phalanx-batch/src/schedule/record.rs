@@ -195,24 +195,71 @@ impl Record {
         self.append(entry(span, RunOutcome::Missed, Some(reason)), None);
     }
 
-    /// Records the batch of a tick, or of a manual run.
-    pub(super) fn start(
+    /// Records the batch of a tick.
+    pub(super) fn start(&mut self, tick: Tick, id: BatchId, name: String, now_ms: u64) -> ScheduleRun {
+        self.cursor.pass(tick);
+        self.append_run(Span::of(tick), id, name, now_ms)
+    }
+
+    /// Records the batch of a manual run, which uses no tick even if it stands for one.
+    pub(super) fn start_manual(
         &mut self,
-        tick: Option<Tick>,
+        tick_ms: u64,
         id: BatchId,
         name: String,
         now_ms: u64,
     ) -> ScheduleRun {
-        let manual = Tick { at: seconds(now_ms), local: 0 };
-        let span = tick.map_or(Span { count: 0, ..Span::of(manual) }, Span::of);
+        let span = Span { count: 0, ..Span::of(Tick { at: seconds(tick_ms), local: 0 }) };
+        self.append_run(span, id, name, now_ms)
+    }
+
+    fn append_run(&mut self, span: Span, id: BatchId, name: String, now_ms: u64) -> ScheduleRun {
         let run = entry(span, RunOutcome::Running, None);
         let run = ScheduleRun { batch: Some(name), is_kept: true, started_ms: Some(now_ms), ..run };
-        if let Some(tick) = tick {
-            self.cursor.pass(tick);
-        }
         self.totals.started += 1;
         self.append(run.clone(), Some(id));
         run
+    }
+
+    /// Checks that a time has passed, and that it is a tick of the timetable or of the history.
+    pub(super) fn check_past_tick(
+        &self,
+        timetable: &Timetable,
+        tick_ms: u64,
+        now_ms: u64,
+    ) -> Result<(), BatchError> {
+        let is_recorded =
+            self.history.iter().any(|(run, _)| [run.tick_ms, run.last_tick_ms].contains(&tick_ms));
+        let next_ms = timetable.ticks_after(tick_ms.saturating_sub(1_000)).next().unwrap_or_default();
+        let problem = if tick_ms > now_ms {
+            "is in the future".to_owned()
+        } else if !is_recorded && next_ms != tick_ms {
+            format!("is not a tick of the schedule; the next one after it is {}", timetable.format(next_ms))
+        } else {
+            return Ok(());
+        };
+        Err(BatchError::invalid(format!("{} {problem}", timetable.format(tick_ms))))
+    }
+
+    /// Ends the problem of the latest missed tick if a manual run has made up for it. The problem then concerns the
+    /// missed tick before it, if there is one.
+    pub(super) fn settle_missed(&mut self) {
+        while let Some(missed) = self.missed {
+            let tick_ms = milliseconds(missed.last_tick);
+            let mut runs = self.history.iter().map(|(run, _)| run);
+            if !runs.clone().any(|run| run.outcome == RunOutcome::Succeeded && run.tick_ms == tick_ms) {
+                return;
+            }
+
+            let has_earlier = |run: &&ScheduleRun| {
+                run.outcome == RunOutcome::Missed && run.tick_ms < tick_ms && tick_ms <= run.last_tick_ms
+            };
+            self.missed = runs.find(has_earlier).zip(self.timetable().ok()).map(|(span, timetable)| {
+                let (_, previous) =
+                    timetable.advance(timetable.position(seconds(span.tick_ms)), missed.last_tick - 1);
+                Missed { last_tick: previous.at, ..missed }
+            });
+        }
     }
 
     /// Records a tick whose batch cannot be created.

@@ -52,7 +52,10 @@ impl ScheduleService {
             ScheduleRequest::Apply { schedule, template } => self.apply(principal, *schedule, template).await,
             ScheduleRequest::List(after) => return self.list(after).await.map(Response::Schedules),
             ScheduleRequest::Find(name) => self.find(&name).await,
-            ScheduleRequest::Run { name, id } => return self.run_now(principal, &name, id).await,
+            ScheduleRequest::Run { name, id } => return self.run_now(principal, &name, id, None).await,
+            ScheduleRequest::RunTick { name, id, tick_ms } => {
+                return self.run_now(principal, &name, id, Some(tick_ms)).await;
+            }
             ScheduleRequest::Pause(name) => {
                 let (entry, record) = self.read_own(principal, &name).await?;
                 self.save(unchanged(&name, Some(&entry)), Record { is_paused: true, ..record }).await
@@ -208,12 +211,17 @@ impl ScheduleService {
         principal: &dyn Principal,
         name: &str,
         id: BatchId,
+        tick_ms: Option<u64>,
     ) -> Result<Response, BatchError> {
         let (entry, mut record) = self.read_own(principal, name).await?;
         if let Some((run, _)) = record.history.iter().find(|(_, known)| *known == Some(id)) {
             return Ok(Response::ScheduleRun(run.clone()));
         }
         check_not_revoked(&record)?;
+        let timetable = record.timetable()?;
+        if let Some(tick_ms) = tick_ms {
+            record.check_past_tick(&timetable, tick_ms, self.now_ms())?;
+        }
         if let Some((run, _)) = record.running().next().filter(|_| record.is_blocked()) {
             let batch = run.batch.as_deref().unwrap_or_default();
             return Err(BatchError::conflict(format!(
@@ -223,14 +231,14 @@ impl ScheduleService {
         self.make_way(&record).await?;
         let (batch, owner) = (format!("{name}-manual-{id}"), &self.user(&record));
         let transaction = unchanged(name, Some(&entry));
-        let tick_ms = self.now_ms();
-        let time = record.timetable()?.format(tick_ms);
+        let tick_ms = tick_ms.unwrap_or_else(|| self.now_ms());
+        let time = timetable.format(tick_ms);
         let transaction = self
             .0
             .catalog
             .instantiate(transaction, record.template, id, (&batch, tick_ms, &time), owner)
             .await?;
-        let run = record.start(None, id, batch, self.now_ms());
+        let run = record.start_manual(tick_ms, id, batch, self.now_ms());
         self.0.state.commit(transaction.put(key(name), record.encode())).await?;
         Ok(Response::ScheduleRun(run))
     }

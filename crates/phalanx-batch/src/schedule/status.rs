@@ -4,7 +4,7 @@ use super::cursor::SKEW;
 use super::record::{GRACE, Record};
 use crate::error::BatchError;
 use crate::schedule_model::{
-    RunOutcome, ScheduleProblem, ScheduleProblemKind as Kind, ScheduleState, ScheduleStatus,
+    RunOutcome, ScheduleProblem, ScheduleProblemKind as Kind, ScheduleRun, ScheduleState, ScheduleStatus,
 };
 use crate::timetable::{Timetable, milliseconds, seconds};
 
@@ -68,33 +68,39 @@ impl Record {
             add(Kind::Stalled, message, advice);
         }
 
-        let advice = |failed_run: Option<&str>| {
-            let action = match failed_run {
-                Some(run) => format!("Run that tick again with `phalanx batch retry {run}`"),
-                None => format!("Start a run for the current time with `phalanx schedule run {name}`"),
-            };
+        let advice = |command: String| {
             format!(
-                "See `phalanx schedule describe {name}`. {action}, or acknowledge this with `phalanx schedule resume \
-                 {name}`."
+                "See `phalanx schedule describe {name}`. Run that tick with `phalanx {command}`, or acknowledge this with \
+                 `phalanx schedule resume {name}`."
             )
         };
+        let run_tick = |tick_ms: Option<u64>| match tick_ms.zip(timetable.ok()) {
+            Some((tick_ms, timetable)) => format!("schedule run {name} --tick {}", timetable.format(tick_ms)),
+            None => format!("schedule run {name}"),
+        };
+
         if let Some(failure) = &self.failure {
-            add(Kind::Failed, failure.clone(), advice(self.failed_run()));
+            let command = match self.failed_run() {
+                Some(ScheduleRun { batch: Some(batch), is_kept: true, .. }) => format!("batch retry {batch}"),
+                run => run_tick(run.map(|run| run.last_tick_ms)),
+            };
+            add(Kind::Failed, failure.clone(), advice(command));
         }
         if let (Some(missed), Ok(timetable)) = (self.missed, timetable)
             && (!missed.is_followed || (now - missed.recorded).abs() < HOUR)
         {
-            let last = timetable.format(milliseconds(missed.last_tick));
-            add(Kind::Missed, format!("it has missed ticks, most recently {last}"), advice(None));
+            let last_ms = milliseconds(missed.last_tick);
+            let message = format!("it has missed ticks, most recently {}", timetable.format(last_ms));
+            add(Kind::Missed, message, advice(run_tick(Some(last_ms))));
         }
         problems
     }
 
-    /// Returns the batch of the latest conclusive run, if that has failed and can be retried.
-    fn failed_run(&self) -> Option<&str> {
+    /// Returns the latest conclusive run, if that has failed.
+    fn failed_run(&self) -> Option<&ScheduleRun> {
         let is_conclusive = |outcome| matches!(outcome, RunOutcome::Succeeded | RunOutcome::Failed);
         let (run, _) = self.history.iter().rfind(|(run, _)| is_conclusive(run.outcome))?;
-        if run.outcome == RunOutcome::Failed && run.is_kept { run.batch.as_deref() } else { None }
+        (run.outcome == RunOutcome::Failed).then_some(run)
     }
 
     /// Returns why an active schedule starts no runs, and what to do.

@@ -19,7 +19,7 @@ const DAY: i64 = 24 * HOUR;
 /// Returns the encoded record of a schedule that has this run.
 pub(crate) fn record_with_run(run: BatchId) -> bytes::Bytes {
     let mut record = Subject::new(Schedule::new("monthly", "0 0 1 * *")).record;
-    record.start(None, run, "run".to_owned(), 0);
+    record.start_manual(0, run, "run".to_owned(), 0);
     record.encode()
 }
 
@@ -44,7 +44,7 @@ impl Subject {
         while self.record.deadline(&self.timetable).is_some_and(|deadline| deadline <= now) {
             if let Some(tick) = self.record.take_due(&self.timetable, now) {
                 assert!(self.fired.insert(tick.at) && tick.at <= now, "{tick:?} has fired twice, or early");
-                self.record.start(Some(tick), BatchId(tick.at as u64), "run".to_owned(), milliseconds(now));
+                self.record.start(tick, BatchId(tick.at as u64), "run".to_owned(), milliseconds(now));
                 fired = Some(tick.at - START);
             }
         }
@@ -184,4 +184,29 @@ fn no_clock_fires_a_tick_twice_or_silences_a_schedule_unnoticed() {
         assert!(is_on_time || subject.problems(time).contains(&Kind::Stalled), "seed {seed}");
         assert!(subject.record.encode().len() < 4_096, "seed {seed}");
     }
+}
+
+#[test]
+fn advice_runs_each_missed_tick_until_none_is_left() {
+    let mut subject = Subject::new(Schedule::new("s", "1h"));
+    let now = 4 * 3_600;
+    let latest = subject.at(now).unwrap();
+    subject.finish(now, RunOutcome::Succeeded);
+
+    for tick in [1, 2, 3].map(|hours| milliseconds(START + latest - hours * 3_600)) {
+        let problems = subject.record.problems(Ok(&subject.timetable), START + now, false);
+        assert!(
+            problems[0].advice.contains(&format!("--tick {}`", subject.timetable.format(tick))),
+            "{problems:?}"
+        );
+
+        let check =
+            |tick| subject.record.check_past_tick(&subject.timetable, tick, milliseconds(START + now));
+        assert!(check(tick).is_ok() && check(tick + 1_000).is_err() && check(tick + 5 * 3_600_000).is_err());
+
+        subject.record.start_manual(tick, BatchId(tick), "run".to_owned(), milliseconds(START + now));
+        subject.finish(now, RunOutcome::Succeeded);
+        subject.record.settle_missed();
+    }
+    assert_eq!(subject.problems(now), []);
 }

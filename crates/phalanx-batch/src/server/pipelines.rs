@@ -1,6 +1,5 @@
 //! The parts of a status that only pipelines and their steps have.
 
-use bytes::Bytes;
 use phalanx_jobs::items::Cause;
 
 use crate::catalog::Group;
@@ -68,7 +67,7 @@ pub(super) fn combine(group: &Group, mut steps: Vec<Status>) -> Status {
         sum.totals.failed += step.totals.failed;
         sum.totals.retried += step.totals.retried;
         sum.totals.busy_us = sum.totals.busy_us.saturating_add(step.totals.busy_us);
-        step.spec.template = Bytes::new();
+        step.spec.abridge();
         // All steps must fit into one response. The step's own status has the details.
         if encoded_len(step) > share {
             step.spec.columns.clear();

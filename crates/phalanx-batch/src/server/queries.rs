@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -181,7 +180,7 @@ impl Session {
         }
         let (mut page, mut bytes) = (Vec::<Status>::new(), 0);
         for mut status in join_all(queries).await {
-            status.spec.template = Bytes::new();
+            status.spec.abridge();
             bytes += encoded_len(&status);
             if bytes > PAGE_BYTES_MAX && page.last().is_some_and(|last| last.spec.name != status.spec.name) {
                 break;

@@ -275,7 +275,7 @@ impl Session {
     }
 
     async fn schedule(&self, request: ScheduleRequest) -> Result<Response, BatchError> {
-        if let ScheduleRequest::Run { id, .. } = request {
+        if let ScheduleRequest::Run { id, .. } | ScheduleRequest::RunTick { id, .. } = request {
             self.parts.catalog.catch_up().await?;
             // An admin's run belongs to the schedule's owner, so repeating the request would fail the check.
             if !self.principal.is_admin() {

@@ -27,6 +27,9 @@ pub(super) struct Handlers {
     pub(super) files: Option<drivers::files::FileServer>,
     #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) process: Option<drivers::process::Programs>,
+    /// The programs that `process` allows, as the configuration names them.
+    #[cfg(all(feature = "process", target_os = "linux"))]
+    pub(super) programs: Vec<String>,
     #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) python: Option<drivers::process::Interpreters>,
     #[cfg(feature = "docker")]
@@ -65,6 +68,8 @@ impl Handlers {
             files: allowed.files.as_ref().map(files).transpose()?,
             #[cfg(all(feature = "process", target_os = "linux"))]
             process: programs.map(|it| it.port_pool(ports.clone())),
+            #[cfg(all(feature = "process", target_os = "linux"))]
+            programs: allowed.process.as_ref().map(|it| it.programs.clone()).unwrap_or_default(),
             #[cfg(feature = "docker")]
             docker: match (&allowed.docker, &settings.node) {
                 (Some(allowed), Some(node)) => Some(docker(allowed, settings, node).await?.port_pool(ports)),
@@ -413,6 +418,10 @@ macro_rules! with_jobs {
         #[cfg(all(feature = "process", target_os = "linux"))]
         if let Some(process) = handlers.process {
             use phalanx_drivers::process::Process;
+            use phalanx_operator::api::nodes::programs::AllowedPrograms;
+            let programs = handlers.programs;
+            let list = phalanx::request_fn(move |_, ()| std::future::ready(Ok(programs.clone())));
+            builder = builder.job::<AllowedPrograms>(list);
             builder = match handlers.local_files.clone() {
                 Some(files) => {
                     builder.job::<Process>(phalanx_commands::local_files::LocalHandler(process, files))

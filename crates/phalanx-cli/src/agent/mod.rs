@@ -59,6 +59,9 @@ use traces::Traces;
 /// Shutdown timeout for a node that gave up waiting for its cluster to form.
 const GIVE_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long a starting node may be unready before the reason is logged.
+const START_TIME: Duration = Duration::from_secs(1);
+
 /// The reason why the agent shuts down.
 enum ShutdownReason {
     /// A signal arrived, or an operator asked the node to leave.
@@ -172,7 +175,16 @@ async fn wait_for_panic(task: Option<&mut JoinHandle<()>>) {
 /// Completes with the explanation when the node gives up waiting for the expected control nodes.
 async fn gave_up(node: &Operated) -> String {
     let mut watch = node.watch_readiness();
-    while let Some(readiness) = watch.next().await {
+    let mut is_first = true;
+    while let Some(mut readiness) = watch.next().await {
+        // A node that is ready a moment after its start has no problem to log.
+        if std::mem::take(&mut is_first)
+            && !readiness.ready
+            && !readiness.gave_up
+            && let Ok(Some(next)) = timeout(START_TIME, watch.next()).await
+        {
+            readiness = next;
+        }
         if readiness.gave_up {
             return readiness.explanation;
         }

@@ -5,7 +5,7 @@ use std::pin::pin;
 
 use clap::{Args, Subcommand};
 use futures_util::FutureExt;
-use phalanx_operator::forms::ApiError;
+use phalanx_operator::forms::{ApiError, TimeSpan};
 use phalanx_operator::{Backup, BackupError, BackupVerdict, Backups, Client};
 use tokio::sync::oneshot;
 
@@ -43,6 +43,9 @@ Example: phalanx backup save /mnt/backups --keep 14")]
         /// Then remove all but this many backups; the newest complete one always stays
         #[arg(long, value_name = "COUNT", default_value = "7")]
         keep: NonZeroUsize,
+        /// Let `phalanx doctor` report if no backup follows within this time, or never with 0s
+        #[arg(long, value_name = "DURATION", default_value = "8d")]
+        max_age: TimeSpan,
         /// Verify the files that the directory already has, and replace damaged ones
         #[arg(long)]
         recheck: bool,
@@ -107,8 +110,8 @@ impl From<BackupError> for Failure {
 impl Arguments {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self.command {
-            Command::Save { common, keep, recheck, force, target } => {
-                let backups = common.backups().keep(keep).recheck(recheck).force(force);
+            Command::Save { common, keep, max_age, recheck, force, target } => {
+                let backups = common.backups().keep(keep).max_age(*max_age).recheck(recheck).force(force);
                 common.save(&backups, &target.connect().await?).await
             }
             Command::Ls(common) => common.list(),

@@ -1,4 +1,4 @@
-//! `phalanx login`, `logout`, `whoami`, `certificates` and `revoke`: manage logins and certificates.
+//! `phalanx login`, `logout`, `whoami`, `certificates`, `renew` and `revoke`: manage logins and certificates.
 
 use std::io::{self, IsTerminal};
 
@@ -6,7 +6,8 @@ use clap::Args;
 use phalanx::{Address, CertificateKind, Login as SavedLogin, NodeId, OperatorRole, Role};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::{
-    self, ActiveWork, CertificateView, CredentialName, GetIdentity, RevokeAccess, role_and_classes,
+    self, ActiveWork, CertificateView, CredentialName, GetIdentity, RevokeAccess, SetRenewal,
+    role_and_classes,
 };
 use phalanx_operator::forms::time;
 use serde_json::json;
@@ -179,9 +180,10 @@ impl Whoami {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         self.format.print(&self.target.invoke(GetIdentity {}).await?, |me| {
             let until = me.until.as_ref().map(|until| format!(", valid until {until}")).unwrap_or_default();
+            let renewal = if me.renews { ", and renewed whenever it is used" } else { "" };
             let user = me.user.as_ref().map(|user| format!(" (user {user})")).unwrap_or_default();
             print(&format!(
-                "{}{user} with role {}{until}\n",
+                "{}{user} with role {}{until}{renewal}\n",
                 me.name,
                 role_text(&me.may, me.classes.as_deref())
             ))
@@ -201,6 +203,32 @@ impl ListCertificates {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let certificates = self.target.invoke(access::ListCertificates {}).await?;
         self.format.print(&certificates, |certificates| print_table(&table(certificates)))
+    }
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+A new login renews itself unless its invitation had --lifetime. One from version 0.1.14 or earlier needs this command.
+Example: phalanx renew archivist")]
+pub(crate) struct Renew {
+    /// Name of the login
+    name: NodeId,
+    /// Let the login end with its current certificate
+    #[arg(long)]
+    never: bool,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    format: FormatArguments,
+}
+
+impl Renew {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let login = self.target.invoke(SetRenewal { name: Text(self.name), never: self.never }).await?;
+        let outcome =
+            if login.renews { "renews itself whenever it is used" } else { "ends with its certificate" };
+        errln!("the login {} {outcome}", login.name);
+        self.format.done(&login)
     }
 }
 
@@ -257,8 +285,10 @@ fn describe(CredentialName { kind, name, id, issuer }: &CredentialName) -> Strin
 }
 
 fn table(certificates: &[CertificateView]) -> Table {
-    let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE", "USER"]);
-    for CertificateView { name, user, role, may, classes, until, state, .. } in certificates.iter().cloned() {
+    let mut table = Table::new(&["NAME", "TYPE", "ROLE", "CLASSES", "EXPIRES", "STATE", "USER", "RENEWS"]);
+    for CertificateView { name, user, role, may, classes, until, state, renews, .. } in
+        certificates.iter().cloned()
+    {
         let classes = classes.unwrap_or_default().join(",");
         table.row([
             name,
@@ -268,7 +298,8 @@ fn table(certificates: &[CertificateView]) -> Table {
             until.unwrap_or_default(),
             state,
             user.unwrap_or_default(),
+            if renews { "yes".to_owned() } else { String::new() },
         ]);
     }
-    table.without_empty("USER").key_columns(&["NAME", "STATE", "TYPE", "ROLE"])
+    table.without_empty("USER").without_empty("RENEWS").key_columns(&["NAME", "STATE", "TYPE", "ROLE"])
 }

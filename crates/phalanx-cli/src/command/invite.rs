@@ -136,6 +136,9 @@ pub(crate) struct Operator {
     /// Only allow running these job classes [default: all]
     #[arg(long, value_name = "CLASS", value_delimiter = ',')]
     classes: Vec<String>,
+    /// End the login after this time, such as 90d [default: it renews itself whenever it is used]
+    #[arg(long, value_name = "DURATION")]
+    lifetime: Option<TimeSpan>,
     #[command(flatten)]
     options: InvitationOptions,
 }
@@ -169,7 +172,7 @@ struct InvitationOptions {
 impl Invite {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         match self {
-            Self::Operator(Operator { name, user, role, classes, options }) => {
+            Self::Operator(Operator { name, user, role, classes, lifetime, options }) => {
                 // Report invalid classes before creating the file.
                 permissions(role, &classes)?;
                 let recipient = format!("{name}, who runs `phalanx login FILE`");
@@ -180,6 +183,7 @@ impl Invite {
                         user,
                         role,
                         classes,
+                        lifetime: lifetime.map(Text),
                         within,
                         reach,
                     })

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use phalanx::{NodeId, OperatorRole};
 use phalanx_operator::api::Text;
 use phalanx_operator::api::access::{
-    CreateToken, CredentialView, ListTokens, RevokeToken, create_own_token, permissions,
+    CreateToken, CredentialView, GetIdentity, ListTokens, RevokeToken, create_own_token, permissions,
 };
 use phalanx_operator::forms::TimeSpan;
 
@@ -104,6 +104,13 @@ impl Create {
         let Self { name, role, classes, within, target, format } = self;
         let permissions = role.map(|role| permissions(role, &classes)).transpose()?;
         let cx = target.context().await?;
+
+        // Anyone may create a token for their own login. Only an admin may exceed their permissions, or name another.
+        let own = if name.is_some() { cx.invoke(GetIdentity {}).await.ok() } else { None };
+        let is_own =
+            |name: &NodeId| own.as_ref().is_some_and(|me| me.name == name.as_str() && me.may != "admin");
+        let name = name.filter(|name| !is_own(name));
+
         let created = match (name, role) {
             (None, _) => create_own_token(&cx, permissions, *within).await?,
             (Some(name), Some(role)) => {

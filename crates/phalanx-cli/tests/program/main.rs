@@ -136,6 +136,8 @@ mod topics;
 #[cfg(all(feature = "kv", feature = "files", feature = "process", feature = "otlp"))]
 mod traces;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
+mod unattended;
+#[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod variant_calling;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod verdicts;

@@ -17,31 +17,31 @@ cd "$(dirname "$0")"
 cat >> notices
 "#;
 
-fn environment() -> TestEnv {
+pub(crate) fn environment() -> TestEnv {
     let env = TestEnv::new();
     env.write("notify", PROGRAM).unwrap();
     fs::set_permissions(env.path("notify"), fs::Permissions::from_mode(0o755)).unwrap();
     env
 }
 
-fn start(env: &TestEnv, name: &str, flags: &str) -> Agent {
+pub(crate) fn start(env: &TestEnv, name: &str, flags: &str) -> Agent {
     let root = env.path(&format!("{name}-work"));
     fs::create_dir(&root).unwrap();
     let flags = format!(
-        "--notify {} --drivers.process.programs true --drivers.process.programs false --drivers.process.roots {} {flags}",
+        "--notify {} --drivers.process.programs true --drivers.process.programs false --drivers.process.programs sh --drivers.process.roots {} {flags}",
         env.path("notify").display(),
         root.display()
     );
     env.agent(name, &Vec::from_iter(flags.split_whitespace()))
 }
 
-fn cli(env: &TestEnv, node: &str, line: &str) -> CommandOutput {
+pub(crate) fn cli(env: &TestEnv, node: &str, line: &str) -> CommandOutput {
     let (command, program) = line.split_at(line.find(" -- ").unwrap_or(line.len()));
     env.run(&Vec::from_iter(format!("{command} --socket {node}.sock {program}").split_whitespace()))
 }
 
 /// Returns the node that delivers notices, once there is one.
-fn sender(env: &TestEnv) -> String {
+pub(crate) fn sender(env: &TestEnv) -> String {
     eventually("a test notice is delivered", || {
         let test: Value = serde_json::from_str(&cli(env, "c1", "doctor --notify -o json").out).ok()?;
         Some(test["node"].as_str()?.to_owned())
@@ -49,7 +49,7 @@ fn sender(env: &TestEnv) -> String {
 }
 
 /// Returns the kind and the name of each delivered notice but the tests, sorted. A repetition counts once.
-fn delivered(env: &TestEnv) -> Vec<String> {
+pub(crate) fn delivered(env: &TestEnv) -> Vec<String> {
     let text = fs::read_to_string(env.path("notices")).unwrap_or_default();
     let notices = BTreeSet::from_iter(text.lines())
         .into_iter()
@@ -135,4 +135,96 @@ fn advice_after_a_failed_night_names_its_run_and_an_expired_run_says_so() {
     assert!(cli(&env, "c1", "doctor").exits_with(1).out.contains(&format!("`phalanx {advice}`")));
     let retried = cli(&env, "c1", &format!("{advice} --timeout 1m")).exits_with(0);
     assert!(retried.err.contains("only one run of schedule night"), "{retried:?}");
+}
+
+/// Runs the first command in backticks that follows `lead`, as a user would paste it.
+pub(crate) fn follow_advice(env: &TestEnv, text: &str, lead: &str) -> CommandOutput {
+    let command = text.split_once(lead).and_then(|(_, rest)| rest.split('`').nth(1));
+    let command = command.unwrap_or_else(|| panic!("no advice follows {lead:?} in {text}"));
+    let script = format!("phalanx() {{ \"$0\" \"$@\" --socket c1.sock; }}; {command}");
+    env.wrapped(&["sh", "-c", &script]).run(&[])
+}
+
+#[test]
+fn advice_corrects_the_schedule_of_a_corrected_run() {
+    let env = environment();
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    env.write("job.sh", "exit 3").unwrap();
+    cli(&env, "c1", "batch run --name night --every @daily --tz Asia/Kolkata --upload job.sh -- sh job.sh")
+        .exits_with(0);
+    let run = |flags: &str| {
+        cli(&env, "c1", &format!("schedule run night {flags}")).exits_with(0).out.trim().to_owned()
+    };
+
+    let failed = run("");
+    cli(&env, "c1", &format!("batch wait {failed}")).exits_with(1);
+    env.write("job.sh", "echo $PHALANX_TICK").unwrap();
+    let retried = cli(&env, "c1", &format!("batch retry {failed} --upload job.sh")).exits_with(0);
+    cli(&env, "c1", &format!("batch wait {failed}")).exits_with(0);
+    follow_advice(&env, &retried.err, "later ones").exits_with(0);
+
+    let later = run("--tick 2020-02-28T18:30:00Z");
+    cli(&env, "c1", &format!("batch wait {later}")).exits_with(0);
+    assert_eq!(cli(&env, "c1", &format!("batch logs {later}")).out, "2020-02-29T00:00:00+05:30\n");
+
+    let refused = cli(&env, "c1", "schedule run night --tick 2020-02-29T00:00:00Z").exits_with(2);
+    assert!(refused.err.contains("2020-03-01T00:00:00+05:30"), "{refused:?}");
+}
+
+#[test]
+fn printed_definition_runs_the_same_work() {
+    let env = environment();
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    assert!(cli(&env, "c1", "node describe c1").out.contains("programs  true false sh\n"));
+
+    env.write("rows.csv", "word\nit's\n\"a \"\"b\"\"\"\n").unwrap();
+    env.write("say.sh", "echo \"$A $1\"").unwrap();
+    let steps = "[steps.z]\nrange = '1..2'\ncommand = ['sh', 'say.sh', '{}']\n\
+                 [steps.a]\neach-line = 'z'\ncommand = ['sh', 'say.sh', '{params.p}{}']";
+    env.write("steps.toml", &format!("upload = ['say.sh']\nparams.p = 'x'\n{steps}")).unwrap();
+
+    for (name, flags) in [
+        ("table", "--csv rows.csv --env A=1 --memory 100MB --upload say.sh -- sh say.sh {word}"),
+        ("lists", "--upload say.sh -- sh say.sh {1}{2} ::: a b ::: c"),
+        ("steps", "-f steps.toml --param p=y --env A=2"),
+    ] {
+        let first = cli(&env, "c1", &format!("batch run -k --name {name} {flags}")).exits_with(0);
+        let file = cli(&env, "c1", &format!("batch show {name}")).exits_with(0).out;
+        env.write("shown.toml", &file).unwrap();
+
+        let second = cli(&env, "c1", &format!("batch run -k --name {name}-2 -f shown.toml")).exits_with(0);
+        assert!(!first.out.is_empty());
+        assert_eq!(BTreeSet::from_iter(second.out.lines()), BTreeSet::from_iter(first.out.lines()), "{file}");
+    }
+}
+
+#[test]
+fn command_says_why_it_waits() {
+    let env = environment();
+    let first = start(&env, "c1", "--expected-controls 3");
+    let flags = format!("--expected-controls 3 --discover {}", first.listen());
+    let others = [start(&env, "c2", &flags), start(&env, "c3", &flags)];
+    first.wait_until_ready();
+    let state = || cli(&env, "c1", "state -o json").try_json().unwrap_or_default();
+    let has_voters = || {
+        state()["members"]
+            .as_array()
+            .is_some_and(|all| all.iter().filter(|it| it["voter"] == true).count() == 3)
+    };
+    eventually("all nodes vote", || has_voters().then_some(()));
+
+    others.iter().for_each(|node| node.signal(Signal::KILL));
+    eventually("the quorum is lost", || state().get("leader").is_some_and(Value::is_null).then_some(()));
+    let submission =
+        env.spawn("submission", &["batch", "run", "--socket", "c1.sock", "--range", "1..2", "true"]).unwrap();
+
+    let [(_socket, one), (_other, two)] = [(); 2].map(|()| crate::agents::unresponsive_address());
+    let line = format!("batch ls --cluster media --secret-file secret --address {one} --address {two}");
+    let offline = env.spawn("offline", &Vec::from_iter(line.split(' '))).unwrap();
+
+    submission.wait_until_logged("no quorum; still trying");
+    offline.wait_until_logged(&format!("{two}\n"));
+    assert!(offline.log().contains("still trying") && offline.log().contains(&one), "{}", offline.log());
 }

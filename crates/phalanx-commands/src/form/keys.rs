@@ -1,5 +1,5 @@
 //! The keys of a batch: their names in JSON and in a batch file, their inheritance by steps, and their effect on the spec.
-//! A new setting needs no other change in this crate.
+//! In this crate, a new setting also needs a line in `writer`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -65,6 +65,12 @@ pub struct BatchForm {
     pub out_name: Option<String>,
     /// The resources of each item, such as cores, gpu, and memory in bytes. Defaults to one core.
     pub needs: BTreeMap<String, f64>,
+    /// The same as cores in `needs`.
+    pub cores: Option<f64>,
+    /// The same as memory in `needs`, in bytes.
+    pub memory: Option<u64>,
+    /// The same as gpu in `needs`.
+    pub gpu: Option<f64>,
     /// Only workers that match this selector.
     #[serde(rename = "where")]
     pub selector: Option<String>,
@@ -188,6 +194,9 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         dir: section.one("cwd"),
         stdout: section.one("stdout"),
         needs: read_needs(&mut section),
+        cores: None,
+        memory: None,
+        gpu: None,
         selector: section.one::<Selector>("where").map(|selector| selector.to_string()),
         retries: section.one("retries"),
         retry_delay: section.one("retry-delay").map(Text),
@@ -274,6 +283,19 @@ fn steps(section: &mut Section) -> (BTreeMap<String, BatchForm>, Vec<String>) {
 }
 
 impl BatchForm {
+    /// Moves `cores`, `memory` and `gpu` of a request into `needs`, where a batch file and the flags put them.
+    pub(crate) fn collect_needs(&mut self) -> Result<(), FormError> {
+        let memory = self.memory.take().map(|bytes| bytes as f64);
+        for (name, amount) in [("cores", self.cores.take()), ("memory", memory), ("gpu", self.gpu.take())] {
+            if let Some(amount) = amount
+                && self.needs.insert(name.to_owned(), amount).is_some()
+            {
+                return Err(FormError::new(name, "is also given in `needs`: remove one"));
+            }
+        }
+        self.steps.iter_mut().try_for_each(|(name, step)| step.collect_needs().map_err(|it| it.in_step(name)))
+    }
+
     /// Returns a step with the settings of this pipeline that it does not override.
     pub(super) fn inherit(&self, step: &Self) -> Self {
         let mut step = step.clone();

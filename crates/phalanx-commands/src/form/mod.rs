@@ -15,6 +15,7 @@ mod script;
 mod synonyms;
 mod template;
 mod values;
+mod writer;
 
 pub use cache::CacheSetting;
 pub(crate) use edition::EDITION;

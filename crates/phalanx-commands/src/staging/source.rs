@@ -22,7 +22,7 @@ use super::walk::{Selection, Walk};
 use super::warnings::WarningSink;
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
-use crate::form::{BatchForm, Delimiter, FormError, ItemValues, parse_items};
+use crate::form::{BatchForm, Delimiter, FormError, ItemValues, LocalFiles, parse_items};
 
 /// The argument that starts a list of values.
 pub const LIST: &str = ":::";
@@ -181,6 +181,26 @@ impl SourceOptions {
             jsonl: resolve(&form.local.jsonl),
             ..Self::default()
         }
+    }
+
+    /// Sets the keys of a batch file that stand for these options.
+    pub(super) fn fill(&self, form: &mut BatchForm) {
+        form.range.clone_from(&self.range);
+        form.local = LocalFiles {
+            each: self.each.clone(),
+            include: self.include.clone(),
+            exclude: self.exclude.clone(),
+            follow_links: self.follow_links,
+            no_copy: self.no_copy,
+            lines: self.lines.clone(),
+            null: self.null,
+            csv: self.csv.clone(),
+            header: self.header,
+            no_header: self.no_header,
+            delimiter: self.delimiter,
+            jsonl: self.jsonl.clone(),
+            ..std::mem::take(&mut form.local)
+        };
     }
 
     /// Returns whether the items are read from files on this machine.

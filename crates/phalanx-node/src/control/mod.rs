@@ -288,6 +288,7 @@ impl ControlContext {
         let ControlSide { certificates, service, .. } = node.control();
         node.spawn.spawn(Box::pin(Issuer::new(certificates.clone(), service.clone()).run()));
         node.spawn.spawn(Box::pin(certificates.clone().reconcile_revocations()));
+        node.spawn.spawn(Box::pin(certificates.clone().record_late_uses()));
         running
     }
 }

@@ -8,6 +8,7 @@
 //! but the Rust API is not.
 
 pub mod access;
+pub(crate) mod backup_age;
 pub mod batches;
 pub mod cluster;
 mod context;
@@ -58,6 +59,11 @@ const UNROUTED: &[Entry] = &[
     Entry::of::<state::ListStateLosses>(),
     Entry::of::<jobs::WriteJob>(),
     Entry::of::<access::AssignUser>(),
+    Entry::of::<access::LimitLogin>(),
+    Entry::of::<access::RenewLogin>(),
+    Entry::of::<access::ListExpiringLogins>(),
+    Entry::of::<backup_age::RecordBackup>(),
+    Entry::of::<backup_age::GetOverdueBackup>(),
     Entry::of::<jobs::WaitForJob>(),
     Entry::of::<vault::CheckJobSecrets>(),
     Entry::of::<mqtt::WriteMqttAccounts>(),

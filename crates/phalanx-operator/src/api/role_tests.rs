@@ -24,7 +24,7 @@ const ACCESS: &[(&str, &str)] = &[
          describe_schedule list_data get_data_set_health list_orphaned_sets list_topics list_topic_rules
          list_mqtt_clients describe_mqtt_client list_mqtt_accounts list_mqtt_revocations get_identity
          list_secrets refresh_records get_state_metrics list_state_losses check_job_secrets
-         get_usage list_quotas wait_for_job get_notifications
+         get_usage list_quotas wait_for_job get_notifications renew_login list_expiring_logins get_overdue_backup
          list_schedules_with_lost_files list_batch_items get_resources list_storage_workers",
     ),
     ("-+-+++", "list_batch_results get_batch_logs get_batch_live_output"),
@@ -35,7 +35,8 @@ const ACCESS: &[(&str, &str)] = &[
          signal_task write_task_input submit_batch add_batch_items close_batch retry_batch pause_batch
          resume_batch cancel_batch apply_schedule run_schedule pause_schedule resume_schedule list_containers
          get_container_stats run_container exec_in_container list_images pull_image write_job remove_job
-         remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items set_batch",
+         remove_batch remove_schedule remove_container cancel_batch_items retry_batch_items set_batch
+         show_batch show_schedule",
     ),
     (
         "----++",
@@ -53,7 +54,7 @@ const ACCESS: &[(&str, &str)] = &[
          import_topic_rules revoke_mqtt reinstate_mqtt invite_operator invite_worker invite_workers
          list_certificates revoke_access create_token list_tokens revoke_token list_audit_entries put_secret
          write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret
-         set_quota remove_quota store_on_node assign_user test_notifications",
+         set_quota remove_quota store_on_node assign_user test_notifications set_renewal limit_login record_backup",
     ),
 ];
 
@@ -120,6 +121,8 @@ impl Fixture {
             "submit_batch" => json!({"name": "web", "command": ["true"], "items": [["1"]]}),
             "apply_schedule" => json!({"name": "web", "command": ["true"], "every": "24h"}),
             "cancel_batch_items" | "retry_batch_items" => json!({"item": [1]}),
+            "limit_login" => json!({"key": vec![0; 32], "lifetime": "1d"}),
+            "record_backup" => json!({"max_age": "8d"}),
             "set_batch" => json!({"priority": 1}),
             "add_batch_items" => json!({"items": [["2"]]}),
             "list_object_versions" => json!({"name": "web/a"}),

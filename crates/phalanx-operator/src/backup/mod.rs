@@ -13,6 +13,7 @@ use std::fs::File;
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, select};
@@ -22,11 +23,15 @@ pub use self::maintenance::{BackupVerdict, PrunedBackups};
 pub use self::manifest::Backup;
 use self::repository::Repository;
 use crate::Client;
-use crate::api::{Context, Notice};
-use crate::forms::ApiError;
+use crate::api::backup_age::RecordBackup;
+use crate::api::{Context, Notice, Text};
+use crate::forms::{ApiError, Code, TimeSpan};
 
 /// The number of backups that a save keeps by default.
 const KEEP: NonZeroUsize = NonZeroUsize::new(7).expect("7 is not zero");
+
+/// The default age at which a backup is overdue. A weekly one may be a day late.
+const MAX_AGE: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
 /// A directory of backups, the same as that of `phalanx backup`.
 ///
@@ -52,6 +57,7 @@ const KEEP: NonZeroUsize = NonZeroUsize::new(7).expect("7 is not zero");
 pub struct Backups {
     directory: Arc<Path>,
     keep: NonZeroUsize,
+    max_age: Duration,
     is_forced: bool,
     rechecks: bool,
     skips_damaged: bool,
@@ -110,6 +116,7 @@ impl Backups {
         Self {
             directory: directory.into().into(),
             keep: KEEP,
+            max_age: MAX_AGE,
             is_forced: false,
             rechecks: false,
             skips_damaged: false,
@@ -121,6 +128,12 @@ impl Backups {
     /// Sets how many backups a save or [`prune`](Self::prune) keeps, besides the newest complete one. The default is 7.
     pub fn keep(self, count: NonZeroUsize) -> Self {
         Self { keep: count, ..self }
+    }
+
+    /// Sets how long after a save `phalanx doctor` reports that the next one is overdue. The default is eight days. With
+    /// zero, it never does.
+    pub fn max_age(self, max_age: Duration) -> Self {
+        Self { max_age, ..self }
     }
 
     /// Sets whether to save a cluster that was created again after the newest backup, and to restore a backup of a cluster
@@ -173,10 +186,22 @@ impl Backups {
                 let (repository, saved) =
                     save::save(&cx, &options, interrupt).await.map_err(BackupError::of)?;
 
+                if saved.check_complete().is_ok() {
+                    options.record_age(&cx.after_failover().await).await;
+                }
                 let outcome = options.prune_after(&repository, &saved);
                 conclude(saved, outcome)
             })
         })
+    }
+
+    async fn record_age(&self, cx: &Context) {
+        match cx.invoke(RecordBackup { max_age: Text(TimeSpan(self.max_age)) }).await {
+            Err(error) if error.code != Code::Unsupported => self.messages.send(format_args!(
+                "warning: the cluster has not recorded this backup, so `phalanx doctor` may report it as overdue: {error}"
+            )),
+            _ => {}
+        }
     }
 
     fn prune_after(&self, repository: &Repository, saved: &Backup) -> Result<(), ApiError> {

@@ -47,6 +47,10 @@ pub struct Facts {
     pub(crate) schedule_problems: Vec<[String; 4]>,
     /// Why notices are not delivered.
     pub(crate) notification_error: Option<String>,
+    #[cfg(feature = "json")]
+    pub(crate) expiring_logins: Vec<crate::api::access::ExpiringLogin>,
+    /// The time of the latest backup, if the next one is overdue.
+    pub(crate) overdue_backup: Option<String>,
     /// The subject of a check that has failed or timed out.
     pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.

@@ -9,6 +9,7 @@ mod space;
 mod state;
 #[cfg(test)]
 mod tests;
+mod upkeep;
 mod work;
 
 use phalanx_base::sorted::SharedSort;
@@ -86,7 +87,10 @@ const RULES: &[Rule] = &[
     #[cfg(feature = "json")]
     work::stalled_batches,
     work::schedule_problems,
-    work::failing_notifications,
+    upkeep::failing_notifications,
+    #[cfg(feature = "json")]
+    upkeep::expiring_logins,
+    upkeep::overdue_backup,
     work::unchecked,
     work::batch_files,
     work::storage_workers,

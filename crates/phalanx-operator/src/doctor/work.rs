@@ -122,15 +122,6 @@ pub(super) fn schedule_problems(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn failing_notifications(facts: &Facts) -> Vec<Finding> {
-    let finding = |error| {
-        let remedy =
-            "`phalanx doctor --notify` shows the program's output. The notices are kept, and tried again.";
-        Finding::new("notify-failing", Vec::new(), format!("Notices are not delivered: {error}."), remedy)
-    };
-    facts.notification_error.iter().map(finding).collect()
-}
-
 /// Reports a check that did not complete, so that its silence is not taken for health.
 pub(super) fn unchecked(facts: &Facts) -> Vec<Finding> {
     let finding = |subject| {

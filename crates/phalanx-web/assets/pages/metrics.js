@@ -11,8 +11,10 @@ import { Placeholder } from "../parts/error.js";
 const FIELDS = [{ name: "node", label: "Node", hint: "control-1" }];
 
 const CHARTS = [
+  { series: "items", name: "Items per second" },
+  { series: "failed_items", name: "Failed items per second", isBad: true },
   { series: "calls", name: "Calls per second" },
-  { series: "failures", name: "Failures per second", isBad: true },
+  { series: "failures", name: "Failed calls per second", isBad: true },
   { series: "tasks", name: "Tasks" },
   { series: "workers", name: "Nodes" },
   { series: "cpu_percent", name: "CPU", unit: " %", top: 100 },

@@ -1,4 +1,4 @@
-// The Overview page: batches, free resources, findings, the ring, the cluster state, counts by state, call rates and recent events.
+// The Overview page: batches, free resources, findings, the ring, the cluster state, counts by state, rates of items and calls, and recent events.
 
 import { html, useEffect, useRef } from "../vendor/preact.js";
 import { COLUMNS } from "./batches.js";
@@ -124,13 +124,15 @@ function Resources() {
   </section>`;
 }
 
-function Calls() {
+function Rates() {
   const { value: metrics, error, updatedAt } = usePolling("metrics", 10);
   if (!metrics) return html`<${Placeholder} error=${error} />`;
   const { every_seconds: seconds, series } = metrics;
-  return html`<section class="charts" aria-label="Calls">
+  return html`<section class="charts" aria-label="Items and calls">
+    <${Chart} name="Items per second" samples=${series.items} seconds=${seconds} until=${updatedAt} />
+    <${Chart} name="Failed items per second" samples=${series.failed_items} seconds=${seconds} until=${updatedAt} isBad />
     <${Chart} name="Calls per second" samples=${series.calls} seconds=${seconds} until=${updatedAt} />
-    <${Chart} name="Failures per second" samples=${series.failures} seconds=${seconds} until=${updatedAt} isBad />
+    <${Chart} name="Failed calls per second" samples=${series.failures} seconds=${seconds} until=${updatedAt} isBad />
   </section>`;
 }
 
@@ -153,6 +155,6 @@ export function Overview() {
       <${Ring} controls=${controls} />
       <${Table} label="Control nodes" columns=${CONTROLS} rows=${controls} keyOf=${({ node }) => node} />
     </div>
-    <${Calls} />
+    <${Rates} />
     <${Events} title="Latest events" matches=${(event) => !isRedundant(event)} limit=${12} isLive />`;
 }

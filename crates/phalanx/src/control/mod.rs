@@ -404,6 +404,16 @@ impl Control {
         self.node.control().service.nodes().await
     }
 
+    /// Returns a live control node that is older than `release`, or that does not respond and so may be.
+    #[doc(hidden)]
+    pub async fn control_older_than(&self, release: phalanx_base::release::Release) -> Option<NodeId> {
+        let list = self.node.control().service.node_list().await;
+        let view = self.cluster().borrow().clone();
+
+        let old = list.nodes.iter().find(|it| view.member(&it.node).is_some() && it.release < release);
+        old.map(|it| &it.node).or(list.silent.iter().find(|node| view.is_alive(node))).cloned()
+    }
+
     /// Returns this node's list of missing workers, sorted by name. A worker is missing if it disconnected
     /// without leaving gracefully and has not returned.
     ///

@@ -38,7 +38,8 @@ mod warnings;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::batches::{
-    CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch, ResumeBatch,
+    BatchDefinition, CancelBatch, CancelBatchItems, DescribeBatch, ListBatches, PauseBatch, RemoveBatch,
+    ResumeBatch, ShowBatch,
 };
 
 pub(crate) use self::flags::{ScheduleArguments, read_definition};
@@ -61,6 +62,8 @@ pub(crate) enum Command {
     Ls(List),
     /// Show a batch's settings, its failures by cause, and why its items wait
     Describe(Named),
+    /// Print a batch's definition as a batch file
+    Show(Named),
     /// List a batch's items with their values, state, worker, run time, CPU time and memory
     Items(items::Items),
     /// Print the standard output and standard error of items
@@ -113,14 +116,8 @@ pub(crate) struct List {
 impl List {
     async fn run(self) -> Result<(), Failure> {
         let Self { prefix, owner, active, failed, common: Common { target, format } } = self;
-        let mut batches = target.invoke(ListBatches { prefix, owner, ..ListBatches::default() }).await?;
-
-        if active || failed {
-            batches.retain(|batch| {
-                let has_failed = batch.state == "failed" || batch.failed > 0;
-                (active && batch.finished.is_none()) || (failed && has_failed)
-            });
-        }
+        let batches =
+            target.invoke(ListBatches { prefix, owner, active, failed, ..ListBatches::default() }).await?;
         format.print(&batches, |batches| print_table(&views::table(batches)))
     }
 }
@@ -169,6 +166,9 @@ impl Command {
                     }
                 })
             }
+            Self::Show(Named { batch, common }) => {
+                common.show(ShowBatch { name: batch }, print_definition).await
+            }
             Self::Retry(retry) => Box::pin(retry.run()).await,
             Self::Set(set) => Box::pin(set.run(None)).await,
             Self::Pause(names) => names.select(&["running"]).await?.change(|name| PauseBatch { name }).await,
@@ -189,4 +189,11 @@ impl Command {
             }
         }
     }
+}
+
+pub(crate) fn print_definition(definition: &BatchDefinition) -> Result<(), Failure> {
+    if definition.amended {
+        errln!("phalanx: this is the submitted definition; `phalanx batch describe` shows the later changes");
+    }
+    print(&definition.file)
 }

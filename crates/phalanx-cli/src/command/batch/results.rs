@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_batch::internal::{
-    BatchState, DirectoryReport, Filter, ItemResult, Spec, Status, Strict, TrackedOutput,
+    BatchState, DirectoryReport, FailureGroup, Filter, ItemResult, Spec, Status, Strict, TrackedOutput,
 };
 use phalanx_commands::staging::directory::{Directory, SavedTotals, open_directory};
 use phalanx_commands::staging::in_place::refuse_download;
@@ -107,7 +107,13 @@ pub(super) async fn summarize(
     }
     // A batch that has lost items in a merge fails without anything to retry.
     let is_spent = status.state == BatchState::Failed && !status.is_open && batch.succeeded == batch.items;
-    if !connection.is_local && !is_spent {
+    // The message of such a failure has its own advice, and no retry of items can cure it.
+    let is_permanent = |group: &FailureGroup| group.count == 0 && group.cause == Cause::Storage;
+    let cannot_save = status
+        .parts()
+        .iter()
+        .any(|it| it.spec.in_place().is_some() && it.totals.failures.iter().any(is_permanent));
+    if !connection.is_local && !is_spent && !cannot_save {
         lines.extend(
             (batch.failed > 0).then(|| format!("see their output with `phalanx batch logs {name} --failed`")),
         );

@@ -114,21 +114,30 @@ impl Set {
         }
         let batch = amend(&connection.cx, &status, amendment).await?;
         if has_uploads || amends_settings {
-            mention_schedule(&connection, status.spec.name.split(':').next().unwrap_or_default()).await;
+            let run = status.spec.name.split(':').next().unwrap_or_default();
+            mention_schedule(&connection, run, amends_settings).await;
         }
         common.format.print(&batch, |batch| print(&format!("{}\n", views::headline(batch))))
     }
 }
 
 /// Explains that the correction of a schedule's run does not reach the later runs.
-async fn mention_schedule(connection: &Connection, run: &str) {
+async fn mention_schedule(connection: &Connection, run: &str, amends_settings: bool) {
     let schedules = connection.cx.invoke(ListSchedules::default()).await.unwrap_or_default();
     let has_run = |it: &&ScheduleView| it.runs.iter().any(|other| other.batch.as_deref() == Some(run));
     if let Some(schedule) = schedules.iter().find(has_run) {
+        let name = escape::line(&schedule.name);
+        let correction = if amends_settings {
+            format!(
+                "run `phalanx schedule show {name} > {name}.toml`, edit that file, and run `phalanx schedule apply {name}.toml`"
+            )
+        } else {
+            format!(
+                "run `phalanx schedule show {name} | phalanx schedule apply -`, which uploads its files again"
+            )
+        };
         errln!(
-            "phalanx: this changes only one run of schedule {}; to correct the later ones, repeat the `batch run --every` \
-             or `schedule apply` that created it",
-            escape::line(&schedule.name)
+            "phalanx: this changes only one run of schedule {name}; to correct the later ones, {correction}"
         );
     }
 }

@@ -318,8 +318,7 @@ impl Run {
             };
             errln!("submitted {what}; follow the {noun} with `phalanx batch wait {name}`");
             if !form.local.in_place && !form.open {
-                let retention =
-                    form.retention.map_or(DEFAULT_RETENTION.to_owned(), |period| period.0.to_string());
+                let retention = form.retention.map_or(DEFAULT_RETENTION, |period| period.0);
                 errln!("its results expire {retention} after it has finished; --retention changes that");
             }
             print(&format!("{name}\n"))

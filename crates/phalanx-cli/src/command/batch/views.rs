@@ -1,6 +1,7 @@
 //! Formats batches and pipelines for people.
 
 use phalanx_operator::api::batches::{BatchView, FailureView, FileTotals, StorageView};
+use phalanx_operator::forms::TimeSpan;
 
 use crate::output::{Table, escape, plural};
 use crate::size::Size;
@@ -244,7 +245,7 @@ fn diagnosis(batch: &BatchView) -> Vec<(&'static str, String)> {
 }
 
 /// The time for which the cluster keeps a finished batch that has no retention.
-pub(super) const DEFAULT_RETENTION: &str = "7d";
+pub(super) const DEFAULT_RETENTION: TimeSpan = TimeSpan(phalanx_batch::internal::Retention::DEFAULT);
 
 fn expiry(batch: &BatchView) -> String {
     let mut retentions = [batch].into_iter().chain(&batch.steps).map(|it| it.retention.as_deref());

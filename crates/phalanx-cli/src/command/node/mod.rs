@@ -163,7 +163,7 @@ fn usage(usage: &UsageView) -> String {
 }
 
 fn fields(
-    NodeDescription { node, lost, version, error, resources, items, .. }: &NodeDescription,
+    NodeDescription { node, lost, version, error, resources, items, programs, .. }: &NodeDescription,
 ) -> Vec<String> {
     let mut lines = Vec::new();
     let mut field = |name: &str, value: &str| lines.push(format!("{name:<10}{value}").trim_end().to_owned());
@@ -176,6 +176,9 @@ fn fields(
         field("labels", &short_labels(&worker.labels));
         field("classes", &worker.classes.join(" "));
         field("usage", &usage(&worker.usage));
+    }
+    if let Some(programs) = programs {
+        field("programs", &programs.join(" "));
     }
     if !resources.is_empty() {
         field("reserved", &resources.to_string());

@@ -4,10 +4,10 @@ mod views;
 
 use clap::{Args, Subcommand};
 use phalanx_operator::api::schedules::{
-    DescribeSchedule, ListSchedules, PauseSchedule, RemoveSchedule, ResumeSchedule, RunSchedule,
+    DescribeSchedule, ListSchedules, PauseSchedule, RemoveSchedule, ResumeSchedule, RunSchedule, ShowSchedule,
 };
 
-use super::batch::{ScheduleArguments, Warnings, apply_schedule, read_definition};
+use super::batch::{ScheduleArguments, Warnings, apply_schedule, print_definition, read_definition};
 use super::common::Common;
 use crate::compat::remote_failure;
 use crate::exit::Failure;
@@ -22,8 +22,10 @@ pub(crate) enum Command {
     Ls(Common),
     /// Show a schedule's settings, its next five ticks, and its recent runs with their outcomes
     Describe(Named),
+    /// Print a schedule's definition as a batch file
+    Show(Named),
     /// Start a run now, and print the name of its batch
-    Run(Named),
+    Run(Run),
     /// Skip all ticks until the schedule is resumed; unfinished runs continue
     Pause(Named),
     /// Continue a paused schedule, and acknowledge its failed and missed runs
@@ -67,6 +69,15 @@ pub(crate) struct Named {
     common: Common,
 }
 
+#[derive(Debug, Args)]
+pub(crate) struct Run {
+    /// Run this past tick, such as 2027-01-31T02:30:00+01:00 [default: the current time]
+    #[arg(long, value_name = "TIME")]
+    tick: Option<String>,
+    #[command(flatten)]
+    named: Named,
+}
+
 impl Apply {
     async fn run(self) -> Result<(), Failure> {
         let mut definition = read_definition(&self.file, &self.params)?;
@@ -93,8 +104,11 @@ impl Command {
                     }
                 })
             }
-            Self::Run(Named { schedule: name, common: Common { target, format } }) => {
-                let run = target.invoke(RunSchedule { name }).await?;
+            Self::Show(Named { schedule: name, common }) => {
+                common.show(ShowSchedule { name }, print_definition).await
+            }
+            Self::Run(Run { tick, named: Named { schedule: name, common: Common { target, format } } }) => {
+                let run = target.invoke(RunSchedule { name, tick }).await?;
                 let Some(batch) = &run.batch else {
                     let reason = run.reason.unwrap_or(run.outcome);
                     return Err(remote_failure("the run did not start", &reason));

@@ -2,6 +2,7 @@
 
 mod cache_checks;
 mod identity;
+mod text;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -153,9 +154,10 @@ impl Definition {
         Self { form, origin: Origin::Flags(words, Box::new(source)), ..Self::default() }
     }
 
-    pub(crate) fn of_request(mut form: BatchForm, warnings: WarningSink) -> Self {
+    pub(crate) fn of_request(mut form: BatchForm, warnings: WarningSink) -> Result<Self, BatchError> {
         form.read_cache_switch();
-        Self { form, warnings, origin: Origin::Request, ..Self::default() }
+        form.collect_needs().map_err(invalid)?;
+        Ok(Self { form, warnings, origin: Origin::Request, ..Self::default() })
     }
 
     /// Returns the directory that the key `out` names.
@@ -218,6 +220,10 @@ impl Definition {
         let specs = Vec::from_iter(parts.iter().map(|part| &part.spec));
         if let Some(text) = self.form.edition_note(&specs, self.runs_here(access)) {
             self.warnings.note(&text);
+        }
+        // A batch whose cluster ends with the command cannot be shown later.
+        if !self.runs_here(access) {
+            self.attach_text(&mut parts);
         }
         Ok(parts)
     }

@@ -8,10 +8,12 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_transport::{Certificate, CertificateKind, Permissions, SignedCertificate};
 use serde::{Deserialize, Serialize};
 
-use super::record::{InvalidReason, KEPT_MS, Origin, Record};
+use super::record::{InvalidReason, KEPT_MS, Origin, Record, Renewal};
 use super::revocations::VALUE;
 use super::token::OperatorToken;
-use super::{CHANGES_MAX, CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS};
+use super::{
+    CHANGES_MAX, CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS, milliseconds,
+};
 use crate::shared::records::Write;
 
 /// The maximum number of recorded tokens and invitations.
@@ -46,7 +48,8 @@ impl Claims {
     }
 }
 
-/// The stored record of a token or an invitation, under its ID.
+/// The stored record of a token or an invitation, under its ID. If an invitation sets the lifetime of its login, that
+/// follows the record in milliseconds, where 0.1.14 ignores it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Issued {
     claims: Claims,
@@ -149,7 +152,12 @@ impl Certificates {
         life: Duration,
         issuer: &str,
     ) -> Result<(String, OperatorToken), CertificateChangeError> {
-        self.issue_recorded(name, issuer, None, |_, issued| {
+        self.issue_recorded(name, issuer, None, |record, issued| {
+            // A login must not get around its lifetime with a token.
+            let is_limited = |it: &&Record| issuer == name.as_str() && it.terms.renewal == Renewal::Refused;
+            let remaining = |it: &Record| it.until_unix_ms.saturating_sub(self.registry.time().0);
+            let life = life.min(Duration::from_millis(record.filter(is_limited).map_or(u64::MAX, remaining)));
+
             let (text, token) = self.sign_token(name, permissions.clone(), issued, life)?;
             Ok((Claims::Token(token.clone()), (text, token)))
         })
@@ -254,6 +262,36 @@ impl Certificates {
 
     pub(super) fn recorded(&self, id: &str) -> Option<Issued> {
         postcard::from_bytes(&self.records.get(CREDENTIALS, id)?.value).ok()
+    }
+
+    /// Makes the login for the recorded invitation with the public key `key` end after `lifetime`, without renewal.
+    ///
+    /// # Errors
+    /// Fails if there is no such invitation, or its record cannot be written.
+    #[doc(hidden)]
+    pub async fn limit_login(
+        &self,
+        name: &NodeId,
+        key: [u8; 32],
+        lifetime: Duration,
+    ) -> Result<(), CertificateChangeError> {
+        let write = || {
+            let has_key = |it: &Issued| matches!(&it.claims, Claims::Invitation(it) if it.key == key);
+            let missing =
+                || CertificateChangeError::Void(format!("the invitation of {name} is not recorded"));
+            let issued = self.issued_to(name).find(has_key).ok_or_else(missing)?;
+
+            let value = encode(&(&issued, milliseconds(lifetime)));
+            Ok((Write::new().put(CREDENTIALS, &issued.claims.id(), value), ()))
+        };
+        self.records.update(write).await
+    }
+
+    /// Returns the lifetime that an invitation sets for its login, if any.
+    pub(super) fn login_lifetime(&self, invitation: &Certificate) -> Option<Duration> {
+        let stored = self.records.get(CREDENTIALS, &Claims::Invitation(invitation.clone()).id())?;
+        let (_, lifetime_ms): (Issued, u64) = postcard::from_bytes(&stored.value).ok()?;
+        Some(Duration::from_millis(lifetime_ms))
     }
 
     /// Returns the latest time at which a recorded credential was issued to `name`, or 0.

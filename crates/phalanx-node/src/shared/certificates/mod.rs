@@ -2,7 +2,7 @@
 //! which are valid.
 //!
 //! `record` holds the validation rules, `registry` the local copy of the tables, `issued` the records of tokens
-//! and invitations, and `issuer` the task that issues workers' certificates.
+//! and invitations, `issuer` the task that issues workers' certificates, and `renewal` the renewal of operators' ones.
 
 mod delegation;
 mod horizon;
@@ -11,6 +11,7 @@ mod issuer;
 mod join_token;
 mod record;
 mod registry;
+mod renewal;
 mod revocations;
 mod temporary;
 #[cfg(test)]
@@ -39,7 +40,8 @@ use super::metadata::{MetadataHandle, SetError};
 use super::records::{RecordError, RecordTable, Records, Write};
 use crate::setup::NodeContext;
 pub(crate) use issuer::Issuer;
-use record::{CertificateStatus, InvalidReason, Record};
+pub use record::invitation_flags;
+use record::{CertificateStatus, InvalidReason, Record, Renewal, Terms};
 pub use registry::CertificateRegistry;
 pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration, RevocationObserver};
 pub(crate) use revocations::GOSSIPED;
@@ -252,10 +254,7 @@ impl Certificates {
             return Err(CertificateError::Malformed.into());
         };
         let name = &invitation.name;
-        // During a secret rotation, sign with the key that signed the invitation, because the operator trusts
-        // no other.
-        let known = self.registry.secret_of(invitation).and_then(|secret| self.credential.of_secret(&secret));
-        let signer = known.as_ref().unwrap_or(&self.credential);
+        let signer = self.signer_for(invitation);
         let write = || {
             let ((former, revision), (now, _)) = (self.current(name.as_str()), self.registry.time());
             // The registry can lag behind the revision on which the write is conditional, so check both.
@@ -267,14 +266,26 @@ impl Certificates {
                 Record::next_after(former.as_ref(), now).max(invitation.issued_unix_ms.saturating_add(1));
             let certificate =
                 Certificate::of_operator(CertificateKind::Passport, name.clone(), key, permissions.clone());
-            let certificate = certificate.issued(issued, self.until(CERTIFICATE_LIFETIME));
+            let lifetime = self.login_lifetime(invitation);
+            let certificate =
+                certificate.issued(issued, self.until(lifetime.unwrap_or(CERTIFICATE_LIFETIME)));
             let signed = signer.issue(&self.cluster, &certificate)?;
             let origin = self.origin_of(invitation, signer.present_public());
-            let record = Record { origin, ..Record::new(certificate) };
+            let renewal = if lifetime.is_some() { Renewal::Refused } else { Renewal::Allowed };
+            let terms = Terms { renewal, is_used_late: false };
+            let record = Record { origin, terms, ..Record::new(certificate) };
             let write = self.prune_records(name.as_str())?.if_revision(PASSPORTS, name.as_str(), revision);
             Ok::<_, CertificateChangeError>((write.put(PASSPORTS, name.as_str(), record.encode()), signed))
         };
         self.records.update(write).await
+    }
+
+    /// Returns the credential that signs for the holder of `presented`. During a secret rotation, that is the one which
+    /// the holder trusts.
+    fn signer_for(&self, presented: &Certificate) -> Credential {
+        let trusted =
+            self.registry.secret_of(presented).and_then(|secret| self.credential.of_secret(&secret));
+        trusted.unwrap_or_else(|| self.credential.clone())
     }
 
     /// Revokes all certificates, invitations and tokens issued to `name`. Each control node closes the

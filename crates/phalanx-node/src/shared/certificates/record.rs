@@ -18,7 +18,7 @@ const REPLICATION_GRACE_MS: u64 = 60_000;
 /// How long a record is kept after its certificate, token or invitation expires, to allow for clock skew.
 pub(super) const KEPT_MS: u64 = DAY_MS;
 
-const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
+pub(super) const DAY_MS: u64 = 24 * 60 * 60 * 1_000;
 
 /// The age at which a worker's certificate is renewed. At this age most of the certificate's lifetime
 /// remains, in case the worker then goes offline for a long time. Renewals are still rare enough that ten
@@ -45,6 +45,28 @@ pub(super) struct Record {
     /// Stored after the other fields, where 0.1.12 ignores it.
     #[serde(skip)]
     pub(super) origin: Origin,
+    /// Stored after the origin, where 0.1.14 ignores it.
+    #[serde(skip)]
+    pub(super) terms: Terms,
+}
+
+/// Whether an operator's login renews itself.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Renewal {
+    /// An earlier version has issued the certificate, and no admin has decided since. It is not renewed.
+    #[default]
+    Undecided,
+    Allowed,
+    /// The login is meant to end, so its expiry is no problem.
+    Refused,
+}
+
+/// What becomes of an operator's certificate when it nears its end.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Terms {
+    pub(super) renewal: Renewal,
+    /// Whether the certificate was presented shortly before its end, and has not been renewed since.
+    pub(super) is_used_late: bool,
 }
 
 /// How a name got its certificate. Empty in a record that 0.1.12 wrote.
@@ -97,10 +119,22 @@ impl InvalidReason {
             );
         }
         let (name, kind, role) = (&certificate.name, kind(certificate), certificate.role);
-        let options = if certificate.rights.is_some() { "--role ROLE --out FILE" } else { "--out FILE" };
-        let command = invite_command(role, name, options);
+        let command = invite_command(role, name, &invitation_flags(certificate));
         format!("the {kind} of {name} {self}; ask an operator with the admin role to run {command}")
     }
+}
+
+/// Returns the flags of `phalanx invite` that give the holder of a certificate the same permissions again.
+#[must_use]
+pub fn invitation_flags(certificate: &Certificate) -> String {
+    let Some(permissions) = &certificate.rights else { return "--out FILE".to_owned() };
+
+    // A class such as `secret:db*` must not be expanded by the shell.
+    let classes = permissions.classes().map_or_else(String::new, |classes| {
+        let list = Vec::from_iter(classes.iter().map(String::as_str)).join(",");
+        format!(" --classes '{}'", list.replace('\'', r"'\''"))
+    });
+    format!("--role {}{classes} --out FILE", permissions.right())
 }
 
 fn kind(certificate: &Certificate) -> &'static str {
@@ -117,7 +151,7 @@ impl Record {
         let (since_unix_ms, until_unix_ms) =
             (certificate.issued_unix_ms, certificate.until_unix_ms.saturating_add(grace));
         let (certificate, origin) = (Some(certificate), Origin::default());
-        Self { since_unix_ms, is_revoked: false, certificate, until_unix_ms, origin }
+        Self { since_unix_ms, is_revoked: false, certificate, until_unix_ms, origin, terms: Terms::default() }
     }
 
     /// Returns the record after a renewal. The previous certificate stays valid, because the worker may not
@@ -160,7 +194,8 @@ impl Record {
     pub(super) fn revoked(former: Option<Self>, since_unix_ms: u64) -> Self {
         let (certificate, origin) =
             former.map(|former| (former.certificate, former.origin)).unwrap_or_default();
-        Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms: u64::MAX, origin }
+        let terms = Terms::default();
+        Self { since_unix_ms, is_revoked: true, certificate, until_unix_ms: u64::MAX, origin, terms }
     }
 
     /// Returns the earliest issue time that a new certificate for a name can have. `former` is the name's
@@ -176,7 +211,9 @@ impl Record {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let bytes = if self.origin == Origin::default() {
+        let bytes = if self.terms != Terms::default() {
+            postcard::to_extend(&(self, &self.origin, self.terms), vec![FORMAT])
+        } else if self.origin == Origin::default() {
             postcard::to_extend(self, vec![FORMAT])
         } else {
             postcard::to_extend(&(self, &self.origin), vec![FORMAT])
@@ -188,7 +225,8 @@ impl Record {
     pub(super) fn decode(value: &[u8]) -> Self {
         match value.strip_prefix(&[FORMAT]).map(postcard::take_from_bytes::<Self>) {
             Some(Ok((record, rest))) => {
-                Self { origin: postcard::from_bytes(rest).unwrap_or_default(), ..record }
+                let (origin, rest) = postcard::take_from_bytes(rest).unwrap_or_default();
+                Self { origin, terms: postcard::from_bytes(rest).unwrap_or_default(), ..record }
             }
             _ => Self::unreadable(),
         }

@@ -51,6 +51,8 @@ pub struct CertificateRegistry {
     wake: Notify,
     /// Signalled when a table may lack a revocation.
     wake_reconciler: Notify,
+    /// Signalled when an operator has presented a certificate that is near its end.
+    late_use: Notify,
     /// The names of the temporary workers.
     pub(super) temporary: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -67,6 +69,8 @@ struct State {
     /// The admitted links, by link ID.
     links: SortedMap<u64, AdmittedLink>,
     horizon: PruneHorizon,
+    /// The operators' certificates whose late use has yet to be recorded, by name.
+    late_uses: SortedMap<NodeId, Arc<Certificate>>,
 }
 
 impl State {
@@ -127,6 +131,7 @@ impl CertificateRegistry {
             state: Mutex::default(),
             wake: Notify::new(),
             wake_reconciler: Notify::new(),
+            late_use: Notify::new(),
             temporary: watch::Sender::default(),
         })
     }
@@ -235,7 +240,26 @@ impl CertificateRegistry {
         if peer.role == Role::Worker && certificate.is_some() {
             self.wake.notify_one();
         }
+        if let Some(certificate) = certificate
+            && self
+                .record(certificate.name.as_str())
+                .is_some_and(|it| it.is_late_use(&certificate, self.time().0))
+        {
+            self.state().late_uses.insert(certificate.name.clone(), certificate);
+            self.late_use.notify_one();
+        }
         Ok(Some(registration))
+    }
+
+    /// Waits until an operator has presented a certificate that is near its end, and returns that.
+    pub(super) async fn next_late_use(&self) -> Arc<Certificate> {
+        loop {
+            let next = self.state().late_uses.pop_first();
+            match next {
+                Some((_, certificate)) => return certificate,
+                None => self.late_use.notified().await,
+            }
+        }
     }
 
     /// Returns the public key of the cluster secret that the holder of `certificate` trusts. Returns `None`

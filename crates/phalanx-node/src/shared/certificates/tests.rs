@@ -275,3 +275,63 @@ async fn node_that_has_never_caught_up_does_not_judge_tokens() {
     assert_eq!(blank.check_token(&token), Ok(()));
     node.shutdown().await;
 }
+
+async fn log_in(certificates: &Certificates, invitation: &Certificate) -> Certificate {
+    let signed = certificates.enrol(invitation, [2; 32]).await.unwrap();
+    certificates.credential.read_passport("media", &signed).unwrap()
+}
+
+async fn renew(certificates: &Certificates, login: &Certificate) -> Option<Certificate> {
+    let signed = certificates.renew(login).await.ok()?;
+    Some(certificates.credential.read_passport("media", &signed).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_renews_itself_until_it_is_revoked_or_has_expired() {
+    let (_node, certificates, clock) = start().await;
+    let first = log_in(&certificates, &invitation(&certificates, "night").await).await;
+    let idle = log_in(&certificates, &invitation(&certificates, "idle").await).await;
+
+    let mut login = first.clone();
+    for day in (20..=400).step_by(20) {
+        clock.0.store(day, Ordering::Relaxed);
+        login = renew(&certificates, &login).await.unwrap();
+    }
+    assert_eq!(login.clone().issued(login.issued_unix_ms, first.until_unix_ms), first);
+    assert!(renew(&certificates, &first).await.is_none() && renew(&certificates, &idle).await.is_none());
+
+    assert!(certificates.allow_renewal(&login.name, false).await.unwrap());
+    assert!(renew(&certificates, &login).await.is_none());
+    assert!(certificates.allow_renewal(&login.name, true).await.unwrap());
+    assert!(renew(&certificates, &login).await.is_some());
+
+    certificates.revoke(&login.name).await.unwrap();
+    assert!(renew(&certificates, &login).await.is_none() && certificates.registry.check(&login).is_err());
+    assert!(!certificates.allow_renewal(&login.name, true).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn lifetime_of_an_invitation_limits_the_login_and_its_tokens() {
+    let (_node, certificates, _) = start().await;
+    let invitation = invitation(&certificates, "guest").await;
+    certificates.limit_login(&invitation.name, invitation.key, HOUR / 2).await.unwrap();
+    assert_eq!(states(&certificates), [Valid]);
+
+    let login = log_in(&certificates, &invitation).await;
+    assert!(login.until_unix_ms <= SystemWallClock.unix_ms() + milliseconds(HOUR / 2));
+    assert!(renew(&certificates, &login).await.is_none());
+    assert!(own_token(&certificates, "guest").await.until_unix_ms <= login.until_unix_ms + 1_000);
+}
+
+#[test]
+fn terms_follow_the_bytes_that_an_earlier_version_reads() {
+    let earlier = Record {
+        origin: record::Origin { secret: Some([7; 32]), ..Default::default() },
+        ..Record::revoked(None, 5)
+    };
+    let record = Record { terms: Terms { renewal: Renewal::Allowed, is_used_late: true }, ..earlier.clone() };
+
+    assert_eq!(record.encode(), [&earlier.encode()[..], &[1, 1]].concat());
+    assert_eq!(Record::decode(&record.encode()), record);
+    assert_eq!(Record::decode(&earlier.encode()).terms.renewal, Renewal::Undecided);
+}

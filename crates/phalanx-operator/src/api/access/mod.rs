@@ -2,6 +2,7 @@
 
 mod audit;
 mod credentials;
+mod renewal;
 mod users;
 
 use std::num::NonZeroU32;
@@ -19,6 +20,9 @@ pub use self::audit::{AuditEntryList, AuditEntryView, ListAuditEntries};
 pub use self::credentials::{
     CredentialName, CredentialView, ListTokens, RevokeAccess, RevokeToken, RevokedName,
 };
+pub(super) use self::renewal::LimitLogin;
+pub(crate) use self::renewal::{ExpiringLogin, ListExpiringLogins};
+pub use self::renewal::{RenewLogin, RenewalView, SetRenewal, invitation_command};
 pub use self::users::ActiveWork;
 pub(super) use self::users::AssignUser;
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
@@ -33,6 +37,7 @@ pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<InviteWorker>(),
     Entry::of::<InviteWorkers>(),
     Entry::of::<ListCertificates>(),
+    Entry::of::<SetRenewal>(),
     Entry::of::<RevokeAccess>(),
     Entry::of::<CreateToken>(),
     Entry::of::<ListTokens>(),
@@ -42,6 +47,7 @@ pub(super) const OPERATIONS: &[Entry] = &[
 ];
 
 const INVITATION_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(15 * 60));
+const LOGIN_LIFETIME_MAX: Duration = Duration::from_secs(3_650 * 24 * 60 * 60);
 const TOKEN_LIFETIME_DEFAULT: TimeSpan = TimeSpan(Duration::from_secs(12 * 60 * 60));
 
 /// Returns the short form of the public key of a cluster secret.
@@ -161,6 +167,8 @@ pub struct InviteOperator {
     /// For the role `run`: a job class that the operator may run. By default, all are allowed.
     #[serde(default)]
     pub classes: Vec<String>,
+    /// The time after which the login ends. By default, it renews itself whenever it is used.
+    pub lifetime: Option<Text<TimeSpan>>,
     /// The time until the invitation expires. Defaults to 15m, and is at most 24h.
     pub within: Option<Text<TimeSpan>>,
     /// A control node address for the invitee to connect to. Defaults to the advertised addresses.
@@ -173,11 +181,24 @@ impl ApiOperation for InviteOperator {
     type Response = InvitationView;
 
     async fn run(self, cx: &Context) -> Result<InvitationView, ApiError> {
-        let (name, permissions) = (self.name.0.clone(), permissions(*self.role, &self.classes)?);
-        let request = |key, lifetime_ms| CertificateRequest::Invite { name, permissions, key, lifetime_ms };
+        let name = self.name.0.clone();
+        let permissions = permissions(*self.role, &self.classes)?;
+        if let Some(lifetime) = self.lifetime.filter(|it| it.is_zero() || ***it > LOGIN_LIFETIME_MAX) {
+            return Err(ApiError::usage(format!("lifetime {lifetime}: must be between 1s and 3650d")));
+        }
+
+        let mut public_key = [0; 32];
+        let request = |key, lifetime_ms| {
+            public_key = key;
+            CertificateRequest::Invite { name, permissions, key, lifetime_ms }
+        };
         let invitation =
             InvitationView::issue(cx, invitation_lifetime(self.within)?, self.reach, request).await?;
-        // If this fails, the invitation's key is discarded, so nobody can log in as the wrong user.
+
+        // If one of these fails, the invitation's key is discarded, so nobody can log in on the wrong terms.
+        if let Some(lifetime) = self.lifetime {
+            cx.invoke(LimitLogin { name: self.name.clone(), key: public_key, lifetime }).await?;
+        }
         if let Some(user) = self.user {
             cx.invoke(AssignUser { name: self.name, user }).await?;
         }
@@ -258,6 +279,9 @@ pub struct CertificateView {
     pub issuer: Option<String>,
     /// The fingerprint of the cluster secret that signed the certificate, if that is recorded.
     pub signed_by: Option<String>,
+    /// Whether this is a login that renews itself whenever it is used.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renews: bool,
 }
 
 /// Returns whose certificate this is, or `None` for a revoked name that never had one.
@@ -287,6 +311,7 @@ impl CertificateView {
             user: None,
             issuer: None,
             signed_by: None,
+            renews: false,
         }
     }
 
@@ -295,7 +320,8 @@ impl CertificateView {
             Some(certificates.user_of(status.name.as_str())).filter(|user| user != status.name.as_str());
         let (issuer, signed_by) = (status.issuer.clone(), status.signed_by.as_ref().map(fingerprint));
         let is_locked_out = status.is_locked_out;
-        let mut view = Self { user, issuer, signed_by, ..Self::new(&status.into()) };
+        let renews = certificates.renews(status.name.as_str());
+        let mut view = Self { user, issuer, signed_by, renews, ..Self::new(&status.into()) };
         if is_locked_out && view.state == "valid" {
             "locked-out".clone_into(&mut view.state);
         }
@@ -341,6 +367,9 @@ pub struct IdentityView {
     pub logs: bool,
     /// When the caller's login or token expires. Null without one.
     pub until: Option<String>,
+    /// Whether the caller has a login that renews itself whenever it is used.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renews: bool,
 }
 
 impl ApiOperation for GetIdentity {
@@ -348,14 +377,15 @@ impl ApiOperation for GetIdentity {
     type Response = IdentityView;
 
     async fn run(self, cx: &Context) -> Result<IdentityView, ApiError> {
-        let (_, caller) = cx.control_and_caller()?;
+        let (control, caller) = cx.control_and_caller()?;
         let (may, classes) = role_and_classes(caller.permissions());
         let until = caller.certificate().map(|certificate| certificate.until_unix_ms);
         let until = until.or(caller.token().map(|token| token.until_unix_ms)).map(time);
         let logs = caller.permissions().is_none_or(Permissions::may_read_all_logs);
         let may = may.unwrap_or_else(|| Admin.to_string());
         let user = caller.user.clone().filter(|user| user != caller.login_name());
-        Ok(IdentityView { name: caller.who().to_owned(), user, may, classes, logs, until })
+        let renews = caller.certificate().is_some_and(|it| control.certificates().renews(it.name.as_str()));
+        Ok(IdentityView { name: caller.who().to_owned(), user, may, classes, logs, until, renews })
     }
 }
 

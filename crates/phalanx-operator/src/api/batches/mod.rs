@@ -3,6 +3,7 @@
 //! All of them run in the caller, on top of [`Context::batches`]. The node authorizes and audits each request.
 
 mod cache;
+mod file;
 mod listing;
 mod results;
 mod running;
@@ -21,6 +22,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub use self::cache::{CacheView, ClearBatchCache, ListBatchCache};
+pub(super) use self::file::definition;
+pub use self::file::{BatchDefinition, ShowBatch};
 pub use self::listing::{ItemRow, ListBatchItems};
 pub use self::results::{
     GetBatchLogs, GetBatchTimeline, ListBatchResults, OutputReader, attempts, item_index,
@@ -40,6 +43,7 @@ use crate::forms::{ApiError, Code, TimeSpan};
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListBatches>(),
     Entry::of::<DescribeBatch>(),
+    Entry::of::<ShowBatch>(),
     Entry::of::<WaitBatch>(),
     Entry::of::<ListBatchItems>(),
     Entry::of::<ListBatchResults>(),
@@ -107,6 +111,12 @@ pub struct ListBatches {
     pub prefix: Option<String>,
     /// Only batches of this user.
     pub owner: Option<String>,
+    /// Only batches that have not finished.
+    #[serde(default)]
+    pub active: bool,
+    /// Only batches that have failed, or have a failed item. With `active`, both kinds.
+    #[serde(default)]
+    pub failed: bool,
     /// The pagination cursor: only batches whose names sort after this one.
     pub after: Option<String>,
     /// The number of rows per page. Defaults to 100, and is at most 1000.
@@ -131,12 +141,18 @@ impl ApiOperation for ListBatches {
         let (mut views, mut is_stale) = (Vec::new(), false);
         let has_prefix = |view: &BatchView| view.name.starts_with(&prefix);
         let has_owner = |view: &BatchView| self.owner.as_ref().is_none_or(|owner| *owner == view.owner);
+        let has_state = |view: &BatchView| {
+            let is_active = self.active && view.finished.is_none();
+            let has_failed = self.failed && (view.state == "failed" || view.failed > 0);
+            is_active || has_failed || !(self.active || self.failed)
+        };
+
         while let Some(cursor) = after.filter(|_| views.len() <= limit) {
             let page = batches.list_after(cursor).await?;
             let page: Vec<_> = page.iter().map(BatchView::from).collect();
             is_stale |= page.iter().any(|view| view.stale);
             after = page.last().filter(|last| has_prefix(last)).map(|last| last.name.clone());
-            views.extend(page.into_iter().filter(has_prefix).filter(has_owner));
+            views.extend(page.into_iter().filter(has_prefix).filter(has_owner).filter(has_state));
         }
         if is_stale {
             cx.notify(Notice::Stale);

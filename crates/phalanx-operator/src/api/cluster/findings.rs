@@ -14,6 +14,8 @@ use tokio::time::{Instant, sleep};
 
 use super::GetStatus;
 use super::orphans::orphaned_tasks;
+use crate::api::access::ListExpiringLogins;
+use crate::api::backup_age::GetOverdueBackup;
 use crate::api::batches::{ListBatches, stalled_batches};
 use crate::api::jobs::{JobSummary, ListJobs};
 use crate::api::mqtt::ListMqttClients;
@@ -24,7 +26,7 @@ use crate::api::topics::live_controls;
 use crate::api::vault::ListSecrets;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::may_be_electing;
-use crate::forms::ApiError;
+use crate::forms::{ApiError, Code};
 use crate::{Calls, Facts, Finding, JobFacts, JobLine, Node, Part, examine};
 
 /// The maximum number of workers whose metrics are collected: enough to reveal a problem that affects all of
@@ -112,7 +114,7 @@ pub fn gather(cx: &Context) -> BoxFuture<'_, Result<Facts, ApiError>> {
                 && check_state(&cx, state, &mut facts).await
             {
                 facts.unchecked = check_batches(&cx, &mut facts).await.err().or(facts.unchecked);
-                facts.notification_error = query(&cx, GetNotifications {}).await.and_then(|it| it.error);
+                facts.unchecked = facts.unchecked.or(check_upkeep(&cx, &mut facts).await.err());
             }
             let has_all_jobs =
                 |it: ClusterStateView| it.rivals.is_empty() && it.forked.is_empty() && it.blocked.is_none();
@@ -195,6 +197,14 @@ async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static s
     Ok(())
 }
 
+/// Adds the problems of notices, logins and backups to `facts`. The error is the subject that could not be checked.
+async fn check_upkeep(cx: &Context, facts: &mut Facts) -> Result<(), &'static str> {
+    facts.notification_error = query_or_default(cx, GetNotifications {}).await.ok_or("the notices")?.error;
+    facts.expiring_logins = query_or_default(cx, ListExpiringLogins {}).await.ok_or("the logins")?;
+    facts.overdue_backup = query_or_default(cx, GetOverdueBackup {}).await.ok_or("the age of the backup")?;
+    Ok(())
+}
+
 /// Adds the findings of the audit of files.
 async fn check_files(cx: &Context, facts: &mut Facts) {
     match tokio::time::timeout(FILES_TIMEOUT, cx.batches().storage(StorageRequest::Findings)).await {
@@ -216,6 +226,17 @@ async fn check_files(cx: &Context, facts: &mut Facts) {
 /// Returns an operation's response, or `None` if it fails or times out.
 async fn query<O: ApiOperation>(cx: &Context, operation: O) -> Option<O::Response> {
     tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(operation)).await.ok()?.ok()
+}
+
+/// Like [`query`], but returns the default response if the node is too old for the operation.
+async fn query_or_default<O: ApiOperation<Response: Default>>(
+    cx: &Context,
+    operation: O,
+) -> Option<O::Response> {
+    match tokio::time::timeout(QUERY_TIMEOUT, cx.invoke(operation)).await.ok()? {
+        Err(error) if error.code == Code::Unsupported => Some(O::Response::default()),
+        response => response.ok(),
+    }
 }
 
 fn job_facts(job: JobSummary) -> Option<JobFacts> {

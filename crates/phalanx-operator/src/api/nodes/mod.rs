@@ -2,6 +2,7 @@
 
 pub mod drain;
 mod label_change;
+pub mod programs;
 mod resources;
 pub mod storage;
 mod views;
@@ -113,7 +114,11 @@ impl ApiOperation for DescribeNode {
             Some(_) => super::batches::worker_items(cx, self.name.0).await,
             None => None,
         };
-        Ok(NodeDescription { items, resources, ..NodeDescription::new(details, missing) })
+        let programs = match &details.worker {
+            Some(worker) => programs::query(cx, worker).await,
+            None => None,
+        };
+        Ok(NodeDescription { items, resources, programs, ..NodeDescription::new(details, missing) })
     }
 }
 

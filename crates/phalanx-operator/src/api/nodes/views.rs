@@ -84,6 +84,9 @@ pub struct NodeDescription {
     pub items: Option<Vec<WorkerItemView>>,
     #[serde(default, skip_serializing_if = "ResourcesView::is_empty")]
     pub resources: ResourcesView,
+    /// The programs that the node's configuration allows. Absent if they are unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub programs: Option<Vec<String>>,
     /// Why the worker's version and tasks are absent.
     pub error: Option<String>,
 }
@@ -164,6 +167,7 @@ impl NodeDescription {
             version,
             tasks: tasks.into_iter().map(|task| NodeTask { task: task.task, class: task.class }).collect(),
             items: None,
+            programs: None,
             resources: ResourcesView::default(),
             error,
         }

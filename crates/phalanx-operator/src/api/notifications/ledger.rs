@@ -89,6 +89,19 @@ pub(super) fn subjects(finding: &FindingView) -> Vec<Subject> {
     names.iter().map(|name| (finding.finding.clone(), name.clone())).collect()
 }
 
+/// Returns the current findings, without those that only follow from a control node that is down.
+pub(super) fn causes(mut findings: Vec<FindingView>) -> Vec<FindingView> {
+    let down = findings.iter().find(|it| it.finding == "control-node-down").map(|it| it.about.clone());
+    let is_consequence = |finding: &FindingView, down: &Vec<String>| match finding.finding.as_str() {
+        "state-voter-unreachable" => finding.about.iter().all(|node| down.contains(node)),
+        "batch-files-short" => true,
+        _ => false,
+    };
+    findings
+        .retain(|finding| !finding.past && !down.as_ref().is_some_and(|down| is_consequence(finding, down)));
+    findings
+}
+
 impl Ledger {
     /// Creates a ledger that has no notices for the earlier `ends`.
     pub(super) fn new(sender: NodeId, now_ms: u64, ends: &[BatchEnd]) -> Self {
@@ -269,6 +282,18 @@ mod tests {
             ledger.clear_findings(&BTreeSet::new(), now_ms);
         }
         assert_eq!(deliver(&mut ledger), ["finding-cleared disk-full"]);
+    }
+
+    #[test]
+    fn format_1_is_stable() {
+        let mut ledger = Ledger::new(node("a"), 7, &[failure(2, 3)]);
+        ledger.reported.insert(("c".to_owned(), "n".to_owned()));
+        ledger.add(Message::new("i".to_owned(), "k", "n", &["t"]));
+        ledger.pending[0].error = Some(DeliveryError { summary: "s".to_owned(), details: "d".to_owned() });
+
+        let stored = b"\x01a\x07\x07\x01\x02\x03\x01\x01c\x01n\x01\x01i\x01k\x01n\0\x01t\x01\x01s\x01d";
+        assert_eq!(postcard::to_stdvec(&ledger).unwrap(), stored);
+        assert_eq!(postcard::from_bytes::<Ledger>(stored).unwrap(), ledger);
     }
 
     #[test]

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use phalanx::Control;
 use tokio::time::{Instant, sleep};
 
-use super::ledger::{DeliveryError, Ledger, Message, Subject, subjects};
+use super::ledger::{DeliveryError, Ledger, Message, Subject, causes, subjects};
 use super::{now_ms, read, update, write};
 use crate::api::Context;
 use crate::api::cluster::{FindingView, gather};
@@ -58,31 +58,36 @@ impl Sender {
 
     async fn record_ends(&self) -> Infallible {
         let mut usable_at = Instant::now();
-        let mut has_reported_outage = false;
+        // The start of the outage that has been reported, in Unix milliseconds.
+        let mut reported = None;
+        let mut usable_ms = now_ms(&self.control);
         loop {
             // The ledger cannot record that it is unusable, so every node reports that from memory.
-            match self.record_once().await {
-                Ok(()) => {
+            match (self.record_once().await, reported) {
+                (Ok(()), _) => {
                     usable_at = Instant::now();
-                    if has_reported_outage {
-                        let text = "The cluster state accepts changes again.";
-                        has_reported_outage = !self.report_outage("finding-cleared", text).await;
+                    usable_ms = now_ms(&self.control);
+                    let text = "The cluster state accepts changes again.";
+                    if let Some(start_ms) = reported
+                        && self.report_outage(start_ms, "finding-cleared", text).await
+                    {
+                        reported = None;
                     }
                 }
-                Err(error) if !has_reported_outage && usable_at.elapsed() >= FINDING_TIME => {
+                (Err(error), None) if usable_at.elapsed() >= FINDING_TIME => {
                     let text =
                         format!("{} cannot change the cluster state: {}", self.control.id(), error.message);
-                    has_reported_outage = self.report_outage("finding", &text).await;
+                    reported = self.report_outage(usable_ms, "finding", &text).await.then_some(usable_ms);
                 }
-                Err(error) => tracing::debug!(error = error.message, "cannot record notices; retrying"),
+                (Err(error), _) => tracing::debug!(error = error.message, "cannot record notices; retrying"),
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Returns whether the notice was delivered.
-    async fn report_outage(&self, kind: &str, text: &str) -> bool {
-        let id = format!("outage-{}-{}", self.control.id(), now_ms(&self.control));
+    /// Returns whether the notice about the outage that began at `start_ms` was delivered.
+    async fn report_outage(&self, start_ms: u64, kind: &str, text: &str) -> bool {
+        let id = format!("{kind}-{start_ms}-{}", self.control.id());
         let delivery = (self.program)(Message::new(id, kind, "state-not-writable", &[text])).await;
         if let Err(error) = &delivery {
             tracing::warn!(error = error.details, "cannot deliver a notice; retrying");
@@ -144,7 +149,7 @@ impl Sender {
             !(kind == "failed" && has_failed)
         });
 
-        let findings = Vec::from_iter(FindingView::all(&facts).into_iter().filter(|finding| !finding.past));
+        let findings = causes(FindingView::all(&facts));
         let current = BTreeSet::from_iter(findings.iter().flat_map(subjects));
         // An incomplete diagnosis does not show that a finding has cleared.
         let is_complete = facts.unchecked.is_none() && facts.silent.is_empty();

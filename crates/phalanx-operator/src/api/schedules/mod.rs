@@ -5,7 +5,7 @@
 mod lost_files;
 mod views;
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use phalanx::OperatorRole::Run;
 use phalanx::{BatchErrorKind, RunOutcome};
@@ -16,13 +16,15 @@ use serde::{Deserialize, Serialize};
 
 pub(super) use self::lost_files::ListSchedulesWithLostFiles;
 pub use self::views::{ScheduleProblemView, ScheduleRunView, ScheduleTotalsView, ScheduleView};
-use super::batches::BatchView;
+use super::batches::{BatchDefinition, BatchView, definition};
 use super::{ApiOperation, Context, Entry, Method, Notice, Spec};
+use crate::client::milliseconds;
 use crate::forms::ApiError;
 
 pub(super) const OPERATIONS: &[Entry] = &[
     Entry::of::<ListSchedules>(),
     Entry::of::<DescribeSchedule>(),
+    Entry::of::<ShowSchedule>(),
     Entry::of::<ApplySchedule>(),
     Entry::of::<RunSchedule>(),
     Entry::of::<PauseSchedule>(),
@@ -93,6 +95,24 @@ impl ApiOperation for DescribeSchedule {
     }
 }
 
+/// Get the definition of a schedule as a batch file.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ShowSchedule {
+    /// The name of the schedule.
+    pub name: String,
+}
+
+impl ApiOperation for ShowSchedule {
+    const SPEC: Spec = Spec::new("show_schedule", Method::Get, "schedule/file", Run).in_caller();
+    type Response = BatchDefinition;
+
+    async fn run(self, cx: &Context) -> Result<BatchDefinition, ApiError> {
+        let template = cx.batches().schedules().describe(&self.name).await?.template;
+        definition(cx, &self.name, &cx.batches().status(template, Duration::ZERO).await?).await
+    }
+}
+
 /// Create or update a schedule: a batch or pipeline with `name` and `every`. It runs with the caller's permissions.
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct ApplySchedule(pub BatchForm);
@@ -122,6 +142,30 @@ impl ApiOperation for ApplySchedule {
 pub struct RunSchedule {
     /// The name of the schedule.
     pub name: String,
+    /// The past tick that the run stands for, such as 2027-01-31T02:30:00+01:00. Defaults to the current time.
+    pub tick: Option<String>,
+}
+
+/// Parses an RFC 3339 time, and returns it in Unix milliseconds.
+fn parse_tick(text: &str) -> Option<u64> {
+    let unix_ms = |utc: &str| {
+        let since = humantime::parse_rfc3339(utc).ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(milliseconds(since))
+    };
+    if text.ends_with('Z') {
+        return unix_ms(text);
+    }
+
+    // A `+` that is not escaped in a query arrives as a space.
+    let (local, offset) = text.split_at_checked(text.len().checked_sub("+00:00".len())?)?;
+    let (sign, offset) = offset.split_at_checked(1)?;
+    let local_ms = unix_ms(&format!("{local}Z"))?;
+    let offset_ms = unix_ms(&format!("1970-01-01T{offset}:00Z"))?;
+    match sign {
+        "+" | " " => local_ms.checked_sub(offset_ms),
+        "-" => local_ms.checked_add(offset_ms),
+        _ => None,
+    }
 }
 
 impl ApiOperation for RunSchedule {
@@ -129,7 +173,15 @@ impl ApiOperation for RunSchedule {
     type Response = ScheduleRunView;
 
     async fn run(self, cx: &Context) -> Result<ScheduleRunView, ApiError> {
-        Ok(ScheduleRunView::from(&cx.batches().schedules().run(&self.name).await?))
+        let schedules = cx.batches().schedules();
+        let Some(tick) = &self.tick else {
+            return Ok(ScheduleRunView::from(&schedules.run(&self.name).await?));
+        };
+
+        let advice = "write a time with its offset, such as 2027-01-31T02:30:00+01:00";
+        let tick_ms =
+            parse_tick(tick.trim()).ok_or_else(|| ApiError::usage(format!("tick {tick:.64?}: {advice}")))?;
+        Ok(ScheduleRunView::from(&schedules.run_tick(&self.name, tick_ms).await?))
     }
 }
 
@@ -196,5 +248,20 @@ impl ApiOperation for RemoveSchedule {
             cx.warn(format!("run {batch} continues; stop it with `phalanx batch cancel {batch}`"));
         }
         Ok(RemovedSchedule { name: self.name, removed: true })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tick_is_read_with_any_offset() {
+        for text in ["1970-01-02T00:00:00Z", "1970-01-02T05:30:00+05:30", "1970-01-01T16:00:00-08:00"] {
+            assert_eq!(parse_tick(text), Some(86_400_000), "{text}");
+        }
+        for text in ["", "yesterday", "1970-01-02", "1970-01-02T00:00:00", "1970-01-02T00:00:00é0:00"] {
+            assert_eq!(parse_tick(text), None, "{text}");
+        }
     }
 }

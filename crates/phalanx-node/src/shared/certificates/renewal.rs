@@ -1,0 +1,137 @@
+//! The renewal of operators' logins, and the record of those that are in use and about to expire.
+//!
+//! A renewal changes only the end of a certificate. Its key, its permissions and its time of issue stay, so every revocation
+//! that covers the old certificate covers the new one.
+
+use phalanx_base::{NodeId, Role};
+use phalanx_transport::{Certificate, CertificateKind, SignedCertificate};
+
+use super::record::{self, DAY_MS, Record, Renewal, Terms};
+use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates, PASSPORTS};
+use crate::shared::records::Write;
+
+/// A login counts as in use if it is presented within this time of its end.
+const LATE_MS: u64 = 14 * DAY_MS;
+
+/// How long before and after its end such a login is reported.
+const REPORTED_MS: u64 = 7 * DAY_MS;
+
+/// The smallest extension that is worth a write.
+const EXTENSION_MIN_MS: u64 = DAY_MS / 24;
+
+impl Record {
+    /// Returns the certificate of an operator who is not revoked.
+    fn login(&self) -> Option<&Certificate> {
+        let is_login = |it: &&Certificate| it.role == Role::Operator && it.kind == CertificateKind::Passport;
+        if self.is_revoked { None } else { self.certificate.as_ref().filter(is_login) }
+    }
+
+    /// Returns whether presenting this certificate now shows a use that the record lacks.
+    pub(super) fn is_late_use(&self, presented: &Certificate, now: u64) -> bool {
+        self.login() == Some(presented)
+            && self.terms.renewal != Renewal::Refused
+            && !self.terms.is_used_late
+            && presented.until_unix_ms < now.saturating_add(LATE_MS)
+    }
+}
+
+#[doc(hidden)]
+impl Certificates {
+    /// Returns whether the login `name` may renew itself.
+    #[must_use]
+    pub fn renews(&self, name: &str) -> bool {
+        self.registry.record(name).is_some_and(|record| record.terms.renewal == Renewal::Allowed)
+    }
+
+    /// Returns the certificate that an operator has presented, with a later end.
+    ///
+    /// # Errors
+    /// Fails if the certificate is no longer valid, the login may not renew itself, or the record cannot be written.
+    pub async fn renew(&self, presented: &Certificate) -> Result<SignedCertificate, CertificateChangeError> {
+        let name = presented.name.as_str();
+        let signer = self.signer_for(presented);
+        let write = || {
+            // A link outlasts the expiry of its certificate, so its admission does not suffice.
+            let (former, revision) = self.current(name);
+            let verdict = record::validate(former.as_ref(), presented, Some(self.registry.time().0));
+            verdict.map_err(|reason| reason.into_error(presented))?;
+
+            let refusal =
+                || CertificateChangeError::Void(format!("the login of {name} does not renew itself"));
+            let former = former.filter(|it| it.terms.renewal == Renewal::Allowed).ok_or_else(refusal)?;
+            let current = former.login().filter(|it| it.key == presented.key).ok_or_else(refusal)?;
+
+            let until = self.until(CERTIFICATE_LIFETIME);
+            if until < current.until_unix_ms.saturating_add(EXTENSION_MIN_MS) {
+                return Ok((Write::new(), signer.issue(&self.cluster, current)?));
+            }
+
+            let certificate = current.clone().issued(current.issued_unix_ms, until);
+            let signed = signer.issue(&self.cluster, &certificate)?;
+            let terms = Terms { is_used_late: false, ..former.terms };
+            let record = Record { origin: former.origin.clone(), terms, ..former.renewed(certificate) };
+            let write = Write::new().if_revision(PASSPORTS, name, revision);
+            Ok((write.put(PASSPORTS, name, record.encode()), signed))
+        };
+        self.records.update(write).await
+    }
+
+    /// Sets whether the login `name` may renew itself. Returns `false` if there is no such login.
+    ///
+    /// # Errors
+    /// Fails if the login has expired and so cannot renew itself, or the record cannot be written.
+    pub async fn allow_renewal(
+        &self,
+        name: &NodeId,
+        is_allowed: bool,
+    ) -> Result<bool, CertificateChangeError> {
+        let name = name.as_str();
+        let write = || {
+            let (Some(mut record), revision) = self.current(name) else { return Ok((Write::new(), false)) };
+            let Some(login) = record.login() else { return Ok((Write::new(), false)) };
+            if is_allowed {
+                self.registry.check(login).map_err(|reason| reason.into_error(login))?;
+            }
+
+            record.terms.renewal = if is_allowed { Renewal::Allowed } else { Renewal::Refused };
+            let write = Write::new().if_revision(PASSPORTS, name, revision);
+            Ok((write.put(PASSPORTS, name, record.encode()), true))
+        };
+        self.records.update(write).await
+    }
+
+    /// Returns the certificates of the logins that are in use, and that expire within a week or have just expired.
+    #[must_use]
+    pub fn expiring_logins(&self) -> Vec<Certificate> {
+        let (now, _) = self.registry.time();
+        let records = self.registry.records().into_values();
+        let used = records.filter(|it| it.terms.is_used_late && it.terms.renewal != Renewal::Refused);
+        let logins = used.filter_map(|record| record.login().cloned());
+        logins.filter(|login| login.until_unix_ms.abs_diff(now) < REPORTED_MS).collect()
+    }
+
+    /// Records the late uses of logins, until the node stops. The node does this itself, because a client that cannot
+    /// renew its login sends no request for that.
+    pub(crate) async fn record_late_uses(self) {
+        loop {
+            let presented = self.registry.next_late_use().await;
+            let name = presented.name.as_str();
+            let write = || {
+                let (record, revision) = self.current(name);
+                let mut write = Write::new();
+                if let Some(mut record) =
+                    record.filter(|it| it.is_late_use(&presented, self.registry.time().0))
+                {
+                    record.terms.is_used_late = true;
+                    write =
+                        write.if_revision(PASSPORTS, name, revision).put(PASSPORTS, name, record.encode());
+                }
+                Ok::<_, CertificateChangeError>((write, ()))
+            };
+
+            if let Err(error) = self.records.update(write).await {
+                tracing::debug!(name, %error, "cannot record the use of a login; its next use will");
+            }
+        }
+    }
+}
