@@ -91,3 +91,11 @@ fn each_sample_is_counted_once_despite_a_killed_worker() {
     assert_eq!(hours.len(), 5, "{stdout}");
     assert_eq!(hours[0], "   0     40  20.02  22.36  21.19", "{stdout}");
 }
+
+#[test]
+fn workers_grow_and_shrink_with_the_queue() {
+    assert_eq!(
+        stdout_of("autoscale"),
+        "the queue is long: 3 workers\nthe sum is 338350\nthe queue is empty: 0 workers\n"
+    );
+}

@@ -6,6 +6,12 @@ ip link add lan type bridge && ip address add 10.77.0.1/24 dev lan && ip link se
 ln -s $HOME/job $TOP/job.log
 as_tester sbatch --wait -N 1 -n 2 -o job --wrap 'phalanx batch run --slurm --cores 2 -- mpirun -np 2 true ::: 1' ||
     fail "mpirun"
+cat > functions <<'END'
+#!/bin/bash
+module() { echo "loaded $1"; }; export -f module
+SRUN_OUTPUT=elsewhere phalanx batch run --slurm --script 'module "$item"' --range 1..1
+END
+as_tester sbatch --wait -N 1 -o job functions && grep 'loaded 1' job || fail "an exported function"
 
 for version in old new; do
     mkdir $version

@@ -25,11 +25,18 @@ fails_with 'nobody@h1: .*Permission denied' --ssh nobody@h1,h2:23
 grep 'h2:23: .*refused' $TOP/run.log || fail "the second host is not named"
 fails_with 'h1: .*Host key' --ssh h1 --ssh-option UserKnownHostsFile=/dev/null
 fails_with 'h1: .*colour' --ssh h1 --ssh-option colour=red
+cp .ssh/config plain; printf 'Host h1\n  ClearAllForwardings yes\n' >> .ssh/config; works "ClearAllForwardings"
+printf 'Host jump\n  HostName 10.77.0.12\n  UserKnownHostsFile /dev/null\n' >> .ssh/config
+fails_with 'h1: .*Host key' --ssh h1 --ssh-option ProxyJump=jump
+cat plain > .ssh/config
 sed -i 's/^/no-port-forwarding /' .ssh/authorized_keys; fails_with 'h1: .*forwarding' --ssh h1
 sed -i 's/^no-port-forwarding //' .ssh/authorized_keys
 
 : > .bashrc; truncate -s 1000 .cache/phalanx/bin/*; works "a truncated copy"
 rm -r .cache/phalanx
 mount -t tmpfs -o size=1m none noexec
-echo 'export XDG_CACHE_HOME=~/noexec' > .bashrc; fails_with 'h1: .*No space.*noexec' --ssh h1
+echo 'export XDG_CACHE_HOME=~/noexec' > .bashrc; works "a home directory that is full"
 mount -o remount,noexec noexec; works "a home directory that is mounted noexec"
+
+echo 'GatewayPorts yes' >> $S/sshd_config; kill -HUP $(pgrep -f "sshd -D -e -f $S"); await 30 as_tester ssh h1 true
+works "GatewayPorts"; grep 'h1: because of GatewayPorts' $TOP/run.log || fail "the open port is not reported"

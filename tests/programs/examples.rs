@@ -1,6 +1,8 @@
 //! Runs the example that the environment variable `EXAMPLE` names. One executable for all tested examples compiles the
 //! framework's generic code only once.
 
+#[path = "../../examples/autoscale.rs"]
+mod autoscale;
 #[path = "../../examples/batch.rs"]
 mod batch;
 #[path = "../../examples/double.rs"]
@@ -24,6 +26,7 @@ mod transcode;
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     match std::env::var("EXAMPLE")?.as_str() {
+        "autoscale" => autoscale::main(),
         "batch" => batch::main(),
         "double" => double::main(),
         "labels" => labels::main(),

@@ -204,8 +204,10 @@ async fn cancelled_batch_frees_its_workers_and_can_continue() {
     let (cluster, control, handlers) = pair().await;
     let batch = control.batch::<Work>((0..10).map(Step::Gated)).submit().await.unwrap();
     handlers.wait_started(4).await;
-    until("the rest is demand", async || control.batch_demand().await.iter().map(|it| it.1).eq([Some(6)]))
-        .await;
+    until("the rest is demand", async || {
+        control.batch_demand().await.iter().map(|it| it.items).eq([Some(6)])
+    })
+    .await;
     assert_refused(batch.remove().await, BatchErrorKind::Conflict, "cancel it first");
     batch.cancel().await.unwrap();
     assert_eq!(batch.wait().await.unwrap(), BatchState::Cancelled);

@@ -61,7 +61,7 @@ pub mod internal {
     };
     pub use crate::compat::ItemFiles;
     pub use crate::engine::{Allocation, RunnerHandle, RunnerLoad};
-    pub use crate::engine::{FutureWorkers, Supply};
+    pub use crate::engine::{Demand, FutureWorkers, Supply};
     pub use crate::feature::Feature;
     pub use crate::files::is_storage_worker;
     pub use crate::files::{send_input, with_direct_transfers};

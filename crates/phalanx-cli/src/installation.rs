@@ -110,3 +110,9 @@ pub(crate) fn host_name() -> String {
     let system = rustix::system::uname();
     system.nodename().to_string_lossy().split('.').next().unwrap_or_default().to_owned()
 }
+
+/// Returns the shell through which a worker keeps the user's environment. Unlike bash, dash drops exported functions,
+/// such as `module`.
+pub(crate) fn environment_shell() -> &'static str {
+    if Path::new("/bin/bash").exists() { "/bin/bash --posix" } else { "/bin/sh" }
+}

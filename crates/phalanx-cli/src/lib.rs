@@ -17,6 +17,7 @@ mod dev_sockets;
 mod exit;
 mod features;
 mod help;
+mod host_file;
 mod ignored_signals;
 mod installation;
 mod local_path;

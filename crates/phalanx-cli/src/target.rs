@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, OnceLock};
 
 use clap::Args;
-use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, TraceParent};
+use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, Role, TraceParent};
 use phalanx_base::sorted::SharedSort;
 use phalanx_commands::local_files::LocalFiles;
 use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
@@ -19,7 +19,8 @@ use crate::credential::{VARIABLE, secret_text};
 use crate::delay::{name_addresses, report_delay, watch_quorum};
 use crate::dev_sockets::{self, DevSockets};
 use crate::exit::{Exit, Failure};
-use crate::installation::{own_nodes, running_nodes};
+use crate::host_file::Host;
+use crate::installation::{Installation, own_nodes, running_nodes};
 use crate::local_path::LocalPath;
 use crate::login::Logins;
 
@@ -123,7 +124,7 @@ impl Target {
         login
     }
 
-    /// Returns whether this target has connected to an agent on this machine.
+    /// Returns whether this target has connected to an agent on this machine, or on one that shares its home directory.
     pub(crate) fn is_socket(&self) -> bool {
         self.embedded.is_none() && self.address.is_empty() && self.login.get().is_none()
     }
@@ -233,6 +234,12 @@ impl Target {
             let (name, node) = own_nodes().find(|(name, _)| is_selected(name) && logins.contains(name))?;
             Some((name, node.socket))
         });
+        if let Some((_, socket)) = &installed
+            && let Some(client) = Box::pin(connect_to_other_machine(socket)).await?
+        {
+            return Ok(client);
+        }
+
         let is_foreign = |socket: &Path| !self.accepts_worker && is_denied(socket);
         if installed.as_ref().is_none_or(|(_, socket)| is_foreign(socket))
             && !has_socket(cluster)
@@ -270,6 +277,20 @@ impl Target {
         let directory = default_socket(runtime.as_deref(), "any").with_file_name("");
         only_socket(&directory)
     }
+}
+
+/// Connects to the user's control node with this socket, if another machine that shares the home directory runs it.
+async fn connect_to_other_machine(socket: &Path) -> Result<Option<Client>, Failure> {
+    let Some(host) = Host::other(socket) else { return Ok(None) };
+    let is_control = |node: &Installation| node.socket == socket && node.role == Role::Control;
+    let Some((cluster, node)) = own_nodes().find(|(_, node)| is_control(node)) else { return Ok(None) };
+    let Some(secret) = node.read_credential() else { return Err(host.conflict(socket)) };
+
+    let addresses = host.addresses();
+    let connected =
+        report_delay(&addresses, Box::pin(Client::connect_by(&cluster, secret, &addresses))).await;
+    let hint = format!("your control node was started on {}; {}", host.name, host.advice(socket));
+    connected.map(Some).map_err(|error| Failure::from(error).with_hint(&hint))
 }
 
 /// Connects with `login` in place of the agent at `socket`, if they provably belong to the same cluster. Otherwise

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use phalanx_batch::internal::{Backend, BatchService, Principal, ResultStore, Spec, Supply};
+use phalanx_batch::internal::{Backend, BatchService, Principal, ResultStore, Supply};
 use phalanx_batch::{BatchBuilder, Batches};
 use phalanx_jobs::JobClass;
 
@@ -68,7 +68,7 @@ impl Control {
     }
 
     #[doc(hidden)]
-    pub async fn batch_demand(&self) -> Vec<(Spec, Option<u64>)> {
+    pub async fn batch_demand(&self) -> Vec<phalanx_batch::internal::Demand> {
         self.node.service::<BatchService>().demand().await
     }
 }

@@ -10,6 +10,7 @@ pub mod metrics;
 pub mod node;
 pub mod placement;
 pub mod prelude;
+pub mod provision;
 pub mod seams;
 pub mod state;
 pub mod task;

@@ -177,6 +177,16 @@ def test_job_that_no_worker_fits_fails() -> None:
     assert "Cannot submit the job" in printed()
 
 
+def test_failed_group_job_names_its_cause() -> None:
+    assert snakemake("true", "a.out b.out --group-components g=2", 'threads: 99\n  group: "g"').wait() == 1
+    assert "Cannot submit the job" in printed()
+
+
+def test_job_gets_its_threads_whatever_the_machine_has() -> None:
+    assert snakemake("echo {threads} > {output}", "a.out", "threads: 3").wait() == 0, printed()
+    assert Path("a.out").read_text() == "3\n"
+
+
 def test_removed_batch_fails_its_job() -> None:
     run = snakemake(GATED, "a.out")
     eventually(Path("a.out.pid").exists)

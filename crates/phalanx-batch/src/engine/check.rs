@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 use super::compat::old_worker_warnings;
 use super::protocol::{Call, call, encode, has_runner, shortened};
 use super::scheduler::selector;
-use super::supply::Supply;
+use super::supply::{FutureWorkers, Supply};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
 use crate::options::AwaitsClass;
@@ -35,10 +35,9 @@ pub(super) async fn check(
     spec: &Spec,
 ) -> Result<Vec<String>, BatchError> {
     let mut listed = service.node_list().await;
-    let future = supply.get();
-    let misfit = future.as_ref().and_then(|future| future.misfit(spec));
-    let is_provisioned = |node: &NodeId| future.as_ref().is_some_and(|it| it.includes(node));
-    let is_relevant = |node: &NodeId| misfit.is_none() || !is_provisioned(node);
+    let kinds = supply.kinds();
+    let misfit = FutureWorkers::common_misfit(&kinds, spec);
+    let is_relevant = |node: &NodeId| !kinds.iter().any(|it| it.includes(node) && it.misfit(spec).is_some());
     listed.nodes.retain(|node| is_relevant(&node.node));
     let (problem, has_silent) = match find_worker(service, &listed.nodes, spec).await? {
         Search::Found { warnings, .. } => return Ok(warnings),
@@ -46,10 +45,12 @@ pub(super) async fn check(
     };
     let is_empty =
         listed.nodes.iter().all(|it| view.member(&it.node).is_some() && !it.classes.contains(&spec.class));
-    // Provisioned workers are alike, so one that is connected has answered for the future ones.
-    let is_sample = |node| future.as_ref().is_some_and(|it| it.includes(node) && !it.outdated.contains(node));
-    let has_sample = listed.nodes.iter().any(|it| it.status == NodeStatus::Ready && is_sample(&it.node));
-    if future.is_some() && misfit.is_none() && !has_sample {
+    // The workers of one kind are alike, so one that is connected has answered for the future ones.
+    let has_sample = |kind: &FutureWorkers| {
+        let mut ready = listed.nodes.iter().filter(|it| it.status == NodeStatus::Ready);
+        ready.any(|it| kind.includes(&it.node) && !kind.outdated.contains(&it.node))
+    };
+    if FutureWorkers::candidates(&kinds, spec).into_iter().any(|at| !has_sample(&kinds[at])) {
         supply.request();
         let warning = format!("{problem}. The batch waits for a provisioned worker");
         return Ok(Vec::from_iter((!is_empty).then_some(warning)));

@@ -53,7 +53,7 @@ pub(crate) use self::runner_driver::start_runner;
 pub use self::runner_driver::{RunnerHandle, RunnerLoad};
 pub(crate) use self::scheduler::Checkpoint;
 use self::scheduler_driver::{Cancellation, Driver, Query};
-pub use self::supply::{FutureWorkers, Supply};
+pub use self::supply::{Demand, FutureWorkers, Supply};
 use crate::catalog::{Catalog, NewItems};
 use crate::error::{BatchError, BatchErrorKind};
 use crate::files::{Files, InputRequests};
@@ -136,11 +136,12 @@ impl Schedulers {
                 .run(workers),
         );
         publisher::start(cx, catalog.clone(), files.clone());
-        cx.spawn(Driver::new(cx, catalog.clone(), files, vault, monitor).run(queries));
+        let supply = Supply::default();
+        cx.spawn(Driver::new(cx, catalog.clone(), files, vault, monitor, supply.clone()).run(queries));
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
         Self {
-            supply: Supply::default(),
+            supply,
             queries: handle,
             catalog,
             service,

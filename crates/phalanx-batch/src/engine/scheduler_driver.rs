@@ -27,7 +27,8 @@ use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::publisher::verify_hits;
 use super::ranges::Ranges;
-use super::scheduler::{Action, Candidate, Checkpoint, Lookup, Now, Placement, Scheduler};
+use super::scheduler::{Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler};
+use super::supply::Supply;
 use crate::catalog::{Catalog, Claim, Commit, CommitError};
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
@@ -99,6 +100,7 @@ pub(super) struct Driver {
     service: ControlService,
     wall_clock: Arc<dyn WallClock>,
     forgotten: broadcast::Receiver<NodeId>,
+    supply: Supply,
     owned: Owned<String>,
     ownership: watch::Receiver<Ownership>,
     view: watch::Receiver<Arc<ClusterView>>,
@@ -128,8 +130,10 @@ impl Driver {
         files: Files,
         vault: Vault,
         monitor: QuotaMonitor,
+        supply: Supply,
     ) -> Self {
         Self {
+            supply,
             vault,
             monitor,
             core: Scheduler::default(),
@@ -168,7 +172,10 @@ impl Driver {
                 Some(query) = queries.recv() => self.answer(query),
                 Some(_) = self.owned.changed(), if has_batches => must_reconcile = true,
                 Ok(()) = quotas.changed(), if has_batches => must_reconcile = true,
-                Ok(worker) = self.forgotten.recv() => self.core.handle_forgotten(self.now(), &worker),
+                Ok(worker) = self.forgotten.recv() => {
+                    let departure = if self.supply.take_interrupted(&worker) { Departure::Interrupted } else { Departure::Lost };
+                    self.core.handle_forgotten(self.now(), &worker, departure);
+                }
                 Ok(()) = vault.changed() => {
                     self.scopes.keys().for_each(|id| self.core.handle_secrets(*id, |it| self.vault.resolve(it)));
                 }

@@ -1,23 +1,36 @@
 //! The workers that a provisioner can start. Admission counts on them, and a batch's status explains the wait for them.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx_base::sorted::SortedMap;
-use phalanx_base::{NodeId, Resources};
-use tokio::sync::{Notify, watch};
+use phalanx_base::sorted::{SharedSort, SortedMap};
+use phalanx_base::{Item, Labels, NodeId, Resources};
+use phalanx_placement::Selector;
+use tokio::sync::watch;
 
 use super::scheduler::selector;
 use crate::model::{Activity, Spec, WaitReason};
 
-/// The known properties of the workers that have not started yet.
+/// The labels that a worker derives from its machine, and that are therefore unknown until it has started.
+const DETECTED_LABELS: [&str; 2] = ["python", "isolation"];
+
+/// The known properties of one kind of workers that have not started yet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct FutureWorkers {
     /// The part of their names before the hyphen.
     pub prefix: String,
     /// The resources of each. An amount that is not listed is unknown.
     pub size: Resources,
+    /// The labels of each.
+    pub labels: Labels,
+    /// Whether they have no other labels, GPUs and custom resources than those above. That holds among several kinds.
+    pub is_declared: bool,
+    /// Whether they are temporary workers, which hold no data.
+    pub is_temporary: bool,
+    /// Whether no further one can be expected soon, because the kind is at its maximum, fails, or waits in a long queue.
+    pub is_exhausted: bool,
+    /// The number of workers that are idle, or that are expected soon.
+    pub spare: usize,
     /// How long each runs items.
     pub time_limit: Option<Duration>,
     /// A sentence that says why they have not started.
@@ -51,20 +64,27 @@ impl FutureWorkers {
     /// Explains why these workers cannot run a batch, if that is certain.
     #[must_use]
     pub fn misfit(&self, spec: &Spec) -> Option<String> {
-        let is_custom = |(name, need): (&str, u64)| need > 0 && !["cores", "memory", "gpu"].contains(&name);
-        // Only the version of Python is unknown among the labels of a Slurm job.
-        if self.is_slurm
-            && !spec.selector.contains("python")
-            && let (Ok(Some(selector)), Ok(labels)) = (selector(spec), "temporary".parse())
-            && !selector.matches(&labels)
-        {
-            return Some(format!(
-                "workers from Slurm do not match the selector {selector}; choose their nodes with the sbatch options"
-            ));
+        if let Some(selector) = self.unmatched_selector(spec) {
+            let advice = if self.is_slurm {
+                "; choose their nodes with the sbatch options, or declare their labels"
+            } else {
+                ""
+            };
+            return Some(format!("provisioned workers do not match the selector {selector}{advice}"));
         }
-        if self.slots(spec) == Some(0) || (self.is_slurm && spec.needs.thousandths().any(is_custom)) {
+
+        let is_absent = |(name, need): (&str, u64)| {
+            let is_known = match name {
+                "cores" | "memory" => false,
+                "gpu" => self.is_declared,
+                _ => self.is_declared || self.is_slurm,
+            };
+            is_known && need > 0 && self.size.get(name).is_none()
+        };
+        if self.slots(spec) == Some(0) || spec.needs.thousandths().any(is_absent) {
             return Some(format!("an item needs {}, but a provisioned worker has {}", spec.needs, self.size));
         }
+
         let (timeout, limit) =
             spec.timeout.zip(self.time_limit).filter(|(timeout, limit)| timeout > limit)?;
         Some(format!(
@@ -72,13 +92,68 @@ impl FutureWorkers {
              raise the workers' time limit"
         ))
     }
+
+    /// Returns the selector of a batch, if these workers certainly do not match it.
+    fn unmatched_selector(&self, spec: &Spec) -> Option<Selector> {
+        let are_labels_known = self.is_slurm || self.is_declared;
+        if !are_labels_known || DETECTED_LABELS.iter().any(|name| spec.selector.contains(name)) {
+            return None;
+        }
+
+        let mut labels = self.labels.clone();
+        if self.is_temporary {
+            labels.update(Item::new("temporary").ok()?).ok()?;
+        }
+        selector(spec).ok()?.filter(|selector| !selector.matches(&labels))
+    }
+
+    /// Returns the positions of the kinds that may be started for a batch, the smallest first. Those with GPUs are among
+    /// them only if no other kind fits.
+    #[must_use]
+    pub fn candidates(kinds: &[Self], spec: &Spec) -> Vec<usize> {
+        let amount = |at: usize, name| kinds[at].size.thousandths().find(|it| it.0 == name).map(|it| it.1);
+        let gpus = |at: usize| amount(at, "gpu").unwrap_or(0);
+
+        let mut fitting = Vec::from_iter((0..kinds.len()).filter(|at| kinds[*at].misfit(spec).is_none()));
+        if fitting.iter().any(|at| gpus(*at) == 0) {
+            fitting.retain(|at| gpus(*at) == 0);
+        }
+        fitting.shared_sort_by_key(|at| {
+            (gpus(*at), ["cores", "memory"].map(|it| amount(*at, it).unwrap_or(u64::MAX)))
+        });
+        fitting
+    }
+
+    /// Explains why none of the `kinds` can run a batch, if there are any and that is certain.
+    pub(super) fn common_misfit(kinds: &[Self], spec: &Spec) -> Option<String> {
+        if let [only] = kinds {
+            return only.misfit(spec);
+        }
+
+        let describe = |kind: &Self| Some(format!("{}: {}", kind.prefix, kind.misfit(spec)?));
+        let misfits = kinds.iter().map(describe).collect::<Option<Vec<_>>>()?;
+        (!misfits.is_empty()).then(|| format!("no kind of worker fits ({})", misfits.join("; ")))
+    }
+}
+
+/// A batch that wants further workers, or whose workers wait for disk space.
+#[derive(Debug, Clone)]
+pub struct Demand {
+    /// The definition of the batch.
+    pub spec: Spec,
+    /// The number of items that wait for resources, or `None` if the batch's scheduler has not responded.
+    pub items: Option<u64>,
+    /// If the batch's results wait for disk space: the number of its items on each worker.
+    pub held: Option<BTreeMap<NodeId, u32>>,
 }
 
 /// The link between a control node's batch service and its provisioner. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Supply {
-    workers: watch::Sender<Option<FutureWorkers>>,
-    wanted: Arc<Notify>,
+    kinds: watch::Sender<Vec<FutureWorkers>>,
+    wanted: watch::Sender<()>,
+    /// The workers that are about to be forgotten, and whose items are not to blame.
+    interrupted: watch::Sender<BTreeSet<NodeId>>,
     /// Why each waiting batch was stalled while it had workers, by its name and revision.
     obstacles: watch::Sender<SortedMap<(String, u32), String>>,
 }
@@ -86,26 +161,46 @@ pub struct Supply {
 phalanx_base::opaque_debug!(Supply);
 
 impl Supply {
-    /// Describes the workers that the provisioner can start.
+    /// Describes a kind of workers that the provisioner can start, in place of the one with the same prefix.
     pub fn set(&self, workers: FutureWorkers) {
-        self.workers.send_replace(Some(workers));
+        self.kinds.send_modify(|kinds| match kinds.iter_mut().find(|it| it.prefix == workers.prefix) {
+            Some(known) => *known = workers,
+            None => kinds.push(workers),
+        });
     }
 
-    /// Waits until this node admits a batch that no connected worker can run. Cancellation safe.
-    pub async fn wanted(&self) {
-        self.wanted.notified().await;
+    /// Removes the kind of workers with this prefix.
+    pub fn remove(&self, prefix: &str) {
+        self.kinds.send_modify(|kinds| kinds.retain(|it| it.prefix != prefix));
     }
 
-    pub(super) fn get(&self) -> Option<FutureWorkers> {
-        self.workers.borrow().clone()
+    /// Returns the kinds of workers that can be started.
+    #[must_use]
+    pub fn kinds(&self) -> Vec<FutureWorkers> {
+        self.kinds.borrow().clone()
+    }
+
+    /// Returns a receiver that is notified when this node admits a batch that no connected worker can run.
+    #[must_use]
+    pub fn wanted(&self) -> watch::Receiver<()> {
+        self.wanted.subscribe()
     }
 
     pub(super) fn request(&self) {
-        self.wanted.notify_one();
+        self.wanted.send_replace(());
+    }
+
+    /// Declares that only the connection of a worker has ended, so that forgetting it counts as no loss for its items.
+    pub fn note_interrupted(&self, worker: NodeId) {
+        self.interrupted.send_modify(|all| _ = all.insert(worker));
+    }
+
+    pub(super) fn take_interrupted(&self, worker: &NodeId) -> bool {
+        self.interrupted.send_if_modified(|all| all.remove(worker))
     }
 
     pub(crate) fn is_slurm(&self) -> bool {
-        self.workers.borrow().as_ref().is_some_and(|it| it.is_slurm)
+        self.kinds.borrow().iter().any(|it| it.is_slurm)
     }
 
     /// Remembers why a batch is stalled, because the reason disappears with the workers that gave it.
@@ -113,7 +208,7 @@ impl Supply {
         let key = (spec.name.clone(), spec.revision());
         let reason = activity.waiting.iter().find(|it| it.is_stalled && **it != no_worker(spec));
         self.obstacles.send_modify(|all| match reason {
-            _ if !activity.running.is_empty() => drop(all.remove(&key)),
+            _ if !activity.running.is_empty() && !activity.is_held() => drop(all.remove(&key)),
             Some(reason) => drop(all.entry(key).or_insert_with(|| reason.text.clone())),
             None => {}
         });
@@ -125,8 +220,12 @@ impl Supply {
 
     /// Adds the provisioner's reason to a batch whose items wait for resources.
     pub(crate) fn explain(&self, spec: &Spec, mut activity: Activity) -> Activity {
-        let workers = self.get().filter(|it| activity.unplaced > 0 && it.misfit(spec).is_none());
-        let Some(workers) = workers else { return activity };
+        let kinds = self.kinds();
+        let candidates = FutureWorkers::candidates(&kinds, spec);
+        let chosen = candidates.iter().find(|at| !kinds[**at].is_exhausted).or(candidates.first());
+        let (Some(chosen), 1..) = (chosen, activity.unplaced) else { return activity };
+
+        let workers = kinds[*chosen].clone();
         if let Some(reason) = activity.waiting.iter_mut().find(|it| **it == no_worker(spec)) {
             if let Some(obstacle) = self.obstacles.borrow().get(&(spec.name.clone(), spec.revision())) {
                 reason.text = format!("No worker is left. Earlier: {obstacle}");
@@ -157,5 +256,42 @@ pub(super) fn no_worker(spec: &Spec) -> WaitReason {
     WaitReason {
         text: format!("No connected worker has {version}the class {}{selector}{options}.", spec.class.name),
         is_stalled: true,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use phalanx_jobs::wire::ClassId;
+
+    use super::*;
+
+    #[test]
+    fn batch_gets_the_smallest_kind_that_fits_and_gpus_only_if_it_must() {
+        let kind = |size: &str, labels: &str| FutureWorkers {
+            size: size.parse().unwrap(),
+            labels: labels.parse().unwrap(),
+            is_declared: true,
+            ..FutureWorkers::default()
+        };
+        let kinds = [kind("cores=64", ""), kind("cores=8,gpu=1", "a100"), kind("cores=4", "")];
+        let spec = |needs: &str, selector: &str| Spec {
+            needs: needs.parse().unwrap(),
+            selector: selector.to_owned(),
+            ..Spec::new(String::new(), ClassId { name: "process".into(), version: 1 })
+        };
+
+        for (needs, selector, expected) in [
+            ("cores=1", "", &[2, 0][..]),
+            ("cores=8", "", &[0]),
+            ("cores=1,gpu=1", "", &[1]),
+            ("cores=1", "a100", &[1]),
+            ("cores=16,gpu=1", "", &[]),
+            ("licence=1", "", &[]),
+        ] {
+            let spec = spec(needs, selector);
+            assert_eq!(FutureWorkers::candidates(&kinds, &spec), expected, "{needs} {selector}");
+            assert_eq!(FutureWorkers::common_misfit(&kinds, &spec).is_some(), expected.is_empty());
+        }
+        assert_eq!(FutureWorkers::candidates(&kinds[1..2], &spec("cores=1", "")), [0]);
     }
 }

@@ -25,12 +25,12 @@ use crate::artifact::{Artifacts, JobTables};
 use crate::backend::{Backend, Identity, Principal, Request, Response};
 use crate::catalog::Catalog;
 use crate::client::Batches;
-use crate::engine::{Accountant, Schedulers, Supply, start_runner};
+use crate::engine::{Accountant, Demand, Schedulers, Supply, start_runner};
 use crate::entry::Entry;
 use crate::error::BatchError;
 use crate::feature_gate::FeatureGate;
 use crate::files::{Courier, Files, Peers};
-use crate::model::{BatchState, Spec};
+use crate::model::BatchState;
 use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::ResultStore;
 use crate::schedule::ScheduleService;
@@ -143,7 +143,7 @@ impl BatchService {
 
     /// Returns the number of items that wait for resources, for each batch of the cluster that has any. The number is
     /// unknown if the batch's scheduler does not respond.
-    pub async fn demand(&self) -> Vec<(Spec, Option<u64>)> {
+    pub async fn demand(&self) -> Vec<Demand> {
         let Parts { catalog, schedulers, .. } = &self.0.parts;
         let batches =
             catalog.select(|entry| entry.state_of_items() == BatchState::Running && entry.unfinished() > 0);
@@ -151,15 +151,20 @@ impl BatchService {
         for (id, stored) in batches {
             queries.push(async move {
                 let (spec, unfinished) = (&stored.entry.header.spec, stored.entry.unfinished());
-                let Some(activity) = schedulers.activity(id).await else { return Some((spec.clone(), None)) };
+                let demand = |items, held| Demand { spec: spec.clone(), items, held };
+                let Some(activity) = schedulers.activity(id).await else { return Some(demand(None, None)) };
                 schedulers.supply.note_obstacle(spec, &activity);
+                if activity.is_held() {
+                    return Some(demand(Some(0), Some(activity.running.into_iter().collect())));
+                }
+
                 let running: u64 = activity.running.values().copied().map(u64::from).sum();
                 let mut wanted = unfinished.min(spec.max_running.map_or(u64::MAX, u64::from));
                 // Further workers do not help the items that wait for a quota.
                 if catalog.quota(&stored.entry.header.owner).counts(&spec.needs) {
                     wanted = wanted.min(running + activity.unplaced);
                 }
-                (wanted > running && !activity.is_held()).then(|| (spec.clone(), Some(wanted - running)))
+                (wanted > running).then(|| demand(Some(wanted - running), None))
             });
         }
         let demand = stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await;
@@ -169,8 +174,9 @@ impl BatchService {
         let is_blocked = |entry: &Entry| entry.publication.as_ref().is_some_and(|it| it.obstacle.is_some());
         let unsaved =
             catalog.select(|entry| entry.is_publishing() && entry.ending().is_some() && is_blocked(entry));
-        demand.extend(unsaved.into_iter().map(|(_, stored)| (stored.entry.header.spec.clone(), Some(1))));
-        schedulers.supply.retain_obstacles(|batch| demand.iter().any(|(spec, _)| spec.name == batch));
+        let specs = unsaved.into_iter().map(|(_, stored)| stored.entry.header.spec.clone());
+        demand.extend(specs.map(|spec| Demand { spec, items: Some(1), held: None }));
+        schedulers.supply.retain_obstacles(|batch| demand.iter().any(|it| it.spec.name == batch));
         demand
     }
 }

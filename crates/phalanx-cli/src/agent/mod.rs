@@ -34,14 +34,18 @@ mod traces;
 #[cfg(all(feature = "process", target_os = "linux"))]
 mod user;
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
+use phalanx::Address;
 use phalanx_operator::{Operated, Server, Socket};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::config::{Settings, Source, misspelled_variables};
 use crate::exit::{Exit, Failure};
+use crate::host_file::{HostFile, own_name};
+use crate::installation::own_nodes;
 use dns::Dns;
 pub(crate) use embedded::Embedded;
 use expiry::Expiry;
@@ -49,7 +53,7 @@ use http::Http;
 use node::Node;
 pub(crate) use personal::{Personal, current_directory, docker_socket};
 use probe::Probe;
-pub(crate) use provision::SlurmShape;
+pub(crate) use provision::check_slurm_options;
 use reload::Reload;
 pub(crate) use scratch::Scratch;
 use secrets::SecretFile;
@@ -78,7 +82,7 @@ enum ShutdownReason {
 /// Checks whether an agent could start on this machine with these settings, without side effects.
 ///
 /// # Errors
-/// Returns the error with which the agent would refuse to start, or to reload a certificate.
+/// Returns the error with which the agent would refuse to start, to reload a certificate, or to deliver a notice.
 pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
     log::filter(&settings.log.filter)?;
     mqtt::check_files(&settings.mqtt)?;
@@ -96,7 +100,7 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let (secrets, credential, warning) = SecretFile::open(&settings)?;
     warn(&settings, warning, credential.has_secret());
     let mut signals = Signals::listen()?;
-    let socket = Socket::bind(&settings.socket).await.map_err(Failure::failed)?;
+    let (socket, _host_file) = claim(&settings).await?;
     let probe = Probe::bind_at(settings.probe).await?;
     let http = Http::bind_at(settings.http.clone()).await?;
     let dns = Dns::bind_at(&settings.services).await?;
@@ -119,9 +123,9 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     let mut http_task = http.map(|http| tokio::spawn(http.serve(server.door())));
     let mut dns_task = dns.and_then(|dns| dns.spawn(&operated));
     let mut systemd_task = tokio::spawn(systemd::report_status(operated.clone()));
-    let mut provisioning = match (&operated, settings.provision) {
-        (Operated::Control(control), Some(provision)) => {
-            Some(tokio::spawn(provision::run(control.clone(), provision, settings.cluster)))
+    let mut provisioning = match &operated {
+        Operated::Control(control) if !settings.provision.is_empty() => {
+            Some(tokio::spawn(provision::run(control.clone(), settings.provision, settings.cluster)))
         }
         _ => None,
     };
@@ -150,6 +154,33 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     server.close().await;
     traces.close().await;
     result
+}
+
+/// Binds the node's socket. For a user's node from `phalanx init`, whose directory other machines may share, also records
+/// that this machine runs it.
+async fn claim(settings: &Settings) -> Result<(Socket, Option<HostFile>), Failure> {
+    let is_personal = own_nodes().any(|(_, node)| !node.is_system && node.socket == settings.socket);
+    if is_personal {
+        HostFile::check(&settings.socket)?;
+    }
+
+    let socket = Socket::bind(&settings.socket).await.map_err(Failure::failed)?;
+    let host_file = is_personal.then(|| HostFile::create(&settings.socket, &own_addresses(settings)));
+    Ok((socket, host_file.transpose()?))
+}
+
+/// Returns the addresses at which other login nodes may reach a control node.
+fn own_addresses(settings: &Settings) -> Vec<Address> {
+    let listen = settings.listen.unwrap_or_else(|| SocketAddr::from(([0; 4], Address::DEFAULT_PORT)));
+    let mut addresses = settings.advertise.clone();
+    if listen.ip().is_unspecified() {
+        addresses.extend(format!("{}:{}", own_name(), listen.port()).parse::<Address>());
+        let all = provision::interfaces().into_iter().filter(|ip| ip.is_ipv4() || listen.is_ipv6());
+        addresses.extend(all.map(|ip| Address::from(SocketAddr::new(ip, listen.port()))));
+    } else {
+        addresses.push(listen.into());
+    }
+    addresses
 }
 
 /// Logs warnings about likely configuration mistakes that do not prevent the node from running.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use phalanx::{Entropy, SystemEntropy};
+use phalanx_commands::local_files::machine_tag;
 use rustix::process::geteuid;
 use tokio::sync::Mutex;
 use tokio::time::sleep;
@@ -68,10 +69,12 @@ impl Scratch {
     pub(crate) fn create(parent: &Path) -> Result<Self, Failure> {
         let open_lock =
             |directory: &Path| File::options().append(true).create(true).open(directory.join(LOCK));
-        // Remove what killed processes have left. The node's directory is created only under the lock.
+        let prefix = format!("{PREFIX}{}-", machine_tag());
+
+        // Remove what killed processes of this machine have left. The node's directory is created only under the lock.
         for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
             let path = entry.path();
-            if entry.file_name().as_encoded_bytes().starts_with(PREFIX.as_bytes())
+            if entry.file_name().as_encoded_bytes().starts_with(prefix.as_bytes())
                 && is_own(&path)
                 && path.join(DATA).join(ITEMS).is_dir()
                 && open_lock(&path).is_ok_and(|lock| lock.try_lock().is_ok())
@@ -79,10 +82,18 @@ impl Scratch {
                 let _ = remove_tree(&path);
             }
         }
-        let path = parent.join(format!("{PREFIX}{:016x}", SystemEntropy::new().bits64()));
+
+        let path = parent.join(format!("{prefix}{:010x}", SystemEntropy::new().bits64() >> 24));
         let lock = DirBuilder::new().mode(0o700).create(&path).and_then(|()| open_lock(&path));
-        let lock =
-            lock.and_then(|lock| lock.lock().map(|()| lock)).map_err(|error| unusable(parent, &error))?;
+        let lock = lock.map_err(|error| unusable(parent, &error))?;
+        if let Err(error) = lock.lock() {
+            drop(lock);
+            let _ = remove_tree(&path);
+            return Err(Failure::failed(format!(
+                "the file system of {} does not support locks ({error}); set TMPDIR to a directory on another",
+                parent.display()
+            )));
+        }
         Ok(Self { path, lock: Mutex::new(Some(lock)) })
     }
 
@@ -137,5 +148,15 @@ mod tests {
         first.lock.get_mut().take().unwrap().unlock().unwrap();
         Scratch::create(parent.path()).unwrap();
         assert!(!first.path.exists());
+    }
+
+    #[test]
+    fn directory_of_another_machine_stays_although_its_lock_is_free() {
+        let parent = tempfile::tempdir().unwrap();
+        let foreign = parent.path().join(format!("{PREFIX}00000000-0123456789"));
+        DirBuilder::new().recursive(true).mode(0o700).create(foreign.join(DATA).join(ITEMS)).unwrap();
+
+        Scratch::create(parent.path()).unwrap();
+        assert!(foreign.exists());
     }
 }

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use serde_json::{Map, json};
 
 use crate::agent;
-use crate::config::{ConfigArguments, KEYS, Layers, misspelled_variables};
+use crate::config::{ConfigArguments, Entry, KEYS, Layers, misspelled_variables};
 use crate::credential::CredentialSource;
 use crate::exit::Failure;
 use crate::output::{Format, FormatArguments, Table, print_json, print_table};
@@ -48,16 +48,22 @@ fn check(config: &ConfigArguments) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Returns every key with its value, if it has one.
+fn entries(layers: &Layers) -> impl Iterator<Item = (String, Option<&Entry>)> {
+    let keys = KEYS.iter().map(|key| (key.name.to_owned(), layers.given(key.name)));
+    keys.chain(layers.kind_entries().map(|(name, entry)| (name, Some(entry))))
+}
+
 fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => {
             let mut all = Map::new();
-            for key in KEYS {
-                let value = match layers.given(key.name) {
+            for (name, entry) in entries(layers) {
+                let value = match entry {
                     Some(given) => json!({"values": given.values, "from": given.origin.to_string()}),
                     None => json!({"values": [], "from": null}),
                 };
-                all.insert(key.name.to_owned(), value);
+                all.insert(name, value);
             }
             print_json(&all)
         }
@@ -67,12 +73,12 @@ fn show(layers: &Layers, format: Format) -> Result<(), Failure> {
 
 fn table(layers: &Layers) -> Table {
     let mut table = Table::new(&["KEY", "VALUE", "SOURCE"]).key_columns(&["KEY"]).reason_columns(&["VALUE"]);
-    for key in KEYS {
-        let (value, from) = match layers.given(key.name) {
+    for (name, entry) in entries(layers) {
+        let (value, from) = match entry {
             Some(given) => (given.values.join(" "), given.origin.to_string()),
             None => Default::default(),
         };
-        table.row([key.name.to_owned(), value, from]);
+        table.row([name, value, from]);
     }
     table
 }

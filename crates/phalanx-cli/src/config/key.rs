@@ -596,6 +596,13 @@ pub(crate) const KEYS: &[Key] = &[
     one("provision.max", "NUMBER", Some("10"), "Maximum number of provisioned workers"),
     one("provision.idle", "DURATION", Some("10m"), "Idle time after which a provisioned worker is stopped"),
     one("provision.prefix", "NAME", Some("auto"), "Name prefix of provisioned workers"),
+    one(
+        "provision.resources",
+        "RESOURCES",
+        None,
+        "Resources of each provisioned worker, such as cores=8,gpu=1",
+    ),
+    one("provision.labels", "LABELS", None, "Labels of each provisioned worker"),
 ];
 
 impl Key {

@@ -52,11 +52,19 @@ pub(crate) struct Entry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Layers {
     given: SortedMap<&'static str, Entry>,
+    /// The keys of each table below [`KINDS`], under their names in `[provision]`.
+    kinds: SortedMap<String, SortedMap<&'static str, Entry>>,
     /// The configuration file that was read last.
     pub(super) file: Option<PathBuf>,
     /// Warnings about environment variables that override the file, by key.
     overrides: SortedMap<&'static str, String>,
 }
+
+/// The table of further kinds of workers on demand. Only a file can have it.
+const KINDS: &str = "provision.kinds";
+
+/// The keys that a further kind takes from `[provision]`, unless it sets them.
+const INHERITED_BY_KINDS: [&str; 3] = ["provision.idle", "provision.prefix", "provision.slurm.directory"];
 
 /// The keys whose environment variables the CLI's client commands also read. A shell that is set up for those
 /// commands may pass them to an agent by accident.
@@ -94,7 +102,60 @@ impl Layers {
     /// Returns the keys whose values differ in `other`.
     pub(crate) fn changed(&self, other: &Self) -> Vec<&'static str> {
         let values = |layers: &Self, name| layers.given(name).map(|given| given.values.clone());
-        KEYS.iter().map(|key| key.name).filter(|name| values(self, name) != values(other, name)).collect()
+        let keys = KEYS.iter().map(|key| key.name).filter(|name| values(self, name) != values(other, name));
+        keys.chain((self.kinds != other.kinds).then_some(KINDS)).collect()
+    }
+
+    /// Returns each further kind of workers, with a configuration in which its keys are those of `[provision]`.
+    pub(super) fn kinds(&self) -> Vec<(&str, Self)> {
+        let layers = |own: &SortedMap<&'static str, Entry>| {
+            let is_shared =
+                |name: &str| !name.starts_with("provision.") || INHERITED_BY_KINDS.contains(&name);
+            let shared = self.given.iter().filter(|(name, _)| is_shared(name));
+
+            let mut layers = Self::defaults();
+            layers.given.extend(shared.chain(own).map(|(name, entry)| (*name, entry.clone())));
+            layers
+        };
+        self.kinds.iter().map(|(name, own)| (name.as_str(), layers(own))).collect()
+    }
+
+    /// Returns the keys that the further kinds set, under their full names.
+    pub(crate) fn kind_entries(&self) -> impl Iterator<Item = (String, &Entry)> {
+        self.kinds
+            .iter()
+            .flat_map(|(kind, own)| own.iter().map(move |(name, entry)| (in_kind(name, kind), entry)))
+    }
+
+    fn read_kinds(&mut self, kinds: toml::Value, path: &Path) -> Result<(), String> {
+        let malformed = || format!("{KINDS}: write each kind as a table, such as [{KINDS}.gpu]");
+        let toml::Value::Table(kinds) = kinds else { return Err(malformed()) };
+
+        for (kind, table) in kinds {
+            // A hyphen ends the prefix of a worker's name.
+            if kind.is_empty() || !kind.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+            {
+                return Err(format!(
+                    "{KINDS}: the name {kind:?} may have only ASCII letters, digits and '_'"
+                ));
+            }
+            if !table.is_table() {
+                return Err(malformed());
+            }
+
+            let own = self.kinds.entry(kind.clone()).or_default();
+            for (name, value) in flatten(toml::Table::from_iter([("provision".to_owned(), table)])) {
+                if name == "provision.prefix" {
+                    return Err(format!(
+                        "{KINDS}.{kind}.prefix: remove it; a kind's workers are named after provision.prefix and the kind"
+                    ));
+                }
+                let key = find_key(&name).map_err(|problem| in_kind(&problem, &kind))?;
+                let values = values(key, value).map_err(|problem| in_kind(&problem, &kind))?;
+                own.insert(key.name, Entry { values, origin: Origin::File(path.to_owned()) });
+            }
+        }
+        Ok(())
     }
 
     /// Reads a configuration file as a new layer.
@@ -125,6 +186,11 @@ impl Layers {
             }
         }
         for (name, value) in entries {
+            if name == KINDS {
+                let problem = self.read_kinds(value, path).err();
+                errors.extend(problem.map(|message| ConfigError { source: source.clone(), message }));
+                continue;
+            }
             match find_key(&name).and_then(|key| Ok((key, values(key, value)?))) {
                 Ok((key, values)) => self.set(key, values, Origin::File(path.to_owned())),
                 Err(message) => errors.push(ConfigError { source: source.clone(), message }),
@@ -164,6 +230,11 @@ impl Layers {
         );
         is_changed.then_some(message)
     }
+}
+
+/// Replaces the keys of `[provision]` in a text with those of a further kind.
+pub(super) fn in_kind(text: &str, kind: &str) -> String {
+    text.replace("provision.", &format!("{KINDS}.{kind}."))
 }
 
 /// Flattens a TOML table into dotted key names and their values. A nested table is expanded only if its name

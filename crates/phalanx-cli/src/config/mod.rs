@@ -43,12 +43,11 @@ pub(crate) use flags::{ConfigArguments, Flags};
 pub(crate) use http::Http as HttpSettings;
 pub(crate) use invitation::invitation;
 pub(crate) use key::KEYS;
-pub(crate) use layers::Layers;
+pub(crate) use layers::{Entry, Layers};
 pub(crate) use log::Log;
 pub(crate) use mqtt::{Mqtt as MqttSettings, MqttTls as MqttTlsSettings};
 pub(crate) use provision::{
-    Limits as ProvisionLimits, Programs as ProvisionPrograms, ProviderSettings, Provision, SlurmOptions,
-    SlurmSettings,
+    Programs as ProvisionPrograms, ProviderSettings, Provision, SlurmOptions, SlurmSettings,
 };
 pub(crate) use settings::ServiceSettings;
 pub(crate) use settings::{Preset, Settings};

@@ -4,17 +4,21 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
-use phalanx::{NodeId, Role};
+use phalanx::{Labels, NodeId, Resources, Role};
 
 use super::settings::Reader;
 
-/// Settings for provisioning workers on demand.
+/// The settings of one kind of workers on demand.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Provision {
     pub(crate) provider: ProviderSettings,
+    /// The kind's name below `provision.kinds`, or `None` for the kind that `[provision]` itself describes.
+    pub(crate) name: Option<String>,
     /// The name prefix of provisioned workers.
     pub(crate) prefix: String,
     pub(crate) limits: Limits,
+    pub(crate) resources: Resources,
+    pub(crate) labels: Labels,
     /// Whether `advertise` is set.
     pub(crate) is_advertised: bool,
 }
@@ -49,6 +53,22 @@ pub(crate) struct SlurmSettings {
 pub(crate) struct SlurmOptions {
     pub(crate) text: String,
     pub(crate) words: Vec<String>,
+}
+
+impl SlurmOptions {
+    /// Returns the option that makes the other Slurm commands address the clusters to which `sbatch` submits.
+    pub(crate) fn clusters(&self) -> Option<String> {
+        let mut words = self.words.iter().map(String::as_str);
+        let mut clusters = std::env::var("SBATCH_CLUSTERS").ok();
+        while let Some(word) = words.next() {
+            let value = match word {
+                "-M" | "--cluster" | "--clusters" => words.next(),
+                _ => ["-M", "--cluster=", "--clusters="].iter().find_map(|flag| word.strip_prefix(flag)),
+            };
+            clusters = value.map(str::to_owned).or(clusters);
+        }
+        clusters.map(|clusters| format!("--clusters={clusters}"))
+    }
 }
 
 impl FromStr for SlurmOptions {
@@ -90,12 +110,37 @@ const SAMPLE_SUFFIX: &str = "-00000000";
 const OPTIONS: &str = "provision.slurm.options";
 const DIRECTORY: &str = "provision.slurm.directory";
 
-/// Reads the provisioning settings. Returns `None` if no provider is set, which is the default.
-pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
+/// Reads the kinds of workers on demand. By default, there are none.
+pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Vec<Provision> {
+    let mut kinds = Vec::from_iter(read_kind(reader, role, None));
+    for (name, layers) in reader.layers.kinds() {
+        let mut own = Reader { layers: &layers, errors: Vec::new() };
+        match read_kind(&mut own, role, Some(name)) {
+            Some(kind) => kinds.push(kind),
+            None if own.errors.is_empty() => {
+                own.add_error("cluster", format!("{OPTIONS}: missing: set it, or start and stop"))
+            }
+            None => {}
+        }
+
+        for mut error in own.errors {
+            error.message = super::layers::in_kind(&error.message, name);
+            reader.errors.push(error);
+        }
+    }
+    kinds
+}
+
+/// Returns `None` if no provider is set.
+fn read_kind(reader: &mut Reader<'_>, role: Role, name: Option<&str>) -> Option<Provision> {
     let (min, max) = (reader.one_or("provision.min", 0), reader.one_or("provision.max", 0));
     let idle = reader.duration("provision.idle");
     let prefix = reader.one_or("provision.prefix", String::new());
-    let (key, provider) = match (read_programs(reader), read_slurm(reader)) {
+    let prefix = name.map_or_else(|| prefix.clone(), |name| format!("{prefix}.{name}"));
+    let resources = reader.one("provision.resources").unwrap_or_default();
+    let labels = reader.one("provision.labels").unwrap_or_default();
+
+    let (key, provider) = match (read_programs(reader), read_slurm(reader, name)) {
         (Some(_), Some(_)) => {
             reader.add_error(OPTIONS, format!("{OPTIONS}: conflicts with provision.start; remove one"));
             return None;
@@ -117,7 +162,16 @@ pub(super) fn read(reader: &mut Reader<'_>, role: Role) -> Option<Provision> {
         reader.add_error("provision.prefix", message);
     }
     let is_advertised = reader.layers.given("advertise").is_some_and(|given| !given.values.is_empty());
-    Some(Provision { provider, prefix, limits: Limits { min, max, idle }, is_advertised })
+    let name = name.map(str::to_owned);
+    Some(Provision {
+        provider,
+        name,
+        prefix,
+        limits: Limits { min, max, idle },
+        resources,
+        labels,
+        is_advertised,
+    })
 }
 
 fn read_programs(reader: &mut Reader<'_>) -> Option<Programs> {
@@ -137,9 +191,10 @@ fn read_programs(reader: &mut Reader<'_>) -> Option<Programs> {
     None
 }
 
-fn read_slurm(reader: &mut Reader<'_>) -> Option<SlurmSettings> {
+fn read_slurm(reader: &mut Reader<'_>, kind: Option<&str>) -> Option<SlurmSettings> {
     let directory: Option<PathBuf> = reader.one(DIRECTORY);
-    if directory.is_some() && reader.layers.given(OPTIONS).is_none() {
+    let is_inherited = kind.is_some() || !reader.layers.kinds().is_empty();
+    if directory.is_some() && reader.layers.given(OPTIONS).is_none() && !is_inherited {
         reader.add_error(DIRECTORY, format!("{DIRECTORY}: requires {OPTIONS}"));
     }
     let options = reader.one(OPTIONS)?;
@@ -148,7 +203,10 @@ fn read_slurm(reader: &mut Reader<'_>) -> Option<SlurmSettings> {
     if directory.is_none() {
         reader.add_error(OPTIONS, format!("{OPTIONS}: requires data-dir or {DIRECTORY}"));
     }
-    Some(SlurmSettings { options, directory: directory? })
+
+    let mut directory = directory?;
+    directory.extend(kind);
+    Some(SlurmSettings { options, directory })
 }
 
 #[cfg(test)]
@@ -166,7 +224,7 @@ mod tests {
             layers.set(key::find(name).unwrap(), vec![(*value).to_owned()], Origin::Flag);
         }
         let settings = Settings::read(&layers, Some(Path::new("/run")));
-        settings.map(|settings| settings.provision).map_err(|errors| errors[0].to_string())
+        settings.map(|settings| settings.provision.into_iter().next()).map_err(|errors| errors[0].to_string())
     }
 
     #[test]
@@ -175,6 +233,48 @@ mod tests {
         assert_eq!(options.words, ["-c", "2", "--comment=it's $(id)", "-C", "a|b", ""]);
         assert!(read(&[(OPTIONS, "-C 'a")]).unwrap_err().contains("not closed"));
         assert!(read(&[(OPTIONS, "-c 2")]).unwrap_err().contains("requires data-dir"));
+    }
+
+    #[test]
+    fn clusters_are_found_in_every_spelling() {
+        for text in ["-M far", "-c 2 -Mfar", "--clusters far -c 2", "--clusters=far"] {
+            assert_eq!(text.parse::<SlurmOptions>().unwrap().clusters().as_deref(), Some("--clusters=far"));
+        }
+    }
+
+    #[test]
+    fn further_kinds_have_their_own_keys_and_errors() {
+        let read = |kinds: &str| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let top =
+                "cluster = 'm'\ndata-dir = '/d'\n[provision]\nslurm.options = '-c 2'\nmax = 3\nidle = '1m'";
+            std::fs::write(&file, format!("{top}\n{kinds}")).unwrap();
+
+            let mut layers = Layers::defaults();
+            let settings = layers.read_file(file.path()).and_then(|()| Settings::read(&layers, None));
+            settings.map(|settings| settings.provision).map_err(|errors| errors[0].message.clone())
+        };
+
+        let kinds =
+            read("[provision.kinds.gpu]\nslurm.options = '-p gpu'\nresources = { gpu = 1 }\nlabels = 'a100'");
+        let [_, gpu] = &kinds.unwrap()[..] else { panic!("there are two kinds") };
+        assert_eq!(
+            (&*gpu.prefix, gpu.limits),
+            ("auto.gpu", Limits { min: 0, max: 10, idle: Duration::from_secs(60) })
+        );
+        assert_eq!((gpu.resources.get("gpu"), gpu.labels.to_string()), (Some(1.0), "a100".to_owned()));
+
+        for (table, expected) in [
+            ("[provision.kinds.gpu]\nmax = 1", "provision.kinds.gpu.slurm.options: missing"),
+            ("[provision.kinds.gpu]\nstart = '/a'", "requires provision.kinds.gpu.stop"),
+            ("[provision.kinds.gpu]\nmaxx = 1", "did you mean \"provision.kinds.gpu.max\""),
+            ("[provision.kinds.gpu]\nprefix = 'x'", "are named after"),
+            ("[provision.kinds.big-gpu]\nmax = 1", "letters, digits"),
+            ("[provision.kinds]\ngpu = 1", "[provision.kinds.gpu]"),
+        ] {
+            let error = read(table).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub(crate) struct Settings {
     pub(crate) mqtt: Mqtt,
     pub(crate) log: Log,
     pub(crate) drivers: Drivers,
-    pub(crate) provision: Option<Provision>,
+    pub(crate) provision: Vec<Provision>,
     /// Warnings about the configuration file: client commands' environment variables that override it, and
     /// relative data directories.
     pub(crate) warnings: Vec<String>,

@@ -24,7 +24,7 @@ use phalanx_batch::BatchError;
 use phalanx_transport::SystemEntropy;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, statvfs, utimensat};
 
-use super::lock;
+use super::{lock, machine_tag};
 use crate::error::{invalid, storage_error};
 use crate::text::Size;
 
@@ -33,6 +33,9 @@ const LIMIT_VARIABLE: &str = "PHALANX_CACHE_SIZE";
 pub(super) const ENTRIES: &str = "entries";
 pub(super) const FILES: &str = "files";
 const RUNS: &str = "runs";
+
+/// How long another machine's run protects files from eviction. Its lock does not show whether it has ended.
+const FOREIGN_RUN_MAX: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 60 * 60);
 
 /// The unit in which files take space.
 const BLOCK_BYTES: u64 = 4 << 10;
@@ -97,7 +100,7 @@ impl CacheDirectory {
         this.run = Some(this.locked(|_| {
             // This also removes the lock files of earlier runs.
             this.oldest_run()?;
-            let path = this.random_path(RUNS);
+            let path = this.random_path(RUNS).with_extension(machine_tag());
             let file = File::create_new(&path)?;
             file.lock().map(|()| file)
         })?);
@@ -177,7 +180,13 @@ impl CacheDirectory {
 
     fn oldest_run(&self) -> io::Result<Option<SystemTime>> {
         let mut runs = self.list(RUNS)?;
-        runs.retain(|(.., path)| {
+        let own = machine_tag();
+        // A file server has its own clock.
+        let now = fs::metadata(self.root.join(RUNS))?.modified()?;
+        runs.retain(|(start, _, path)| {
+            if path.extension().is_some_and(|tag| *tag != *own) {
+                return now.duration_since(*start).unwrap_or_default() < FOREIGN_RUN_MAX;
+            }
             let has_ended = File::options().write(true).open(path).is_ok_and(|file| file.try_lock().is_ok());
             !(has_ended && fs::remove_file(path).is_ok())
         });

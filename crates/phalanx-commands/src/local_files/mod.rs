@@ -7,6 +7,7 @@ mod cache;
 mod cache_directory;
 mod claims;
 mod launcher;
+mod machine;
 mod space;
 mod store;
 #[cfg(test)]
@@ -20,6 +21,7 @@ pub use cache_directory::CacheDirectory;
 pub(crate) use cache_directory::user_cache;
 pub use claims::Use;
 pub use launcher::LocalHandler;
+pub use machine::machine_tag;
 pub use space::{is_disk_full, space_hint};
 pub use store::LocalFiles;
 

@@ -165,8 +165,12 @@ pub(crate) fn masked_end(run: &ItemRun, attempt: Result<ItemEnd, ItemFailure>) -
     end
 }
 
-/// Returns the last line of `text` that is not blank.
-pub(crate) fn last_line(text: &[u8]) -> String {
+/// Returns the last line of `text` that is not blank. The sequence that resets a terminal's colors counts as blank.
+pub(crate) fn last_line(mut text: &[u8]) -> String {
+    while let Some(rest) = text.trim_ascii_end().strip_suffix(b"\x1b[0m") {
+        text = rest;
+    }
+
     let line = text.trim_ascii_end().rsplit(|byte| b"\r\n".contains(byte)).next();
     String::from_utf8_lossy(line.unwrap_or_default()).into_owned()
 }
@@ -177,6 +181,11 @@ mod tests {
 
     use super::*;
     use crate::fault::{described, reported};
+
+    #[test]
+    fn last_line_is_not_a_reset_of_colors() {
+        assert_eq!(last_line(b"first\nERROR: cannot mount\n\x1b[0m"), "ERROR: cannot mount");
+    }
 
     #[test]
     fn only_a_lack_of_resources_is_a_shortage() {

@@ -96,6 +96,20 @@ async fn each_item_gets_an_empty_temporary_directory_and_no_gpu() {
 }
 
 #[tokio::test]
+async fn java_uses_the_temporary_directory() {
+    let (batch, _directory) = start(scripts(), isolate);
+    let options = batch.output("printf %s \"$JAVA_TOOL_OPTIONS\" | sed \"s|$TMPDIR|TMPDIR|\"").await;
+    assert_eq!(options, "-Djava.io.tmpdir=\"TMPDIR\" ");
+}
+
+#[tokio::test]
+async fn denied_mount_names_isolation() {
+    let (batch, _directory) = start(scripts(), isolate);
+    let outcome = batch.run("echo 'FATAL: mount hook failure: operation not permitted' >&2; false").await;
+    assert!(failure(&outcome).1.contains("cannot mount file systems"), "{outcome:?}");
+}
+
+#[tokio::test]
 async fn limits_cover_all_processes_without_a_cgroup() {
     let limits = Limits { memory_bytes: Some(30 << 20), processes: Some(10), ..Limits::default() };
     let (batch, _directory) = start(scripts(), |policy| isolate(policy).limits(limits));

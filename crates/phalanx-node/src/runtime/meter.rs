@@ -118,7 +118,8 @@ pub(super) fn number_variable(name: &str) -> Option<NonZeroUsize> {
 /// Returns the bytes that Slurm has allocated on this machine. Slurm counts in MiB, and 0 means all memory.
 fn slurm_memory(variable: impl Fn(&str) -> Option<NonZeroUsize>) -> Option<u64> {
     let by_cpu = || variable("SLURM_MEM_PER_CPU")?.checked_mul(variable("SLURM_CPUS_ON_NODE")?);
-    (variable("SLURM_MEM_PER_NODE").or_else(by_cpu)?.get() as u64).checked_mul(1 << 20)
+    let by_gpu = || variable("SLURM_MEM_PER_GPU")?.checked_mul(variable("SLURM_GPUS_ON_NODE")?);
+    (variable("SLURM_MEM_PER_NODE").or_else(by_gpu).or_else(by_cpu)?.get() as u64).checked_mul(1 << 20)
 }
 
 /// Returns the IDs of the usable GPUs in the file system at `root`. CUDA and ROCm number only the devices that
@@ -289,6 +290,7 @@ mod tests {
             slurm_memory(|name| NonZeroUsize::new(4).filter(|_| name.contains("CPU"))),
             Some(16 << 20)
         );
+        assert_eq!(slurm_memory(|name| NonZeroUsize::new(3).filter(|_| name.contains("GPU"))), Some(9 << 20));
         assert_eq!(slurm_memory(|_| None), None);
     }
 

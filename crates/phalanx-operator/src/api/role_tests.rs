@@ -54,7 +54,8 @@ const ACCESS: &[(&str, &str)] = &[
          import_topic_rules revoke_mqtt reinstate_mqtt invite_operator invite_worker invite_workers
          list_certificates revoke_access create_token list_tokens revoke_token list_audit_entries put_secret
          write_mqtt_accounts write_topic_rules remove_control_node remove_mqtt_account remove_secret
-         set_quota remove_quota store_on_node assign_user test_notifications set_renewal limit_login record_backup",
+         set_quota remove_quota store_on_node assign_user test_notifications set_renewal limit_login
+         record_backup report_ended_worker",
     ),
 ];
 

@@ -118,6 +118,7 @@ class Executor(RemoteExecutor):
         self._cancelled_at: dict[str, float] = {}
         self._notices: set[str] = set()
         self._interval = POLL_INTERVAL_MIN
+        self._job_cores = 1
         self._stopping = threading.Event()
         try:
             self._cli = Cli(self._settings.cluster or None)
@@ -126,6 +127,17 @@ class Executor(RemoteExecutor):
             raise WorkflowError(f"Cannot use the Phalanx cluster: {error}") from None
         # This starts the polling thread, which needs the attributes above.
         super().__init__(workflow, logger)
+
+    @property
+    def cores(self) -> int:
+        """The `--cores` of the job that is being submitted. The default, `all`, counts the machine's."""
+        return self._job_cores
+
+    def _report_error(self, info: SubmittedJobInfo, message: str, **details: object) -> None:
+        # Snakemake drops the message of a group job.
+        if info.job.is_group():
+            self.logger.error(message)
+        self.report_job_error(info, msg=f"{message}\n", **details)
 
     def get_python_executable(self) -> str:
         return shlex.join([super().get_python_executable(), "-c", LAUNCHER])
@@ -165,6 +177,7 @@ class Executor(RemoteExecutor):
             raise InvalidRequestError(f"cannot parse the options {text!r}: {error}") from None
         if not self.workflow.storage_settings.assume_common_workdir:
             options.append("--scratch")
+        self._job_cores = max(1, job.threads)
         return [f"--name={name}", *options, "--", "sh", "-c", self.format_job_exec(job)]
 
     def run_job(self, job: JobExecutorInterface) -> None:
@@ -176,7 +189,7 @@ class Executor(RemoteExecutor):
             self._submit(name, self._arguments(name, job))
         except ClusterError as error:
             del self._unfinished[name]
-            self.report_job_error(info, msg=f"Cannot submit the job: {error}\n")
+            self._report_error(info, f"Cannot submit the job: {error}")
             return
         self.logger.info(f"Job {job.jobid} is the batch {name}.")
         self.report_job_submission(info)
@@ -239,7 +252,7 @@ class Executor(RemoteExecutor):
         else:
             causes = [failure["cause"] for failure in batch["failures"]]
             outcome = f"failed: {causes[0]}" if causes else f"is {batch['state']}"
-            self.report_job_error(info, msg=f"The batch {name} {outcome}\n", aux_logs=[str(self._log(name))])
+            self._report_error(info, f"The batch {name} {outcome}", aux_logs=[str(self._log(name))])
         return True
 
     def _has_stopped(self, name: str) -> bool:
@@ -257,7 +270,7 @@ class Executor(RemoteExecutor):
                 return True
             except ClusterError as error:
                 message = f"Cannot submit the job: {error}"
-        self.report_job_error(info, msg=f"{message}\n")
+        self._report_error(info, message)
         return False
 
     def _log(self, name: str) -> Path:

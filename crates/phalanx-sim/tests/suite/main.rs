@@ -17,6 +17,7 @@ mod losses;
 mod mqtt;
 mod one_seed;
 mod probed;
+mod provisioning;
 mod regressions;
 mod relays;
 mod schedules;

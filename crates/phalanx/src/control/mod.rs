@@ -578,12 +578,6 @@ impl Control {
         DrainTable::new(self.records().clone())
     }
 
-    /// Sets or clears [`Notice::Provisioning`].
-    #[doc(hidden)]
-    pub fn set_provisioning_notice(&self, reason: Option<String>) {
-        self.node.notices.set_provisioning(self.node.environment.wall_clock.unix_ms(), reason);
-    }
-
     /// Returns a tracker of the keys that this node owns. `ring_key` maps a key to its position on the ring.
     #[doc(hidden)]
     #[must_use]

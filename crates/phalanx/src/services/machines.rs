@@ -1,4 +1,4 @@
-//! The machines that the agent's provisioner has started and not stopped.
+//! The machines that the provisioner has started and not stopped.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ pub(super) const TABLE: RecordTable = RecordTable::new("machines");
 /// name.
 const LAST_ADDITION: &str = "#";
 
-/// A record with which the provisioner reports to the other control nodes why it has no further workers.
+/// A record with which the provisioner reports to the other control nodes why it has no further workers. Each kind but
+/// the first has its own, whose key continues with its prefix.
 const DELAY: &str = "#delay";
 
 /// A handle to the recorded machines.
@@ -53,16 +54,16 @@ impl MachineTable {
     }
 
     /// Returns this node's copy of the provisioner's report, which is empty if there is none.
-    pub fn delay(&self) -> Bytes {
-        self.0.get(TABLE, DELAY).map(|record| record.value).unwrap_or_default()
+    pub fn delay(&self, kind: &str) -> Bytes {
+        self.0.get(TABLE, &format!("{DELAY}{kind}")).map(|record| record.value).unwrap_or_default()
     }
 
     /// Replaces the provisioner's report, if it has changed.
-    pub async fn set_delay(&self, report: Bytes) -> Result<(), RecordError> {
-        if report == self.delay() {
+    pub async fn set_delay(&self, kind: &str, report: Bytes) -> Result<(), RecordError> {
+        if report == self.delay(kind) {
             return Ok(());
         }
-        self.0.commit(Write::new().put(TABLE, DELAY, report)).await.map(drop)
+        self.0.commit(Write::new().put(TABLE, &format!("{DELAY}{kind}"), report)).await.map(drop)
     }
 
     /// Removes the record of a machine that no longer exists.

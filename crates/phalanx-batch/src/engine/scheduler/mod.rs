@@ -90,6 +90,16 @@ pub(super) fn selector(spec: &Spec) -> Result<Option<Selector>, phalanx_placemen
     (!spec.selector.is_empty()).then(|| spec.selector.parse()).transpose()
 }
 
+/// How a worker has gone without returning its items.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Departure {
+    Lost,
+    /// The worker has answered from a new process, which joins at once.
+    Restarted,
+    /// The worker's launcher has seen its connection end, for which the items are not to blame.
+    Interrupted,
+}
+
 /// The I/O that the core asks for. A batch comes with its epoch.
 pub(super) enum Action {
     /// Ends with [`Scheduler::handle_reply`] or [`Scheduler::handle_failure`].
@@ -399,7 +409,7 @@ impl Scheduler {
         link.seen = reply.version;
         link.awaits_chunks = !reply.transfers.is_empty();
         if link.generation.replace(reply.generation).is_some_and(|earlier| earlier != reply.generation) {
-            self.for_batches_of(worker, |batch| batch.lose(now, worker, true));
+            self.for_batches_of(worker, |batch| batch.lose(now, worker, Departure::Restarted));
         }
         if self.silent.remove(worker).is_some() {
             self.for_batches_of(worker, |batch| batch.set_unreachable(worker, false));
@@ -464,22 +474,22 @@ impl Scheduler {
         }
 
         for (worker, id) in lost {
-            self.lose(now, worker, id);
+            self.lose(now, worker, id, Departure::Lost);
         }
         self.next_tick = (!self.silent.is_empty()).then_some(now.at + TICK);
     }
 
     /// Takes back the items of a worker that an operator has declared gone. It may still run them, so
     /// [`KillWhenLost`] waits for `lost-after` anyway.
-    pub(super) fn handle_forgotten(&mut self, now: Now, worker: &NodeId) {
+    pub(super) fn handle_forgotten(&mut self, now: Now, worker: &NodeId, departure: Departure) {
         for id in self.links.get(worker).map(|link| &link.batches - &self.exclusive).unwrap_or_default() {
-            self.lose(now, worker.clone(), id);
+            self.lose(now, worker.clone(), id, departure);
         }
     }
 
-    fn lose(&mut self, now: Now, worker: NodeId, id: BatchId) {
+    fn lose(&mut self, now: Now, worker: NodeId, id: BatchId, departure: Departure) {
         if let Some(batch) = self.batches.get_mut(&id) {
-            batch.lose(now, &worker, false);
+            batch.lose(now, &worker, departure);
         }
         self.unlink(&worker, id);
         self.stirred.insert(id);

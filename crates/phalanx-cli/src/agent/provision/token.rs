@@ -56,7 +56,7 @@ impl Tokens {
 
 /// Returns the addresses of this machine that other machines may reach.
 #[cfg(target_os = "linux")]
-fn interfaces() -> Vec<IpAddr> {
+pub(in crate::agent) fn interfaces() -> Vec<IpAddr> {
     let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
     let running = all.filter(|it| it.flags.contains(nix::net::if_::InterfaceFlags::IFF_RUNNING));
     let addresses = running.filter_map(|it| it.address).filter_map(|address| {
@@ -68,6 +68,6 @@ fn interfaces() -> Vec<IpAddr> {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn interfaces() -> Vec<IpAddr> {
+pub(in crate::agent) fn interfaces() -> Vec<IpAddr> {
     Vec::new()
 }

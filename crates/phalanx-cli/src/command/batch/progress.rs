@@ -173,7 +173,7 @@ impl Progress {
             self.bar.set_length(status.items.max(1));
             self.bar.set_position(results);
             self.draw(&batch, &reason);
-            report(if batch.running.unwrap_or(0) == 0 { reason } else { String::new() });
+            report(if batch.held || batch.running.unwrap_or(0) == 0 { reason } else { String::new() });
             if status.state.is_finished() {
                 sleep(INTERVAL).await;
             }
@@ -204,7 +204,9 @@ fn wait_reason(batch: &BatchView) -> String {
         "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
         "waiting" => "waiting: earlier steps of the pipeline have not finished".to_owned(),
         "submitting" => "waiting: the batch is still being submitted".to_owned(),
-        _ if batch.waiting.is_empty() || !batch.at_quota && batch.running > Some(0) && !batch.stalled => {
+        _ if batch.waiting.is_empty()
+            || !batch.at_quota && !batch.held && batch.running > Some(0) && !batch.stalled =>
+        {
             String::new()
         }
         _ => format!("waiting: {}", batch.waiting.join(" ")),

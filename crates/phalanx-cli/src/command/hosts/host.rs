@@ -10,7 +10,8 @@ const KEEPALIVE_SECONDS: u64 = 5;
 
 /// The options that override the user's SSH configuration. Many hosts cannot share one terminal for prompts. An
 /// existing master connection is used, but a new one would outlive the command.
-const SSH_OPTIONS: [&str; 5] = [
+const SSH_OPTIONS: [&str; 6] = [
+    "ClearAllForwardings=no",
     "BatchMode=yes",
     "ConnectTimeout=15",
     "ExitOnForwardFailure=yes",
@@ -20,7 +21,7 @@ const SSH_OPTIONS: [&str; 5] = [
 
 /// The environment variables with which `srun` would give the worker only a share of the node, wait for the memory of
 /// another step, or redirect its streams.
-const STEP_VARIABLES: [&str; 13] = [
+const STEP_VARIABLES: [&str; 17] = [
     "SLURM_CPUS_PER_TASK",
     "SRUN_CPUS_PER_TASK",
     "SLURM_EXACT",
@@ -34,6 +35,10 @@ const STEP_VARIABLES: [&str; 13] = [
     "SLURM_STDINMODE",
     "SLURM_STDOUTMODE",
     "SLURM_STDERRMODE",
+    "SLURM_MEM_PER_GPU",
+    "SRUN_INPUT",
+    "SRUN_OUTPUT",
+    "SRUN_ERROR",
 ];
 
 /// The environment variables of the job that the options of the worker's step set or replace.
@@ -79,6 +84,8 @@ impl Host {
             Route::Local => Command::new("/bin/sh"),
             Route::Ssh { host, options } => {
                 let mut ssh = Command::new("ssh");
+                // The options do not reach a jump host, whose prompt must fail instead of waiting for the terminal.
+                ssh.env("SSH_ASKPASS", "false").env("SSH_ASKPASS_REQUIRE", "force");
                 // The first value of an option counts.
                 ssh.args(options.iter().map(String::as_str).chain(SSH_OPTIONS).flat_map(|it| ["-o", it]));
                 ssh.arg(format!("-oServerAliveInterval={KEEPALIVE_SECONDS}"));
@@ -100,7 +107,7 @@ impl Host {
                 srun.arg("/usr/bin/env")
                     .args(OVERWRITTEN_VARIABLES.into_iter().flat_map(|name| ["-u", name]));
                 srun.args(names.flat_map(|name| std::env::var(name).map(|value| format!("{name}={value}"))));
-                srun.arg("/bin/sh");
+                srun.args(crate::installation::environment_shell().split(' '));
                 srun
             }
         }

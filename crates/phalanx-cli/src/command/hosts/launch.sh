@@ -14,7 +14,9 @@ prepare() {
     program=$1/phalanx-$hash
     if is_complete "$program"; then touch -c "$program"; return 0; fi
     find "$1" -type f \( -name 'phalanx-*' -mtime +30 -o -name 'partial.*' -mtime +0 \) -exec rm -f {} +
-    partial=$(mktemp "$1/partial.XXXXXX") && chmod 700 "$partial" && [ -x "$partial" ] && return 0
+    # The executable is sent only once, so a disk that is full must show before that.
+    partial=$(mktemp "$1/partial.XXXXXX") && chmod 700 "$partial" && [ -x "$partial" ] &&
+        head -c "$size" /dev/zero > "$partial" && return 0
     rm -f "$partial"; partial=
     return 1
 }
@@ -55,6 +57,10 @@ elif is_complete "$program" ||
 else
     use_installed failed "no directory can hold the executable, neither in XDG_CACHE_HOME nor in TMPDIR"
 fi
+
+# With `GatewayPorts yes`, sshd ignores the tunnel's loopback address.
+tunnel=$(printf '%s\n' "$@" | sed -n 's/^--reach=.*:\([0-9]*\);.*/\1/p')
+[ -n "$tunnel" ] && grep -qs " 00000000:$(printf %04X "$tunnel") 00000000:0000 0A " /proc/net/tcp && report exposed
 
 # Slurm signals every process, and kills the worker as soon as this shell has exited.
 trap : HUP INT TERM

@@ -6,9 +6,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx::{Entropy, NodeStatus, SystemEntropy};
-use phalanx_operator::api::Context;
+use phalanx::{Entropy, NodeId, NodeStatus, SystemEntropy};
 use phalanx_operator::api::access::InviteWorkers;
+use phalanx_operator::api::nodes::ReportEndedWorker;
+use phalanx_operator::api::{Context, Text};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 use zeroize::Zeroizing;
@@ -27,6 +28,12 @@ const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The backoff of a host that has never worked grows faster and further, because servers ban repeated failed logins.
 const FIRST_BACKOFF_MAX: Duration = Duration::from_secs(300);
+
+/// The number of a host's dropped connections that count as no loss. After that, an item may be what crashes the host.
+const INTERRUPTIONS_MAX: u32 = 20;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const COPY_BYTES: usize = 64 << 10;
@@ -72,11 +79,29 @@ impl Launcher {
     async fn restart(&self, at: usize, running: &mut Option<Shell>) {
         let (host, mut backoff, mut has_worked) = (&self.hosts[at], BACKOFF_MIN, false);
         let set = |state| self.states.send_modify(|states| states[at] = state);
+        let mut interruptions = 0;
         loop {
             let end = match Box::pin(self.start(host, running)).await {
-                Ok(shell) => {
+                Ok((shell, worker)) => {
+                    if shell.is_exposed && !has_worked {
+                        errln!(
+                            "phalanx: warning: {}: because of GatewayPorts in its sshd_config, other machines can connect to the \
+                             tunnel; they still need a credential",
+                            host.name
+                        );
+                    }
                     set(State::Up);
                     let (started, end) = (Instant::now(), shell.end().await);
+
+                    let is_dropped = matches!((&end, &host.route), (End::Disconnected(_), Route::Ssh { .. }));
+                    interruptions += u32::from(is_dropped);
+                    if !matches!(end, End::Stopped) {
+                        let report =
+                            self.report_end(worker, is_dropped && interruptions <= INTERRUPTIONS_MAX);
+                        // Without the report, the worker is lost after `lost-after`.
+                        let _ = timeout(REPORT_TIMEOUT, Box::pin(report)).await;
+                    }
+
                     if !std::mem::replace(&mut has_worked, true) || started.elapsed() > BACKOFF_MAX {
                         backoff = BACKOFF_MIN;
                     }
@@ -89,7 +114,7 @@ impl Launcher {
                 (End::Stopped, Route::Slurm) => ("the allocation or its step is ending".to_owned(), true),
                 (End::Stopped, _) => ("the worker was stopped".to_owned(), false),
                 (End::Unfit(reason), _) => (reason, true),
-                (End::Failed(reason), _) => (reason, false),
+                (End::Failed(reason) | End::Disconnected(reason), _) => (reason, false),
             };
             set(State::Down { reason, is_final });
             if is_final {
@@ -103,8 +128,21 @@ impl Launcher {
         }
     }
 
-    /// Starts a worker, and waits until it has joined.
-    async fn start<'a>(&self, host: &Host, running: &'a mut Option<Shell>) -> Result<&'a mut Shell, End> {
+    /// Reports that a worker cannot return, as soon as the control node has noticed the end of its link too.
+    async fn report_end(&self, worker: NodeId, interrupted: bool) -> Result<(), Failure> {
+        let cx = Context::new(self.target.connect().await?, Arc::default());
+        while !cx.invoke(ReportEndedWorker { name: Text(worker.clone()), interrupted }).await? {
+            sleep(REPORT_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Starts a worker, waits until it has joined, and returns its shell and its name.
+    async fn start<'a>(
+        &self,
+        host: &Host,
+        running: &'a mut Option<Shell>,
+    ) -> Result<(&'a mut Shell, NodeId), End> {
         let _permit = self.starts.acquire().await;
         let mut client = self.target.connect().await.map_err(End::failed)?;
         let control = client.status().await.map_err(End::failed)?.listen.port();
@@ -130,7 +168,7 @@ impl Launcher {
                 joined.map_err(|_| shell.timed_out())?.map_err(End::failed)?;
             }
         }
-        Ok(shell)
+        Ok((shell, NodeId::new(&name).map_err(|error| End::Failed(error.to_string()))?))
     }
 
     /// Returns the arguments of the worker `name`. Outside Slurm, it connects to `port` on its loopback address.

@@ -36,6 +36,8 @@ pub(super) enum End {
     /// Another attempt cannot succeed.
     Unfit(String),
     Failed(String),
+    /// The connection has ended before the script.
+    Disconnected(String),
 }
 
 impl End {
@@ -52,6 +54,8 @@ pub(super) struct Shell {
     line: Vec<u8>,
     /// The last lines since the last report.
     tail: VecDeque<String>,
+    /// Whether the host's end of the tunnel accepts connections from other machines.
+    pub(super) is_exposed: bool,
 }
 
 impl Shell {
@@ -63,7 +67,8 @@ impl Shell {
         let mut child = command.process_group(0).kill_on_drop(true).spawn().map_err(|error| {
             End::Failed(format!("cannot run {}: {error}", command.as_std().get_program().display()))
         })?;
-        Ok(Self { input: child.stdin.take(), child, output, line: Vec::new(), tail: VecDeque::new() })
+        let input = child.stdin.take();
+        Ok(Self { input, child, output, line: Vec::new(), tail: VecDeque::new(), is_exposed: false })
     }
 
     pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<(), End> {
@@ -113,6 +118,7 @@ impl Shell {
                     self.tail.clear();
                     return Ok(Request::Token);
                 }
+                Some("exposed") => self.is_exposed = true,
                 Some("stopped") => return Err(End::Stopped),
                 Some("unfit") => return Err(End::Unfit(self.quote())),
                 Some("failed") => return Err(End::Failed(self.quote())),
@@ -125,7 +131,7 @@ impl Shell {
             let status = self.child.wait().await.map_err(End::failed)?;
             self.tail.push_back(format!("the connection has ended ({status})"));
         }
-        Err(End::Failed(self.quote()))
+        Err(End::Disconnected(self.quote()))
     }
 
     async fn read_line(&mut self) -> Option<String> {

@@ -31,6 +31,7 @@ use crate::agent;
 use crate::config::{self, ConfigArguments, Layers, Settings, Source};
 use crate::credential::{self, SecretText};
 use crate::exit::Failure;
+use crate::host_file::HostFile;
 use crate::installation::Installation;
 use crate::local_path::LocalPath;
 use crate::output::print;
@@ -73,6 +74,9 @@ pub(crate) struct Arguments {
     /// Make the worker a storage worker, which offers this much disk space for the files of batches
     #[arg(long, value_name = "SIZE", requires = "join")]
     store_files: Option<Size>,
+    /// Directory for the node's state and the files of batches, such as one on a large disk [default: in your home]
+    #[arg(long, value_name = "DIR", conflicts_with = "systemd")]
+    data_dir: Option<LocalPath>,
     /// Name of the node [default: the host name]
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
@@ -96,8 +100,18 @@ pub(crate) struct Arguments {
 impl Arguments {
     pub(crate) async fn run(mut self) -> Result<(), Failure> {
         let token = self.join.as_deref().map(enrolment::read_token).transpose()?;
-        let paths =
+        let mut paths =
             Installation::for_current_user(if token.is_some() { Role::Worker } else { Role::Control })?;
+        if let Some(directory) = &self.data_dir {
+            paths.data = std::path::absolute(directory)?;
+        }
+        HostFile::check(&paths.socket).map_err(|failure| match paths.role {
+            Role::Control => {
+                failure.with_hint("your commands reach it from here without another `phalanx init`")
+            }
+            _ => failure,
+        })?;
+
         let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         if self.systemd {
             service::check(&paths)?;
@@ -209,10 +223,12 @@ impl Arguments {
                  {config} and {data}"
             ))),
             (Some(secrets), _) | (None, Some(secrets)) => Ok(secrets),
-            (None, None) if paths.config.exists() || paths.data.exists() => Err(Failure::usage(format!(
-                "this machine has a control node, but {secret} is missing: restore it with --secret-file, or \
+            (None, None) if paths.config.exists() || has_entries(&paths.data) => {
+                Err(Failure::usage(format!(
+                    "this machine has a control node, but {secret} is missing: restore it with --secret-file, or \
                  delete {config} and {data} to start a new cluster"
-            ))),
+                )))
+            }
             (None, None) => Ok(Secret::random().into()),
         }
     }
@@ -342,6 +358,11 @@ impl Arguments {
         let flags = [
             ("--cluster", "cluster", self.cluster.as_ref().is_none_or(|it| *it == settings.cluster)),
             ("--node", "node", self.node.is_none() || self.node == settings.node),
+            (
+                "--data-dir",
+                "data-dir",
+                self.data_dir.as_ref().is_none_or(|it| std::path::absolute(it).ok() == settings.data_dir),
+            ),
             ("--listen", "listen", self.listen.is_none() || self.listen == settings.listen),
             ("--advertise", "advertise", has_all(&self.advertise, &settings.advertise)),
             ("--strict-state", "strict-state", !self.strict_state || settings.strict_state),
@@ -440,6 +461,10 @@ impl Arguments {
             allowance.explain_line(TOKEN_LIFETIME, None)
         ))
     }
+}
+
+fn has_entries(directory: &Path) -> bool {
+    std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 fn allowance_of(settings: &Settings) -> Allowance {

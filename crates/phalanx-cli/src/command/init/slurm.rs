@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::Args;
 
-use crate::agent::SlurmShape;
+use crate::agent::check_slurm_options;
 use crate::config::{ProviderSettings, Settings, SlurmOptions};
 use crate::exit::Failure;
 use crate::output::plural;
@@ -24,7 +24,7 @@ impl SlurmArguments {
     /// Fails if Slurm refuses the options. An existing node starts even while Slurm is down.
     pub(super) async fn check(&self, config: &Path) -> Result<(), Failure> {
         let Some(options) = self.slurm.as_ref().filter(|_| !config.exists()) else { return Ok(()) };
-        SlurmShape::query(options).await.map(drop).map_err(Failure::usage)
+        check_slurm_options(options).await.map_err(Failure::usage)
     }
 
     /// Returns the tables for the configuration file.
@@ -63,7 +63,7 @@ impl SlurmArguments {
 }
 
 fn configured(settings: &Settings) -> Option<(&SlurmOptions, usize)> {
-    let provision = settings.provision.as_ref()?;
+    let provision = settings.provision.iter().find(|kind| kind.name.is_none())?;
     let ProviderSettings::Slurm(slurm) = &provision.provider else { return None };
     Some((&slurm.options, provision.limits.max))
 }

@@ -88,6 +88,8 @@ impl Template<'_> {
         format!(
             "# Anyone who can read the secret controls the cluster. Back it up, and give it only to control nodes.\n\
              secret-file = {credential}\n\n\
+             # The program that tells you of failed batches and of faults.\n\
+             # notify = \"/etc/phalanx/notify\"\n\n\
              # Only workers with their own key may join, from a join token or an invitation.\n\
              worker-key = \"refuse\"\n\n\
              {strict}{ownership}\

@@ -27,8 +27,8 @@ use tokio::time::Instant;
 
 use super::child::Child;
 use super::deadlines::Watchdog;
+use super::isolation::denial_hint;
 use super::isolation::limiter::{Excess, Limiter};
-use super::isolation::{DENIAL_HINT, reports_denial};
 use super::log::{CHUNK_BYTES_MAX, LogWriter};
 use super::outlet::Outlet;
 use super::protocol::{Ended, Expiry, Report, Request, StartSpec, SupervisorStatus, encode, read};
@@ -112,8 +112,12 @@ impl Sink {
         self.with(|state| _ = state.send(report));
     }
 
-    fn ends_with_denial(&self) -> bool {
-        self.with(|state| state.tail.clone()).into_lines().iter().any(|line| reports_denial(line.as_bytes()))
+    /// Returns the hint for a denial that the last lines of the output report.
+    fn denial_hint(&self) -> Option<&'static str> {
+        self.with(|state| state.tail.clone())
+            .into_lines()
+            .iter()
+            .find_map(|line| denial_hint(line.as_bytes()))
     }
 
     fn forward(&self, outlet: Option<&Outlet>, stream: Stream, bytes: &[u8]) {
@@ -228,8 +232,8 @@ fn supervise(begin: &StartSpec, sink: &Arc<Sink>) -> io::Result<Ended> {
     let excess = limiter.take();
     let out_of_memory =
         cgroup::was_out_of_memory(&begin.cgroups) || matches!(excess, Some(Excess::Memory { .. }));
-    let is_denied = begin.sandbox.is_some() && !status.success() && sink.ends_with_denial();
-    if let Some(why) = excess.map(|it| it.to_string()).or(is_denied.then(|| DENIAL_HINT.to_owned())) {
+    let hint = if begin.sandbox.is_some() && !status.success() { sink.denial_hint() } else { None };
+    if let Some(why) = excess.map(|it| it.to_string()).or(hint.map(str::to_owned)) {
         sink.forward(outlet.as_deref(), Stream::Stderr, format!("phalanx: {why}\n").as_bytes());
     }
     if is_clear {

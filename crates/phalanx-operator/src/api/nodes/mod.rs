@@ -122,6 +122,30 @@ impl ApiOperation for DescribeNode {
     }
 }
 
+/// Forgets a worker whose launcher has seen it end, so that its items run again at once. Returns `false` if it is
+/// still connected.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReportEndedWorker {
+    pub name: Text<NodeId>,
+    /// Whether only the connection has ended, which counts as no loss for the items.
+    #[serde(default)]
+    pub interrupted: bool,
+}
+
+impl ApiOperation for ReportEndedWorker {
+    const SPEC: Spec = Spec::post("report_ended_worker", "node/ended", Admin).about("name");
+    type Response = bool;
+
+    async fn run(self, cx: &Context) -> Result<bool, ApiError> {
+        let control = cx.control()?;
+        if self.interrupted {
+            control.batch_supply().note_interrupted(self.name.0.clone());
+        }
+        Ok(control.forget(&*self.name).await != phalanx::Forgotten::Connected)
+    }
+}
+
 /// Make a worker accept tasks again, and cancel its drain.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

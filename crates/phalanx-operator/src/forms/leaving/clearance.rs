@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use phalanx::{NodeId, NodeInfo, TaskInfo, WorkerHandle};
+use phalanx::provision::is_per_node;
+use phalanx::{NodeInfo, TaskInfo, WorkerHandle};
 
 use super::replicas::Replicas;
 use crate::Calls;
@@ -12,13 +13,6 @@ use crate::forms::ApiError;
 
 /// The class of the nodes that can store the files of batches.
 const STORE_CLASS: &str = "phalanx.batch-chunks";
-
-/// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
-/// never blocks the node's removal.
-#[must_use]
-pub fn is_per_node(node: &NodeId, task: &TaskInfo) -> bool {
-    task.instance.as_ref().is_some_and(|instance| instance.name() == node.as_str())
-}
 
 /// The facts that decide whether a worker is safe to remove from the cluster.
 pub(super) struct Clearance {

@@ -18,13 +18,12 @@ use phalanx_batch::internal::WorkerChange;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-pub use clearance::is_per_node;
 use clearance::{Clearance, Obstacle};
+pub use phalanx::provision::{is_per_node, stores_replicas};
 pub use phalanx_jobs::DrainKind;
 pub use progress::{BlockingTask, DrainProgress, blocking, words};
 pub use remaining_tasks::explain;
 use replicas::Replicas;
-pub use replicas::stores_replicas;
 pub use summary::Account;
 
 use super::{ApiError, Ending};

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use phalanx::{ClassId, JobClass, NodeInfo, WorkerHandle};
+use phalanx::provision::stores_replicas;
+use phalanx::{NodeInfo, WorkerHandle};
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, NAMES_MAX};
 use phalanx_data::{Copies, PARTS, Part, SetName};
 use serde_json::{Value, json};
@@ -16,12 +17,6 @@ const NAMED_MAX: usize = 10;
 
 /// The maximum number of pages to read from a worker's replica report: enough for every shard of 1,000 sets.
 const PAGES_MAX: usize = 1_000 * PARTS as usize / NAMES_MAX + 1;
-
-/// Returns whether a worker with these job classes can store replicas.
-#[must_use]
-pub fn stores_replicas(classes: &[ClassId]) -> bool {
-    classes.iter().any(|class| &*class.name == Copies::NAME)
-}
 
 /// The shards of each set that a worker holds.
 #[derive(Debug, Default)]

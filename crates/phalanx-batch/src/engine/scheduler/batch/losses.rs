@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::Batch;
 use crate::engine::protocol::failure;
 use crate::engine::ranges::Ranges;
+use crate::engine::scheduler::Departure;
 use crate::engine::scheduler::now::Now;
 use crate::engine::scheduler::retries::{LOSSES_MAX, is_last_loss};
 use crate::model::ItemResult;
@@ -51,8 +52,8 @@ impl Batch {
         })
     }
 
-    /// Removes a lost worker, and returns its items to the pool. A worker that has restarted joins again at once.
-    pub(in crate::engine::scheduler) fn lose(&mut self, now: Now, name: &NodeId, has_restarted: bool) {
+    /// Removes a lost worker, and returns its items to the pool.
+    pub(in crate::engine::scheduler) fn lose(&mut self, now: Now, name: &NodeId, departure: Departure) {
         let inherited = self.takeover.take_inherited(name);
         let Some(mut worker) = self.workers.remove(name) else { return };
         self.journal.needs_checkpoint = true;
@@ -70,12 +71,14 @@ impl Batch {
 
         let open = worker.held.difference(&self.journal.live.done);
         self.withdrawals.note_started(open.iter());
-        for index in self.retries.note_loss(&open, &worker.reported.running).iter().flatten() {
-            self.record_loss(now, name, index);
+        if departure != Departure::Interrupted {
+            for index in self.retries.note_loss(&open, &worker.reported.running).iter().flatten() {
+                self.record_loss(now, name, index);
+            }
         }
         self.pool.take_back(now.at, &mut worker.held, &Ranges::default(), &self.journal.live);
 
-        if has_restarted {
+        if departure == Departure::Restarted {
             self.set_eligible(name, worker.is_eligible());
         }
     }

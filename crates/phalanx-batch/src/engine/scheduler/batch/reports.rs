@@ -8,6 +8,7 @@ use phalanx_base::{Boot, NodeId, planted};
 use super::Batch;
 use crate::engine::protocol::{Finished, Report, Ticket, bounded, shortened, worker_fault};
 use crate::engine::ranges::single;
+use crate::engine::scheduler::Departure;
 use crate::engine::scheduler::now::Now;
 use crate::engine::scheduler::retries::Decision;
 use crate::engine::scheduler::tickets::Verifier;
@@ -28,7 +29,7 @@ impl Batch {
     ) -> bool {
         let name = &boot.node;
         if self.takeover.detect_restart(boot) {
-            self.lose(now, name, true);
+            self.lose(now, name, Departure::Restarted);
         }
         let Some(mut worker) = self.workers.check_out(name) else { return true };
 

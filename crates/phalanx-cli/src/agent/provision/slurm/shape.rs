@@ -11,9 +11,9 @@ use crate::agent::provision::program;
 use crate::config::SlurmOptions;
 
 /// Makes Slurm stop the worker before it signals the items too.
-pub(super) const SIGNAL: &str = "--signal=B:TERM@90";
+pub(super) const SIGNAL: &str = "--signal=B:TERM@60";
 
-/// How long before the end of a job that signal may arrive. Slurm checks time limits every 30 s.
+/// How long before the end of a job that signal may arrive. According to sbatch(1), it can be 60 s early.
 const SIGNAL_LEAD: Duration = Duration::from_secs(120);
 
 /// The shortest job that can spare `SIGNAL_LEAD`.
@@ -23,35 +23,60 @@ const SIGNALLED_MIN: Duration = Duration::from_secs(10 * 60);
 const OVERHEAD: Duration = Duration::from_secs(45);
 
 /// The options that Phalanx sets, or that would not result in one job with one worker.
-const RESERVED: [&str; 10] =
-    ["array", "clusters", "error", "job-name", "output", "quiet", "requeue", "signal", "wait", "wrap"];
+const RESERVED: [&str; 9] =
+    ["array", "error", "job-name", "output", "quiet", "requeue", "signal", "wait", "wrap"];
 
 /// The known limits of an allocation.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Shape {
-    pub(crate) size: Resources,
+pub(super) struct Shape {
+    pub(super) size: Resources,
     time: Option<Duration>,
     /// The partition's limit for a job without `--time`.
     default_time: Option<Duration>,
 }
 
+/// Why Slurm would not accept a job.
+pub(super) enum Refusal {
+    /// The user has as many jobs as a limit allows.
+    AtLimit(String),
+    Invalid(String),
+}
+
+/// Returns whether `sbatch` has failed only because the user, the account or the QOS has too many jobs.
+pub(super) fn is_at_limit(sbatch: &program::Failure) -> bool {
+    let output = sbatch.to_string();
+    ["MaxSubmitJob", "GrpSubmitJob"].iter().any(|limit| output.contains(limit))
+}
+
+/// Returns whether a job is pending because of a limit that applies to each job, such as `QOSMaxWallDurationPerJobLimit`.
+pub(super) fn exceeds_limit_per_job(code: &str) -> bool {
+    code.contains("PerJob")
+}
+
 impl Shape {
     /// Asks Slurm what it would allocate. The error names the options.
-    pub(crate) async fn query(options: &SlurmOptions) -> Result<Self, String> {
+    pub(super) async fn query(options: &SlurmOptions) -> Result<Self, Refusal> {
         let mut sbatch = super::command("sbatch");
         sbatch.args(["--test-only", "--verbose", "--nodes=1"]).args(&options.words).arg("--parsable");
         let shape = match program::run(sbatch, "#!/bin/sh\n").await {
-            Ok(output) => {
-                Self::parse(&output.stderr, &partition_limits(&output.stderr).await.unwrap_or_default())
-            }
+            Ok(output) => Self::parse(
+                &output.stderr,
+                &partition_limits(&output.stderr, options).await.unwrap_or_default(),
+            ),
             Err(verbose) => {
                 // Without --verbose, the output has only the error.
                 let mut sbatch = super::command("sbatch");
                 sbatch.args(["--test-only", "--nodes=1"]).args(&options.words);
-                Err(program::run(sbatch, "#!/bin/sh\n").await.err().unwrap_or(verbose).to_string())
+                let failure = program::run(sbatch, "#!/bin/sh\n").await.err().unwrap_or(verbose);
+                if is_at_limit(&failure) {
+                    return Err(Refusal::AtLimit(failure.to_string()));
+                }
+                Err(failure.to_string())
             }
         };
-        shape.map_err(|problem| format!("cannot use the Slurm options {:?}: {problem}", options.text))
+        shape.map_err(|problem| {
+            Refusal::Invalid(format!("cannot use the Slurm options {:?}: {problem}", options.text))
+        })
     }
 
     fn parse(output: &str, partition_limits: &str) -> Result<Self, String> {
@@ -76,6 +101,11 @@ impl Shape {
         let memory = memory("mem").or_else(|| memory("mem-per-cpu")?.checked_mul(cores?.into()));
         let size = cores.map_or_else(Resources::new, |cores| Resources::new().cores(cores.into()));
         let size = memory.into_iter().fold(size, Resources::memory);
+        let gpus = ["gres", "gpus", "gpus-per-node"]
+            .into_iter()
+            .find_map(|name| gpu_count(name, options.get(name)?));
+        let size = gpus.into_iter().fold(size, |size, gpus| size.with("gpu", gpus.into()));
+
         let time = options.get("time").and_then(|time| duration(time));
         let is_exempt = ["qos", "reservation", "time-min"].iter().any(|name| options.contains_key(name))
             || options.get("partition").is_some_and(|names| names.contains(','));
@@ -96,17 +126,25 @@ impl Shape {
     }
 
     /// Returns the longest timeout of an item that a new worker accepts.
-    pub(crate) fn time_for_items(&self) -> Option<Duration> {
+    pub(super) fn time_for_items(&self) -> Option<Duration> {
         Some(self.time_before_signal().or(self.time).or(self.default_time)?.saturating_sub(OVERHEAD))
     }
 }
 
 /// Returns the maximum and the default time of the partition that `sbatch --test-only` has chosen.
-async fn partition_limits(output: &str) -> Option<String> {
+async fn partition_limits(output: &str, options: &SlurmOptions) -> Option<String> {
     let partition = output.rsplit_once(" in partition ")?.1.split_whitespace().next()?;
     let mut sinfo = super::command("sinfo");
     sinfo.args(["--noheader", "--format=%l %L", &format!("--partition={partition}")]);
-    program::run(sinfo, "").await.ok()?.complete_stdout().ok()?.lines().next().map(program::one_line)
+    sinfo.args(options.clusters());
+    program::run(sinfo, "").await.ok()?.complete_stdout().ok()?.lines().next_back().map(program::one_line)
+}
+
+/// Returns the number of GPUs in the value of an option, such as `gres:gpu:a100:2` or `a100:2`.
+fn gpu_count(option: &str, value: &str) -> Option<u32> {
+    let is_gpu = |request: &&str| option != "gres" || request.split([':', '/']).any(|word| word == "gpu");
+    let request = value.split(',').find(is_gpu)?;
+    Some(request.rsplit([':', '=']).next()?.parse().unwrap_or(1))
 }
 
 /// Parses an amount of memory. Zero requests all of a node's memory, which is unknown.
@@ -147,6 +185,19 @@ mod tests {
         assert_eq!(parse(&[]).unwrap().time_for_items(), Some(Duration::from_secs(30 * 60 - 45)));
         let shape = parse(&[("exclusive", "exclusive"), ("mem", "0?"), ("time", "UNLIMITED")]).unwrap();
         assert_eq!(shape, Shape { size: Resources::new(), time: None, default_time: None });
+    }
+
+    #[test]
+    fn gpus_are_counted_in_every_notation() {
+        for (option, value, gpus) in [
+            ("gres", "gres:gpu:1", Some(1.0)),
+            ("gres", "gres/tmp:5,gres/gpu:a100:2", Some(2.0)),
+            ("gres", "gpu", Some(1.0)),
+            ("gres", "gres:tmp:5", None),
+            ("gpus", "a100:4", Some(4.0)),
+        ] {
+            assert_eq!(parse(&[(option, value)]).unwrap().size.get("gpu"), gpus, "{value}");
+        }
     }
 
     #[test]

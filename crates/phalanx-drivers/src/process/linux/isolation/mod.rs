@@ -16,13 +16,22 @@ const PRIVATE_PREFIX: &str = ".phalanx-";
 /// The directory, in the first root, that holds the default working directories of tasks.
 const HOMES: &str = ".phalanx-home";
 
-pub(super) const DENIAL_HINT: &str = "the worker isolates programs: they write only to the working directory, $TMPDIR \
+const FILE_HINT: &str = "the worker isolates programs: they write only to the working directory, $TMPDIR \
      and drivers.process.writable, and cannot read hidden paths or new entries beside them";
 
-/// Returns whether a program's output reports `EACCES`. The kernel reports Landlock's denials only to root.
-pub(super) fn reports_denial(output: &[u8]) -> bool {
-    const DENIED: &[u8] = b"permission denied";
-    output.windows(DENIED.len()).any(|text| text.eq_ignore_ascii_case(DENIED))
+const MOUNT_HINT: &str = "the worker isolates programs, so they cannot mount file systems, as Apptainer and other container \
+     tools do: use --image, or a worker without drivers.process.isolation";
+
+/// Returns a hint if a program's output reports `EACCES`, or `EPERM` for a mount. The kernel reports Landlock's denials
+/// only to root.
+pub(super) fn denial_hint(output: &[u8]) -> Option<&'static str> {
+    let has = |text: &[u8], words: &[u8]| text.windows(words.len()).any(|it| it.eq_ignore_ascii_case(words));
+    let is_denied_mount = |line: &[u8]| has(line, b"mount") && has(line, b"not permitted");
+
+    if output.split(|byte| *byte == b'\n').any(is_denied_mount) {
+        return Some(MOUNT_HINT);
+    }
+    has(output, b"permission denied").then_some(FILE_HINT)
 }
 
 /// The exceptions to the rule that an isolated program reads everything, and writes only its own directories.

@@ -36,6 +36,14 @@ fn link_path(parent: &Path) -> PathBuf {
     format!("/dev/shm/phalanx-{:x}", mark_of(parent)).into()
 }
 
+/// The environment variable with options for every Java virtual machine.
+pub(in crate::process) const JAVA_OPTIONS: &str = "JAVA_TOOL_OPTIONS";
+
+/// Returns the start of [`JAVA_OPTIONS`] that makes Java use `directory`, because it ignores `TMPDIR`. A later option overrides it.
+pub(in crate::process) fn java_option(directory: &Path) -> String {
+    format!("-Djava.io.tmpdir=\"{}\" ", directory.display())
+}
+
 /// Returns the value of `TMPDIR` for the directory [`NAME`] in `parent`. Without a link, that is its real path.
 pub(in crate::process) fn link(parent: &Path) -> PathBuf {
     let link = link_path(parent);

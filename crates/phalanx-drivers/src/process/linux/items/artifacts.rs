@@ -188,6 +188,10 @@ impl Artifacts {
         let (files, path) =
             cx.blocking(create).await.map_err(|error| ProcessError::Disk(error.to_string()))??;
         run.environment.entry("TMPDIR".to_owned()).or_insert_with(|| path.to_string_lossy().into_owned());
+        run.environment
+            .entry(temporary::JAVA_OPTIONS.to_owned())
+            .or_default()
+            .insert_str(0, &temporary::java_option(&path));
         Ok(Some(files))
     }
 

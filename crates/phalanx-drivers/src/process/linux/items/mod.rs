@@ -552,6 +552,8 @@ fn add_default_variables<'a>(
     policy.activated.iter().for_each(|python| python.activate(environment));
     if let Some(path) = &site.temporary {
         environment.entry("TMPDIR".to_owned()).or_insert_with(|| path.as_os_str().as_bytes().to_vec());
+        let options = environment.entry(temporary::JAVA_OPTIONS.to_owned()).or_default();
+        options.splice(..0, temporary::java_option(path).into_bytes());
     }
     environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
 }

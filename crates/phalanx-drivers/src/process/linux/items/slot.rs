@@ -30,7 +30,7 @@ use crate::output::Stream;
 use crate::process::class::Exit;
 use crate::process::linux::isolation::disk::SMALL_BYTES;
 use crate::process::linux::isolation::limiter::Excess;
-use crate::process::linux::isolation::{DENIAL_HINT, reports_denial, temporary};
+use crate::process::linux::isolation::{denial_hint, temporary};
 use crate::process::linux::policy::Policy;
 use crate::process::linux::protocol::{encode, take};
 use crate::process::linux::supervisor::SUPERVISE_ITEMS;
@@ -281,9 +281,11 @@ impl Slot {
     /// Returns the failure of a program that has exited.
     pub(super) fn failure(&self, capture: &Capture, cause: Cause) -> ItemFailure {
         let failure = capture.failure(cause);
-        match self.has_sandbox && reports_denial(&capture.tail) {
-            true => ItemFailure::new(cause, &format!("{} ({DENIAL_HINT})", failure.message)),
-            false => failure,
+        match denial_hint(&capture.tail) {
+            Some(hint) if self.has_sandbox => {
+                ItemFailure::new(cause, &format!("{} ({hint})", failure.message))
+            }
+            _ => failure,
         }
     }
 

@@ -127,7 +127,8 @@ impl Environments {
 
     /// Returns the cache of a worker, or why the worker refuses requirements.
     pub(in crate::process) fn of(policy: &Policy) -> Result<&Arc<Self>, &'static str> {
-        let refusal = "the worker builds no Python environments: install uv there, and set drivers.python.uv";
+        let refusal = "the worker builds no Python environments: install uv there, and set drivers.python.uv; a \
+                       worker of --ssh, --slurm or --as-me instead needs uv in its PATH";
         policy.environments.as_ref().ok_or(refusal)
     }
 

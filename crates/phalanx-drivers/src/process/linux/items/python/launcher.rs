@@ -22,7 +22,7 @@ use super::interpreter::{Interpreter, OUTPUT_FILES_VARIABLE, Response};
 use super::shared_values;
 use crate::items::{Cache, Capture, THREAD_VARIABLES, Template, not_started, threads};
 use crate::output::Stream;
-use crate::process::linux::isolation::{DENIAL_HINT, reports_denial};
+use crate::process::linux::isolation::denial_hint;
 use crate::process::linux::items::supervision::{Request, Spawn};
 use crate::process::linux::items::{IDLE_TIMEOUT, add_default_variables, lock, start_slot};
 use crate::process::linux::policy::{Permit, Policy};
@@ -340,9 +340,9 @@ impl PythonLauncher {
         // Another worker would build the same environment.
         let is_unfit = failure.is_some() && interpreter.environment.is_none() && interpreter.lacks_module();
         if interpreter.slot.has_sandbox
-            && failure.as_ref().is_some_and(|it| reports_denial(it.message.as_bytes()))
+            && let Some(hint) = failure.as_ref().and_then(|it| denial_hint(it.message.as_bytes()))
         {
-            capture.write(Stream::Stderr, format!("phalanx: {DENIAL_HINT}\n").as_bytes()).await?;
+            capture.write(Stream::Stderr, format!("phalanx: {hint}\n").as_bytes()).await?;
         }
 
         let outcome = match failure {

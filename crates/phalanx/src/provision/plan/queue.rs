@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx::NodeId;
+use phalanx_base::NodeId;
 use phalanx_batch::internal::WaitReason;
 
 use super::{LOST_MAX, Machine, Plan, Snapshot, State};
+use crate::provision::MachineStatus;
 
 /// How long a provider may take to list a new machine.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
@@ -13,9 +14,12 @@ const LISTED_WITHIN: Duration = Duration::from_secs(30);
 /// How long pending machines keep their place in the queue while nothing waits, as between two steps of a workflow.
 const CANCEL_AFTER: Duration = Duration::from_secs(10);
 
+/// How long a machine may be pending before other kinds of workers are started in its place.
+const PENDING_MAX: Duration = Duration::from_secs(5 * 60);
+
 /// A provider's report on a machine. The texts are its reasons, and may be empty.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::agent::provision) enum Status {
+pub(in crate::provision) enum Status {
     Pending(String),
     Running,
     Ended(String),
@@ -24,7 +28,22 @@ pub(in crate::agent::provision) enum Status {
     Unlisted,
 }
 
+impl From<MachineStatus> for Status {
+    fn from(status: MachineStatus) -> Self {
+        match status {
+            MachineStatus::Pending(reason) => Self::Pending(reason),
+            MachineStatus::Running => Self::Running,
+            MachineStatus::Ended(reason) => Self::Ended(reason),
+            MachineStatus::Preempted => Self::Preempted,
+        }
+    }
+}
+
 impl Machine {
+    fn is_overdue(&self, now: Instant) -> bool {
+        matches!(self.state, State::Queued { since } if now.saturating_duration_since(since) >= PENDING_MAX)
+    }
+
     fn is_pending(&self) -> bool {
         matches!(self.state, State::Queued { .. }) && self.pending_reason.is_some()
     }
@@ -75,17 +94,31 @@ impl Plan {
         }
     }
 
-    pub(in crate::agent::provision) fn has_ended(&self, worker: &NodeId) -> bool {
+    pub(in crate::provision) fn has_ended(&self, worker: &NodeId) -> bool {
         self.machines.get(worker).is_some_and(|machine| machine.has_ended)
     }
 
     /// Returns whether the last snapshot had a batch that waits, and is not postponed.
-    pub(in crate::agent::provision) fn has_batches(&self, now: Instant) -> bool {
+    pub(in crate::provision) fn has_batches(&self, now: Instant) -> bool {
         self.batches.values().any(|since| *since <= Some(now))
     }
 
+    /// Returns whether no further worker can be expected soon.
+    pub(in crate::provision) fn is_exhausted(&self, now: Instant) -> bool {
+        self.existing() >= self.limits.max
+            || self.start_error.is_some()
+            || self.refusal.is_some()
+            || self.machines.values().any(|machine| machine.is_overdue(now))
+    }
+
+    /// Counts the workers that are idle, or that are expected soon.
+    pub(in crate::provision) fn spare(&self, now: Instant) -> usize {
+        let is_expected = |it: &Machine| it.state.is_expected() && !it.is_overdue(now);
+        self.usable().filter(|it| is_expected(it) || it.idle_since().is_some()).count()
+    }
+
     /// Explains why waiting batches have no further workers yet.
-    pub(in crate::agent::provision) fn delay(&self, now: Instant) -> Option<WaitReason> {
+    pub(in crate::provision) fn delay(&self, now: Instant) -> Option<WaitReason> {
         let reason =
             self.machines.values().filter(|it| it.is_pending()).find_map(|it| it.pending_reason.as_ref());
         let reason = reason.filter(|it| !it.is_empty()).map(|it| format!(" ({it})")).unwrap_or_default();
@@ -93,9 +126,17 @@ impl Plan {
             (Some(error), _) => (format!("The provisioner {}.", error.trim_end_matches('.')), true),
             (None, 0) if !self.has_batches(now) => {
                 let minutes = self.postponements.values().min()?.as_secs() / 60;
-                (format!("A new worker has taken no item, so the next starts within {minutes} min."), true)
+                (
+                    format!(
+                        "A new worker has taken no item or finished none, so the next starts within {minutes} min."
+                    ),
+                    true,
+                )
             }
-            (None, 0) => return None,
+            (None, 0) => {
+                let refusal = self.refusal.as_ref()?.trim_end_matches('.');
+                (format!("The provider refuses further workers for now: {refusal}."), false)
+            }
             (None, count) => (format!("Requested workers have not started yet: {count}{reason}."), false),
         };
         Some(WaitReason { text, is_stalled })

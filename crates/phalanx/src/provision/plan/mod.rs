@@ -7,10 +7,9 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use phalanx::NodeId;
+use phalanx_base::NodeId;
 use phalanx_base::sorted::{SharedSort, SortedMap};
 
-use crate::config::ProvisionLimits as Limits;
 pub(super) use queue::Status;
 
 /// Maximum number of machines started in one round of provisioning. This limits what a misconfigured job can
@@ -44,6 +43,20 @@ const USED_WITHIN: Duration = Duration::from_secs(60);
 const UNUSED_RETRY_MIN: Duration = Duration::from_secs(60);
 const UNUSED_RETRY_MAX: Duration = Duration::from_secs(30 * 60);
 
+/// How long a worker must be disconnected without being listed as missing to count as having left gracefully.
+const LEFT_AFTER: Duration = Duration::from_secs(10);
+
+/// The delay after a start that a limit of the provider has refused.
+const LIMIT_RETRY: Duration = Duration::from_secs(10);
+
+/// The minimum and maximum number of workers, and how long one may be idle before it is stopped.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Limits {
+    pub(super) min: usize,
+    pub(super) max: usize,
+    pub(super) idle: Duration,
+}
+
 /// The properties of a provider.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Traits {
@@ -74,6 +87,12 @@ pub(super) struct Snapshot {
     pub(super) has_unknown_demand: bool,
     /// The provider's latest report. The status of all other machines is unknown.
     pub(super) status: SortedMap<NodeId, Status>,
+    /// The batches whose results wait for disk space. They are also among `batches`, without waiting items.
+    pub(super) held_batches: BTreeSet<String>,
+    /// The workers that have only items of such batches.
+    pub(super) held_workers: BTreeSet<NodeId>,
+    /// Whether every control node has listed its workers, so that one which has disconnected abruptly is in `missing`.
+    pub(super) is_complete: bool,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
 }
@@ -100,6 +119,8 @@ pub(super) enum Order {
     Resume(NodeId),
     /// Run `stop` again for a drained worker that is still connected.
     StopDrained(NodeId),
+    /// Stop the machine of a temporary worker whose results wait for disk space. Its items run again later.
+    StopHeld(NodeId),
     /// Stop the machine of a worker that is not connected.
     StopLost(NodeId),
     /// Remove a stopped machine's worker from the list of missing workers.
@@ -116,12 +137,14 @@ pub(super) struct Plan {
     start_backoff: Backoff,
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
+    /// The provider's reason, if it has refused the last start because of a limit.
+    refusal: Option<String>,
     /// The number of waiting instances that more workers would not help.
     unplaceable: usize,
     /// Since when each batch has had waiting items, or `None` if more workers would not help it. A time in the
     /// future postpones the batch.
     batches: SortedMap<String, Option<Instant>>,
-    /// The last postponement of each batch that has left a new temporary worker unused.
+    /// The last postponement of each batch that has left a new temporary worker unused, or has held its workers.
     postponements: SortedMap<String, Duration>,
 }
 
@@ -135,6 +158,7 @@ impl Plan {
             machines,
             start_backoff,
             start_error: None,
+            refusal: None,
             unplaceable: 0,
             batches,
             postponements: SortedMap::new(),
@@ -197,6 +221,17 @@ impl Plan {
         self.start_error = Some(format!("cannot start the worker {worker}: {error}"));
     }
 
+    /// Handles a start that a limit of the provider has refused. That is routine, so the backoff does not grow.
+    pub(super) fn handle_at_limit(&mut self, now: Instant, worker: &NodeId, reason: &str) {
+        self.handle_removed(worker);
+        self.start_backoff.wait_until(now + LIMIT_RETRY);
+        self.refusal = Some(reason.to_owned());
+    }
+
+    pub(super) fn handle_started(&mut self) {
+        self.refusal = None;
+    }
+
     /// Postpones a worker's drain because its replicas cannot move to other workers. Returns `true` only the
     /// first time for this worker, so that the caller logs the postponement once.
     pub(super) fn handle_pinned(&mut self, now: Instant, worker: &NodeId) -> bool {
@@ -250,7 +285,9 @@ impl Plan {
         self.unplaceable = if has_unused { snapshot.waiting } else { self.unplaceable.min(snapshot.waiting) };
         let needed = snapshot.waiting - self.unplaceable + self.needed_by_batches(now, snapshot);
         self.cancel_queued(now, needed > 0 || snapshot.has_unknown_demand);
+        self.give_up_departed(now, snapshot, needed);
         let mut orders = self.maintain(now, snapshot);
+        orders.extend(self.release_held(now, snapshot));
         orders.extend(self.scale_up(now, needed, new_name));
         orders.extend(if needed == 0 { self.scale_down(now) } else { self.retire_unused(now) });
         orders
@@ -267,12 +304,7 @@ impl Plan {
             // An older temporary worker proves nothing, because it may have too little time left for an item.
             let is_new = |it: &Machine| it.connected_at >= Some(since) && it.connected_at == it.idle_since();
             if self.usable().any(|it| it.is_unused(now, since) && (!is_temporary || is_new(it))) {
-                let retry_at = is_temporary.then(|| {
-                    let last = self.postponements.entry(batch.clone());
-                    now + *last
-                        .and_modify(|it| *it = UNUSED_RETRY_MAX.min(*it * 2))
-                        .or_insert(UNUSED_RETRY_MIN)
-                });
+                let retry_at = is_temporary.then(|| self.postpone(now, batch));
                 self.batches.insert(batch.clone(), retry_at);
             } else if since <= now {
                 let slots = snapshot.slots.get(batch);
@@ -287,6 +319,58 @@ impl Plan {
         }
         let busy = self.count(|state| state == State::Serving { idle_since: None });
         (workers.ceil() as usize).min(busy.max(first_round))
+    }
+
+    /// Returns the time at which a batch gets another worker. The delay doubles with each call.
+    fn postpone(&mut self, now: Instant, batch: &str) -> Instant {
+        let last = self.postponements.entry(batch.to_owned());
+        now + *last.and_modify(|it| *it = UNUSED_RETRY_MAX.min(*it * 2)).or_insert(UNUSED_RETRY_MIN)
+    }
+
+    /// Stops waiting for the workers that have left gracefully, if their machines are in the way of new ones. Otherwise
+    /// such a worker may still return from a restart.
+    fn give_up_departed(&mut self, now: Instant, seen: &Snapshot, needed: usize) {
+        let is_wanted = needed > 0 || self.available() < self.limits.min;
+        if !seen.is_complete || !is_wanted || self.existing() < self.limits.max {
+            return;
+        }
+
+        for (worker, machine) in &mut self.machines {
+            if let State::Lost { stop_at } = &mut machine.state
+                && !seen.missing.contains_key(worker)
+                && *stop_at + LEFT_AFTER <= now + LOST_MAX
+            {
+                *stop_at = now.min(*stop_at);
+            }
+        }
+    }
+
+    /// Stops the temporary workers that have only waited for disk space during the idle period.
+    fn release_held(&mut self, now: Instant, seen: &Snapshot) -> Vec<Order> {
+        let spare =
+            if self.traits.is_temporary { self.available().saturating_sub(self.limits.min) } else { 0 };
+        let mut orders = Vec::new();
+        for (worker, machine) in &mut self.machines {
+            let is_held =
+                matches!(machine.state, State::Serving { .. }) && seen.held_workers.contains(worker);
+            machine.held_since = is_held.then(|| machine.held_since.unwrap_or(now));
+
+            let is_due = machine
+                .held_since
+                .is_some_and(|since| now.saturating_duration_since(since) >= self.limits.idle);
+            if is_due && machine.backoff.is_over(now) && orders.len() < spare {
+                orders.push(Order::StopHeld(worker.clone()));
+            }
+        }
+
+        // Without workers, a batch no longer learns that the disk is full, and would ask for new ones at once.
+        if !orders.is_empty() {
+            for batch in &seen.held_batches {
+                let retry_at = self.postpone(now, batch);
+                self.batches.insert(batch.clone(), Some(retry_at));
+            }
+        }
+        orders
     }
 
     /// Drains the temporary workers that waiting batches do not use, so that new ones replace them.
@@ -315,6 +399,11 @@ impl Plan {
     /// Counts the machines that accept tasks or are starting.
     fn available(&self) -> usize {
         self.count(|state| state.is_expected() || matches!(state, State::Serving { .. }))
+    }
+
+    /// Counts the machines that count toward the maximum.
+    fn existing(&self) -> usize {
+        self.count(|state| !matches!(state, State::Stopped { is_connected: false, .. }))
     }
 
     /// Updates the state of each machine from a survey.
@@ -413,6 +502,9 @@ impl Plan {
         if wanted == 0 && self.count(State::is_expected) == 0 {
             self.start_error = None;
         }
+        if wanted == 0 {
+            self.refusal = None;
+        }
         // Cancelling a drain is cheaper than starting a machine.
         for machine in
             self.machines.values_mut().filter(|machine| machine.state == State::Draining).take(wanted)
@@ -423,7 +515,7 @@ impl Plan {
         if !self.start_backoff.is_over(now) {
             return Vec::new();
         }
-        let existing = self.count(|state| !matches!(state, State::Stopped { is_connected: false, .. }));
+        let existing = self.existing();
         let queued = self.count(|state| matches!(state, State::Queued { .. }));
         let count =
             wanted.min(self.limits.max.saturating_sub(existing)).min(STARTS_MAX.saturating_sub(queued));
@@ -497,6 +589,8 @@ struct Machine {
     state: State,
     /// When this node first saw the worker connected.
     connected_at: Option<Instant>,
+    /// Since when the worker has had only items whose results wait for disk space.
+    held_since: Option<Instant>,
     /// Whether the worker is known to have never connected, so that the machine's end is a failed start.
     is_unproven: bool,
     /// Whether the provider has reported the machine's end.
@@ -522,6 +616,7 @@ impl Machine {
         Self {
             state,
             connected_at: None,
+            held_since: None,
             is_unproven: false,
             has_ended: false,
             pending_reason: None,

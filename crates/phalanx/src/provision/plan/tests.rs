@@ -116,7 +116,9 @@ impl World {
                 }
             }
             Order::Resume(worker) => self.snapshot.workers.get_mut(&worker).unwrap().is_drained = false,
-            Order::StopDrained(worker) | Order::StopLost(worker) => self.stop(&worker),
+            Order::StopDrained(worker) | Order::StopLost(worker) | Order::StopHeld(worker) => {
+                self.stop(&worker)
+            }
             Order::Forget(worker) => drop(self.snapshot.missing.remove(&worker)),
         }
     }
@@ -456,4 +458,70 @@ fn doubtful_batch_starts_with_one_worker() {
     world.snapshot.doubtful.insert("sweep".to_owned());
     world.run(MINUTE);
     assert_eq!(world.started, 1);
+}
+
+fn is_start(order: &Order) -> bool {
+    matches!(order, Order::Start(_))
+}
+
+/// Returns a plan whose only machine has a busy worker, and the snapshot that shows it.
+fn with_busy_worker(now: Instant, traits: Traits) -> (Plan, Snapshot, NodeId) {
+    let mut plan = Plan::new(Limits { min: 0, max: 1, idle: MINUTE }, traits);
+    let worker = NodeId::new("auto-1").unwrap();
+    let mut seen = Snapshot { is_complete: true, ..Snapshot::default() };
+    let busy = WorkerSnapshot { is_idle: false, is_cordoned: false, is_drained: false, has_data: false };
+    seen.workers.insert(worker.clone(), busy);
+    seen.batches.insert("sweep".to_owned(), 5);
+
+    assert_eq!(plan.handle_snapshot(now, &seen, next_name), []);
+    (plan, seen, worker)
+}
+
+fn next_name() -> NodeId {
+    NodeId::new("auto-2").unwrap()
+}
+
+#[test]
+fn worker_that_has_left_gracefully_makes_way_but_a_missing_one_may_return() {
+    for is_missing in [false, true] {
+        let start = Instant::now();
+        let (mut plan, mut seen, worker) = with_busy_worker(start, Traits::default());
+        seen.workers.clear();
+        seen.missing.extend(is_missing.then(|| (worker.clone(), false)));
+
+        assert_eq!(plan.handle_snapshot(start + SURVEY, &seen, next_name), []);
+        let expected = Vec::from_iter((!is_missing).then_some(Order::StopLost(worker)));
+        assert_eq!(plan.handle_snapshot(start + 3 * SURVEY, &seen, next_name), expected);
+    }
+}
+
+#[test]
+fn held_batch_releases_its_workers_and_gets_another_only_later() {
+    let start = Instant::now();
+    let (mut plan, mut seen, worker) =
+        with_busy_worker(start, Traits { has_status: true, is_temporary: true });
+    seen.batches.insert("sweep".to_owned(), 0);
+    seen.held_batches.insert("sweep".to_owned());
+    seen.held_workers.insert(worker.clone());
+
+    assert_eq!(plan.handle_snapshot(start, &seen, next_name), []);
+    assert_eq!(plan.handle_snapshot(start + MINUTE, &seen, next_name), [Order::StopHeld(worker.clone())]);
+    plan.handle_stopped(start + MINUTE, &worker);
+
+    let seen = Snapshot { batches: [("sweep".to_owned(), 5)].into(), ..Snapshot::default() };
+    assert_eq!(plan.handle_snapshot(start + MINUTE + SURVEY, &seen, next_name), []);
+    assert!(plan.handle_snapshot(start + 2 * MINUTE, &seen, next_name).iter().any(is_start));
+}
+
+#[test]
+fn limit_of_the_provider_is_no_problem_and_causes_no_growing_backoff() {
+    let mut plan = Plan::new(Limits { min: 0, max: 1, idle: MINUTE }, Traits::default());
+    let seen = Snapshot { waiting: 1, ..Snapshot::default() };
+    let mut now = Instant::now();
+    for _ in 0..50 {
+        assert_eq!(plan.handle_snapshot(now, &seen, next_name), [Order::Start(next_name())]);
+        plan.handle_at_limit(now, &next_name(), "the quota is used up");
+        assert!(plan.problems().is_none() && plan.is_exhausted(now));
+        now += LIMIT_RETRY;
+    }
 }

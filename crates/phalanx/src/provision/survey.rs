@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
-use phalanx::{Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary};
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_batch::internal::{FutureWorkers, Spec};
+use phalanx_batch::internal::{Demand, FutureWorkers, Spec};
 use phalanx_data::SetName;
-use phalanx_operator::forms::leaving::{DrainKind, is_per_node, stores_replicas};
+use phalanx_jobs::DrainKind;
 
+use super::assignment::Assignment;
+use super::drain::{is_per_node, stores_replicas};
 use super::plan::{Snapshot, WorkerSnapshot};
+use crate::{
+    ClassId, Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary, Resources,
+};
 
 /// Maximum number of workers whose tasks are queried concurrently.
 const QUERIES_MAX: usize = 32;
@@ -41,27 +45,92 @@ pub(super) async fn survey(
     // The classes of a missing worker may be unknown.
     let missing = missing
         .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
-    let mut demand = control.batch_demand().await;
-    demand.retain(|(spec, _)| future.misfit(spec).is_none());
-    // A batch whose settings have changed counts as a new one, which has no backoff.
-    let key = |spec: &Spec| format!("{}/{}", spec.name, spec.revision());
-    let snapshot = Snapshot {
+    let mut snapshot = Snapshot {
         workers,
         missing: missing.collect(),
         recorded: control.machines().list().into_iter().filter(|worker| future.includes(worker)).collect(),
-        waiting: jobs.iter().map(|job| waiting(job, &ready)).sum(),
-        batches: demand.iter().filter_map(|(spec, items)| Some((key(spec), (*items)?))).collect(),
-        slots: demand.iter().filter_map(|(spec, _)| Some((key(spec), future.slots(spec)?))).collect(),
-        doubtful: demand
-            .iter()
-            .filter(|(spec, _)| future.may_lack(spec))
-            .map(|(spec, _)| key(spec))
-            .collect(),
-        has_unknown_demand: demand.iter().any(|(_, items)| items.is_none()),
-        status: SortedMap::new(),
+        is_complete: nodes.silent.is_empty()
+            && nodes.nodes.iter().all(|it| it.status != NodeStatus::NotConnected),
         has_sets: !control.data_sets().list().is_empty(),
+        ..Snapshot::default()
     };
+
+    let demand = control.batch_demand().await;
+    let mut assignment = Assignment::new(control.batch_supply().kinds(), &future.prefix);
+    for job in &jobs {
+        // A single kind may have properties that nobody has declared, so it is tried for every job.
+        let instances = waiting(job, &ready);
+        snapshot.waiting += if future.is_declared {
+            assignment.share(&spec_of(job), instances as u64) as usize
+        } else {
+            instances
+        };
+    }
+    add_batches(&mut snapshot, future, &demand, assignment);
+    snapshot.held_workers = held_workers(&nodes.nodes, &demand);
     Some((snapshot, nodes.nodes))
+}
+
+/// Returns a spec with the requirements of a job.
+fn spec_of(job: &Job) -> Spec {
+    let clauses = job.spec.requirements.selector.clauses().iter();
+    let labels =
+        Vec::from_iter(clauses.filter(|clause| clause.need().is_none()).map(|clause| format!("({clause})")));
+
+    Spec {
+        needs: job.spec.requirements.needed(),
+        selector: labels.join(" && "),
+        ..Spec::new(String::new(), ClassId { name: "".into(), version: 0 })
+    }
+}
+
+fn add_batches(
+    snapshot: &mut Snapshot,
+    future: &FutureWorkers,
+    demand: &[Demand],
+    mut assignment: Assignment,
+) {
+    for Demand { spec, items, held } in demand.iter().filter(|it| future.misfit(&it.spec).is_none()) {
+        let Some(items) = items else {
+            snapshot.has_unknown_demand = true;
+            continue;
+        };
+        let share = assignment.share(spec, *items);
+        if share == 0 && held.is_none() {
+            continue;
+        }
+
+        // A batch whose settings have changed counts as a new one, which has no backoff.
+        let key = format!("{}/{}", spec.name, spec.revision());
+        snapshot.slots.extend(future.slots(spec).map(|slots| (key.clone(), slots)));
+        snapshot.doubtful.extend(future.may_lack(spec).then(|| key.clone()));
+        snapshot.held_batches.extend(held.is_some().then(|| key.clone()));
+        snapshot.batches.insert(key, share);
+    }
+}
+
+/// Returns the workers that have only items whose results wait for disk space.
+fn held_workers(nodes: &[NodeSummary], demand: &[Demand]) -> BTreeSet<NodeId> {
+    let mut counts = SortedMap::<&NodeId, u32>::new();
+    for (worker, items) in demand.iter().flat_map(|it| &it.held).flatten() {
+        *counts.entry(worker).or_default() += items;
+    }
+
+    let is_held = |node: &&NodeSummary| counts.get(&node.node).is_some_and(|items| *items >= node.tasks);
+    nodes.iter().filter(is_held).map(|node| node.node.clone()).collect()
+}
+
+/// Describes a resource of which a worker has less than its kind declares. Memory is left out, because the system keeps some.
+pub(super) fn shortfall(declared: &Resources, worker: &NodeSummary) -> Option<String> {
+    let total = Resources::from_class_names(worker.classes.iter().map(|class| &*class.name));
+    let actual = |name| total.get(name).unwrap_or_default();
+    let (name, amount) =
+        declared.iter().find(|(name, amount)| *name != "memory" && actual(name) < *amount)?;
+    Some(format!(
+        "the worker {} has {name}={}, but its kind declares {name}={amount}",
+        worker.node,
+        actual(name)
+    ))
 }
 
 async fn worker_snapshot(

@@ -1,0 +1,62 @@
+//! Divides waiting work among the kinds of workers, so that no two kinds start machines for the same item.
+
+use phalanx_batch::internal::{FutureWorkers, Spec};
+
+/// The view of one kind during one survey.
+pub(super) struct Assignment {
+    kinds: Vec<FutureWorkers>,
+    prefix: String,
+    /// The spare workers of each kind that no earlier work counts on. Work can take a part of one.
+    spare: Vec<f64>,
+}
+
+impl Assignment {
+    pub(super) fn new(kinds: Vec<FutureWorkers>, prefix: &str) -> Self {
+        let spare = kinds.iter().map(|kind| kind.spare as f64).collect();
+        Self { kinds, prefix: prefix.to_owned(), spare }
+    }
+
+    /// Returns how many of `items` fall to this kind. Those are the items for which all smaller kinds are exhausted. An
+    /// exhausted kind keeps its share, so that it tries again.
+    pub(super) fn share(&mut self, spec: &Spec, mut items: u64) -> u64 {
+        for position in FutureWorkers::candidates(&self.kinds, spec) {
+            let kind = &self.kinds[position];
+            if kind.prefix == self.prefix {
+                return items;
+            }
+            if !kind.is_exhausted {
+                break;
+            }
+
+            let slots = kind.slots(spec).unwrap_or(1) as f64;
+            let covered = items.min((self.spare[position] * slots) as u64);
+            self.spare[position] -= covered as f64 / slots;
+            items -= covered;
+        }
+        0
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{ClassId, Resources};
+
+    #[test]
+    fn larger_kind_gets_only_what_an_exhausted_one_cannot_take() {
+        let spec = Spec::new(String::new(), ClassId { name: "process".into(), version: 1 });
+        let kind = |prefix: &str, cores| FutureWorkers {
+            prefix: prefix.to_owned(),
+            size: Resources::new().cores(cores),
+            ..FutureWorkers::default()
+        };
+        let shares = |prefix, is_exhausted| {
+            let small = FutureWorkers { is_exhausted, spare: 2, ..kind("small", 4.0) };
+            let mut assignment = Assignment::new(vec![kind("large", 16.0), small], prefix);
+            [6, 6].map(|items| assignment.share(&spec, items))
+        };
+
+        assert_eq!([shares("small", false), shares("large", false)], [[6, 6], [0, 0]]);
+        assert_eq!([shares("small", true), shares("large", true)], [[6, 6], [0, 4]]);
+    }
+}
