@@ -71,7 +71,7 @@ impl Extension for AwaitsClass {
     const IS_CRITICAL: bool = false;
 }
 
-/// Whether every end of the batch gives a notice, or none. Without the field, only a failure does.
+/// Whether every end of the batch gives a notice, or only the failure of a retry. Without the field, each failure does.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Notify(pub bool);
 

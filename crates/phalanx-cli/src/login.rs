@@ -366,15 +366,19 @@ async fn keep_alive(client: Client, login: &Login) -> Result<Client, Failure> {
     }
 
     let cx = Context::new(client, Arc::default());
+    let mut lifetime = "";
     let problem = match timeout(RENEWAL_TIMEOUT, renew(&cx, login)).await {
         Ok(Ok(true)) => return Ok(cx.client().await?),
-        Ok(Ok(false)) => String::new(),
+        Ok(Ok(false)) => {
+            lifetime = ", with --lifetime if the new login should end too";
+            ", and does not renew itself".to_owned()
+        }
         Ok(Err(failure)) => format!(", and cannot be renewed ({failure})"),
         Err(_) => ", and its renewal has timed out".to_owned(),
     };
     if remaining < WARN_DAYS * DAY_MS {
         errln!(
-            "phalanx: the certificate of {} expires soon (days left: {}){problem}: ask an admin to run `{}`",
+            "phalanx: the certificate of {} expires soon (days left: {}){problem}: ask an admin to run `{}`{lifetime}",
             certificate.name,
             remaining / DAY_MS,
             invitation_command(certificate)

@@ -57,6 +57,9 @@ impl Group {
         };
         let settings = self.specs().filter_map(|spec| spec.fields.get().ok().flatten());
         let setting = settings.map(|Notify(is_wanted)| is_wanted).max();
+        // The submitting command follows only the first round.
+        let is_followed = setting == Some(false) && self.round() == 0;
+
         let entries = || self.members.iter().map(|(_, stored)| &stored.entry);
         Some(BatchEnd {
             id: self.id,
@@ -66,7 +69,7 @@ impl Group {
             outcome,
             items: entries().map(|entry| entry.header.items).fold(0, u64::saturating_add),
             failed: entries().map(|entry| entry.failed()).fold(0, u64::saturating_add),
-            is_notified: setting.unwrap_or(has_failed),
+            is_notified: setting == Some(true) || (has_failed && !is_followed),
         })
     }
 }

@@ -80,11 +80,15 @@ impl Record {
         };
 
         if let Some(failure) = &self.failure {
-            let command = match self.failed_run() {
-                Some(ScheduleRun { batch: Some(batch), is_kept: true, .. }) => format!("batch retry {batch}"),
-                run => run_tick(run.map(|run| run.last_tick_ms)),
+            let new_run = run_tick(self.failed_run().map(|run| run.last_tick_ms));
+            let advice = match self.failed_run() {
+                Some(ScheduleRun { batch: Some(batch), is_kept: true, .. }) => format!(
+                    "{} If you have corrected the schedule since, use `phalanx {new_run}` instead.",
+                    advice(format!("batch retry {batch}"))
+                ),
+                _ => advice(new_run),
             };
-            add(Kind::Failed, failure.clone(), advice(command));
+            add(Kind::Failed, failure.clone(), advice);
         }
         if let (Some(missed), Ok(timetable)) = (self.missed, timetable)
             && (!missed.is_followed || (now - missed.recorded).abs() < HOUR)

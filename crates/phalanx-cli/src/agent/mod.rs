@@ -89,6 +89,7 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
     http::certificate(settings.http.as_ref())?;
     Expiry::read_all(settings).iter().flatten().try_for_each(Expiry::check)?;
     Traces::check()?;
+    notify::check(settings.notify.as_deref())?;
     jobs::check(settings)
 }
 

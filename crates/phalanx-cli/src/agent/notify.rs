@@ -7,12 +7,31 @@ use futures_util::future::BoxFuture;
 use phalanx::{OperatorRole, Permissions};
 use phalanx_operator::api::notifications::{DeliveryError, Message, send_notices};
 use phalanx_operator::{Door, Operated, Visitor};
+use rustix::fs::Access;
 use serde_json::json;
 
 use super::program;
+use crate::exit::Failure;
+
+/// Checks that the program is executable.
+pub(super) fn check(path: Option<&Path>) -> Result<(), Failure> {
+    let Some(path) = path else { return Ok(()) };
+    let problem = match rustix::fs::access(path, Access::EXEC_OK) {
+        Ok(()) if path.is_file() => return Ok(()),
+        Ok(()) => "it is not a file".to_owned(),
+        Err(error) => std::io::Error::from(error).to_string(),
+    };
+    Err(Failure::usage(format!(
+        "notify: cannot run {path:?}: {problem}; give the path of an executable file, without arguments"
+    )))
+}
 
 pub(super) async fn run(node: &Operated, path: Option<&Path>) -> Infallible {
     let (Operated::Control(control), Some(path)) = (node, path) else { return std::future::pending().await };
+
+    if let Err(failure) = check(Some(path)) {
+        tracing::warn!("{failure}");
+    }
 
     let cx = Door::new(control).context(&Visitor::new("notify", Permissions::new(OperatorRole::Admin)));
     let path = path.to_owned();
@@ -37,4 +56,17 @@ fn deliver(path: &Path, message: &Message) -> BoxFuture<'static, Result<(), Deli
             .map(drop)
             .map_err(|failure| DeliveryError { details: failure.to_string(), summary: failure.summary })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_executable_file_passes_the_check() {
+        assert!(check(Some("/bin/sh".as_ref())).is_ok());
+        for path in ["", "/", "/etc/passwd", "~/notify", "/bin/sh -c true"] {
+            assert!(check(Some(path.as_ref())).is_err(), "{path}");
+        }
+    }
 }

@@ -146,6 +146,18 @@ pub(crate) fn follow_advice(env: &TestEnv, text: &str, lead: &str) -> CommandOut
 }
 
 #[test]
+fn failed_retry_of_a_followed_batch_gives_a_notice() {
+    let env = environment();
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    sender(&env);
+
+    cli(&env, "c1", "batch run --name sweep --range 1..1 -- sh -c false").exits_with(1);
+    cli(&env, "c1", "batch retry sweep").exits_with(0);
+    eventually("the notice arrives", || (delivered(&env) == ["batch-failed sweep"]).then_some(()));
+}
+
+#[test]
 fn advice_corrects_the_schedule_of_a_corrected_run() {
     let env = environment();
     let node = start(&env, "c1", "");

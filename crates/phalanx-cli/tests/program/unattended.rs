@@ -47,9 +47,13 @@ fn log_in(env: &TestEnv, name: &str, flags: &str) {
     remotely(env, name, &format!("login {invitation}")).exits_with(0);
 }
 
+/// The finding that depends on the machine that runs the test.
+const DISK_FULL: &str = "disk-full";
+
 fn findings(env: &TestEnv) -> Vec<String> {
     let findings: Vec<Value> = serde_json::from_str(&cli(env, "c1", "doctor -o json").out).unwrap();
-    findings.iter().map(|it| format!("{} {}", it["finding"].as_str().unwrap(), it["about"])).collect()
+    let own = findings.iter().filter(|it| it["finding"] != DISK_FULL);
+    own.map(|it| format!("{} {}", it["finding"].as_str().unwrap(), it["about"])).collect()
 }
 
 #[test]
@@ -127,7 +131,8 @@ fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     remotely(&env, "anna", "batch run --name night --every @daily --upload job.sh -- sh job.sh")
         .exits_with(0);
 
-    let notices = || Vec::from_iter(delivered(&env).into_iter().filter(|it| !it.starts_with("alive")));
+    let is_planted = |notice: &String| !notice.starts_with("alive") && !notice.ends_with(DISK_FULL);
+    let notices = || Vec::from_iter(delivered(&env).into_iter().filter(is_planted));
     let await_notices = |count| {
         within(FINDING_TIMEOUT, "the notices arrive", || {
             Some(notices()).filter(|all| all.len() >= count).ok_or(format!("{:?}", notices()))
@@ -173,13 +178,13 @@ fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     }
 
     let notices = notices();
-    let findings = ["backup-overdue", "control-node-down", "workers-missing"];
+    let codes = ["backup-overdue", "control-node-down", "workers-missing"];
     let expected =
-        ["finding", "finding-cleared"].map(|kind| findings.map(|code| format!("{kind} {code}"))).concat();
+        ["finding", "finding-cleared"].map(|kind| codes.map(|code| format!("{kind} {code}"))).concat();
     assert!(notices[0].starts_with("batch-failed night-"), "{notices:?}");
     assert_eq!(notices[1..], expected);
 
     assert_eq!(fs::read_to_string(ticks).unwrap().lines().count(), 400);
     remotely(&env, "archivist", "backup verify backups").exits_with(0);
-    cli(&env, "c1", "doctor").exits_with(0);
+    assert_eq!(findings(&env), [""; 0]);
 }

@@ -61,7 +61,7 @@ pub(in crate::api) async fn definition(
 
         let Ok(Some(DefinitionText(text))) = spec.fields.get() else {
             return Err(ApiError::failed(format!(
-                "{name} has no stored definition: it is too long or not UTF-8, or comes from `phalanx submit`, Python calls, a \
+                "{name} has no stored definition: no batch file can express it, it is too long, or it comes from `phalanx submit`, Python calls, a \
                  job class or a version before 0.1.15; `describe` shows its settings"
             )));
         };

@@ -199,7 +199,10 @@ async fn check_batches(cx: &Context, facts: &mut Facts) -> Result<(), &'static s
 
 /// Adds the problems of notices, logins and backups to `facts`. The error is the subject that could not be checked.
 async fn check_upkeep(cx: &Context, facts: &mut Facts) -> Result<(), &'static str> {
-    facts.notification_error = query_or_default(cx, GetNotifications {}).await.ok_or("the notices")?.error;
+    let notices = query_or_default(cx, GetNotifications {}).await.ok_or("the notices")?;
+    facts.notification_error =
+        notices.error.zip(notices.node).map(|(error, node)| format!("on {node}, {error}"));
+
     facts.expiring_logins = query_or_default(cx, ListExpiringLogins {}).await.ok_or("the logins")?;
     facts.overdue_backup = query_or_default(cx, GetOverdueBackup {}).await.ok_or("the age of the backup")?;
     Ok(())

@@ -24,6 +24,9 @@ const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 const RENEWAL_MS: u64 = 2 * MINUTE_MS;
 const CLAIM_MS: u64 = 10 * MINUTE_MS;
 
+/// The age at which another node takes over the claim of a sender whose program fails.
+const FAILING_CLAIM_MS: u64 = 90_000;
+
 /// A finding's code, and one of the names that it concerns. The name is empty for the whole cluster.
 pub(super) type Subject = (String, String);
 
@@ -49,7 +52,10 @@ impl Message {
 
     fn of_end(end: &BatchEnd) -> Self {
         let BatchEnd { id, round, name, outcome, items, failed, .. } = end;
-        let summary = format!("Batch {name} {outcome}: {failed} of {items} items failed.");
+        let summary = match failed {
+            0 => format!("Batch {name} {outcome}."),
+            _ => format!("Batch {name} {outcome}: {failed} of {items} items failed."),
+        };
         let advice = format!("See `phalanx batch describe {name}`.");
         let message =
             Self::new(format!("{id}-{round}"), &format!("batch-{outcome}"), name, &[&summary, &advice]);
@@ -120,10 +126,12 @@ impl Ledger {
         now_ms.abs_diff(self.renewed_ms) < CLAIM_MS
     }
 
-    /// Renews the claim of `node`, or takes over one that has lapsed. Returns whether the node is the sender.
+    /// Renews the claim of `node`, or takes over one that has lapsed or fails. Returns whether the node is the sender.
     pub(super) fn claim(&mut self, node: &NodeId, is_sender_alive: bool, now_ms: u64) -> bool {
         let is_own = self.sender == *node;
-        if !is_own && is_sender_alive && self.is_claimed(now_ms) {
+        let is_failing = self.pending.iter().any(|pending| pending.error.is_some())
+            && now_ms.abs_diff(self.renewed_ms) >= FAILING_CLAIM_MS;
+        if !is_own && is_sender_alive && !is_failing && self.is_claimed(now_ms) {
             return false;
         }
 
@@ -304,6 +312,17 @@ mod tests {
         }
         assert_eq!(ledger.pending[0].message.id, format!("alive-{}", 399 * DAY_MS));
         assert_eq!(deliver(&mut ledger), ["alive main"]);
+    }
+
+    #[test]
+    fn failing_program_gives_way_to_that_of_another_node() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        ledger.add_ends(&[failure(1, 0)]);
+        assert!(!ledger.claim(&node("b"), true, FAILING_CLAIM_MS));
+
+        ledger.pending[0].error = Some(DeliveryError { summary: String::new(), details: String::new() });
+        assert!(ledger.claim(&node("b"), true, FAILING_CLAIM_MS));
+        assert!(!ledger.claim(&node("a"), true, FAILING_CLAIM_MS + 1));
     }
 
     #[test]

@@ -126,9 +126,10 @@ impl Sender {
         let mut first_seen = BTreeMap::new();
         loop {
             sleep(DIAGNOSIS_INTERVAL).await;
-            if self.own_ledger().await.is_none() {
-                first_seen.clear();
-            } else if let Err(error) = Box::pin(self.diagnose(&mut first_seen)).await {
+            // The times outlast the claim, which moves between the nodes while their programs fail.
+            if self.own_ledger().await.is_some()
+                && let Err(error) = Box::pin(self.diagnose(&mut first_seen)).await
+            {
                 tracing::debug!(error = error.message, "cannot diagnose the cluster for notices");
             }
         }
@@ -176,7 +177,10 @@ impl Sender {
         // The time of each failed notice's next attempt, and its backoff.
         let mut retries = BTreeMap::<String, (Instant, Duration)>::new();
         loop {
-            let pending = self.own_ledger().await.map(|ledger| ledger.pending).unwrap_or_default();
+            let Some(Ledger { pending, .. }) = self.own_ledger().await else {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            };
             retries.retain(|id, _| pending.iter().any(|it| it.message.id == *id));
 
             // New notices come first, so that one which the program always refuses delays no other.
