@@ -1,7 +1,9 @@
-# Generated pipelines give the results of a sequential loop over SSH and in a Slurm allocation.
-# apt: openssh-server openssh-client slurmctld slurmd slurm-client munge python3
+# Generated pipelines give the results of a sequential loop over SSH and in a Slurm allocation, also with S3.
+# apt: openssh-server openssh-client slurmctld slurmd slurm-client munge python3 curl openssl
+# conda: minio-server
 . "$HERE/servers/slurm.sh"
 . "$HERE/servers/sshd.sh"
+. "$HERE/servers/s3.sh"
 cd $HOME && cp -r "$REPOSITORY/tests/routes" .
 printf 'echo Welcome\nexport SEED=0\n' > .bashrc
 

@@ -4,6 +4,8 @@ Usage: compare.py PROGRAM SEED ROUTE...
 
 A route is the flags that say where a batch runs, such as `--local` or `--ssh h1,h2`. Its workers must allow bash, and
 see the current directory. With `--in-place`, they must also be allowed to write there.
+
+If `machines/servers/s3.sh` has started a server, its bucket is compared with directories. A cluster needs the keys in its vault.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+import bucket
 from pipelines import DECLARED, Project, write
 
 PROGRAM, SEED, *ROUTES = sys.argv[1:]
@@ -72,6 +75,44 @@ def pipeline_equals_the_loop(route: Route) -> None:
         return
     forecast = route.batch(f"run -f pipeline.toml --cache={route.directory.name} --dry-run").stdout
     assert forecast.count(": 0 items would run") == len(project.steps), forecast
+
+
+def bucket_equals_a_directory(route: Route) -> None:
+    names = ["a b", "a.b/c", "a/b", "a-", "a+%20&<ü>#?", "-rf", "line\nbreak", ".hidden", "empty", "skip.tmp"]
+    texts = {name: "" if name == "empty" else name * 300 for name in names}
+    for name, text in texts.items():
+        write(route.directory / "in" / name, text)
+
+    top = route.directory.name
+    bucket.put(f"{top}/in/", {name: text.encode() for name, text in texts.items()} | {"folder/": b""})
+    bucket.put(f"{top}/in-old/", {"other": b"other"})
+
+    def results(each: str, out: str, flags: str) -> tuple[str, dict[str, bytes]]:
+        script = """'echo "$PHALANX_INDEX $item"; { echo "$item"; cat "$in"; } > "$out"'"""
+        run = route.batch(
+            f"run -k --strict {flags} --each {each} --exclude '*.tmp' --out {out} --script {script}"
+        )
+        if out.startswith("s3://"):
+            return run.stdout, bucket.get(out.removeprefix("s3://test/") + "/")
+        return run.stdout, {path: file[0].encode() for path, file in route.tree(out).items() if file}
+
+    expected = results("in", "plain", "")
+    assert len(expected[1]) == len(names) - 1
+    for number, flags in enumerate(["", "--edition 2027 --cache", "--edition 2027 --cache"]):
+        assert results(f"s3://test/{top}/in", f"down{number}", flags) == expected
+        assert results("in", f"s3://test/{top}/up{number}", flags) == expected
+        assert results(f"s3://test/{top}/in/", f"s3://test/{top}/both{number}", flags) == expected
+
+
+def pipeline_in_a_bucket_equals_the_loop(route: Route) -> None:
+    project = Project(route.directory, int(SEED))
+    project.save()
+    project.loop(route.directory / "loop")
+    (route.directory / "database/month").unlink()
+
+    route.batch(f"run -f pipeline.toml --strict --out s3://test/{route.directory.name}")
+    expected = {path: file[0].encode() for path, file in route.tree("loop").items() if file}
+    assert bucket.get(f"{route.directory.name}/") == expected
 
 
 def replicates_keep_their_results_until_a_refresh(route: Route) -> None:
@@ -152,8 +193,11 @@ def main() -> None:
         items_get_the_search_paths_and_no_trace_of_the_launcher,
         pipeline_equals_the_loop,
     ]
-    for check in checks:
+    buckets = [bucket_equals_a_directory, pipeline_in_a_bucket_equals_the_loop]
+    for check in checks + (buckets if "TEST_BUCKET" in os.environ else []):
         for flags in ROUTES:
+            if check in buckets and "--in-place" in flags:
+                continue
             print(f"seed {SEED}, {flags}: {check.__name__}", flush=True)
             check(Route(flags, Path(tempfile.mkdtemp(dir=".")).resolve()))
 

@@ -49,10 +49,10 @@ pub(crate) enum Phase {
     Released,
 }
 
-/// The restrictions that upstream steps place on a pipeline's step. A batch outside a pipeline has none.
+/// The restrictions that upstream steps or buckets place on a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Gate {
-    /// Whether an `after` step has yet to succeed. No scheduler claims the batch until then.
+    /// Whether an `after` step has yet to succeed, or a bucket to be listed. No scheduler claims the batch until then.
     pub(crate) is_waiting: bool,
     pub(crate) halt: Option<Halt>,
 }
@@ -62,7 +62,7 @@ pub(crate) struct Gate {
 pub(crate) enum Halt {
     /// An upstream step has failed or was cancelled.
     Upstream,
-    /// Upstream results are lost, or the step's items cannot be stored.
+    /// Upstream results are lost, a bucket cannot be used, or the step's items cannot be stored.
     Storage,
 }
 
@@ -78,7 +78,7 @@ pub(crate) struct Progress {
     pub(crate) updated_ms: u64,
 }
 
-/// The part of an in-place batch that its publisher writes.
+/// The part of a batch that its publisher writes, if its files are in place or in S3.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Publication {
     /// The end of the batch for which all files are durable under their names. A retry outdates it.
@@ -113,12 +113,12 @@ pub(crate) struct Entry {
     pub(crate) template: Option<BatchId>,
     /// Whether a merge has dropped accepted items. Set only once the batch has finished.
     pub(crate) has_lost_items: bool,
-    /// Set if workers save the batch's files.
+    /// Set if the batch has a publisher.
     pub(crate) publication: Option<Arc<Publication>>,
 }
 
 impl Entry {
-    /// Returns the batch's state. An in-place batch runs until its files are published.
+    /// Returns the batch's state. A batch with a publisher runs until its files are saved.
     pub(crate) fn state(&self) -> BatchState {
         let state = self.state_of_items();
         if self.publication.is_none() || !state.is_finished() {
@@ -149,6 +149,11 @@ impl Entry {
     pub(crate) fn is_publishing(&self) -> bool {
         let is_started = matches!(self.header.phase, Phase::Active | Phase::Paused);
         self.publication.is_some() && is_started && !self.state().is_finished()
+    }
+
+    /// Returns whether the batch waits for its publisher to check and list the buckets.
+    pub(crate) fn awaits_listing(&self) -> bool {
+        self.gate.is_waiting && self.is_publishing() && self.header.spec.starts_after_listing()
     }
 
     /// Derives the state from the header and the progress alone.
@@ -183,6 +188,10 @@ impl Entry {
         }
 
         let Unsaved { count, first } = self.current_publication()?.unsaved.as_ref()?;
+        // A retry checks the buckets again.
+        if self.gate.is_waiting {
+            return Some((Cause::Storage, first.clone()));
+        }
         let others = if *count > 1 { format!(" (and {} more)", count - 1) } else { String::new() };
         Some((Cause::Storage, format!("{first}{others}. Remove the cause, and submit the batch again")))
     }

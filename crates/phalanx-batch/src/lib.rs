@@ -2,6 +2,7 @@
 
 mod artifact;
 mod artifact_model;
+mod attempt_store;
 mod backend;
 mod backup_model;
 mod catalog;
@@ -19,6 +20,7 @@ mod in_place_model;
 mod model;
 mod options;
 mod output;
+mod pattern;
 mod pipe;
 mod pipeline;
 mod quota_model;
@@ -28,6 +30,8 @@ mod reruns;
 mod retention;
 mod reuse;
 mod revision;
+mod s3;
+mod s3_model;
 mod schedule;
 mod schedule_model;
 mod server;
@@ -74,6 +78,7 @@ pub mod internal {
         Destination, Directory, Listed, LocalOutputs, Output, REPLACED, STEPS, STEPS_MARKER, SaveError,
         SaveTime, WholeFile, blocking, has_unusable_name, is_kept_aside, list_outputs,
     };
+    pub use crate::pattern::Patterns;
     pub use crate::pipe::{Pipe, PipeError};
     pub use crate::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
     pub use crate::quota_model::{JobDemand, JobReservation};
@@ -84,6 +89,7 @@ pub mod internal {
         WorkIdentity, stored_contents,
     };
     pub use crate::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
+    pub use crate::s3_model::{S3Files, S3Input, S3Url};
     pub use crate::schedule_model::ScheduleRequest;
     pub use crate::server::{BatchService, Removals, start_on_control, start_on_worker};
     pub use crate::storage_model::*;

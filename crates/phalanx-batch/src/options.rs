@@ -16,6 +16,7 @@ use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
 use phalanx_base::release::Release;
 use phalanx_base::{NodeId, Resources};
+use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{Command, Inheritance, ItemWarning, Uploads, ValueNames};
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +28,7 @@ use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
 use crate::retention::Retention;
 use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, Refresh, WorkIdentity};
 use crate::revision::{RetryPolicy, Revision};
+use crate::s3_model::{S3Files, S3Input, S3Url};
 
 /// Makes an attempt fail if it has a warning.
 #[derive(Debug, Serialize, Deserialize)]
@@ -195,6 +197,7 @@ impl Extensible for Spec {
         AwaitsClass::TAG,
         Notify::TAG,
         DefinitionText::TAG,
+        S3Files::TAG,
     ];
 }
 
@@ -215,6 +218,7 @@ impl Spec {
             (self.has::<Joined>(), Feature::new("joins of steps", Release::V0_1_15)),
             (self.has::<Refresh>(), Feature::new("--refresh", Release::V0_1_15)),
             (self.has::<InPlace>(), Feature::new("--in-place", Release::V0_1_15)),
+            (self.has::<S3Files>(), Feature::new("s3:// URLs", Release::V0_1_15)),
         ];
         features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
     }
@@ -266,6 +270,8 @@ impl Spec {
         spec.fields.remove::<UploadExclusions>();
         // The inheritance of a cached batch follows from its other settings, and from the store's context.
         spec.fields.remove::<Inheritance>();
+        // The handle of an item's file identifies its object.
+        spec.fields.remove::<S3Files>();
 
         if let Some(in_place) = spec.in_place() {
             spec.fields.set(&in_place.for_cache_key()).ok()?;
@@ -331,6 +337,39 @@ impl Spec {
     #[must_use]
     pub fn in_place(&self) -> Option<InPlace> {
         self.fields.get().ok()?
+    }
+
+    /// Returns the settings of a batch whose inputs or results are in S3.
+    #[must_use]
+    pub fn s3(&self) -> Option<S3Files> {
+        self.fields.get().ok()?
+    }
+
+    /// Returns the objects that are the batch's items.
+    #[must_use]
+    pub fn s3_input(&self) -> Option<S3Input> {
+        self.s3()?.input
+    }
+
+    /// Returns the prefix to which the results are uploaded. A forecast uploads none.
+    #[must_use]
+    pub fn s3_output(&self) -> Option<S3Url> {
+        if self.has::<DryRun>() { None } else { self.s3()?.output }
+    }
+
+    /// Returns whether workers save the results, so that the batch ends only once they have.
+    pub(crate) fn has_destination(&self) -> bool {
+        (self.has::<InPlace>() && !self.has::<DryRun>()) || self.s3_output().is_some()
+    }
+
+    /// Returns the secrets for which the batch's owner needs a permission.
+    pub(crate) fn used_secrets(&self) -> Vec<SecretRef> {
+        self.secrets.iter().cloned().chain(self.s3().map(|files| files.keys)).collect()
+    }
+
+    /// Returns the secrets that a worker gets with its items. The last one may be the keys for the inputs in S3.
+    pub(crate) fn granted_secrets(&self) -> Vec<SecretRef> {
+        if self.s3_input().is_some() { self.used_secrets() } else { self.secrets.clone() }
     }
 
     /// Returns the batch's [`InputRoot`].

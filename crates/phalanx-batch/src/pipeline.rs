@@ -12,6 +12,7 @@ use phalanx_jobs::items::{BatchId, Command, Feed, Piece};
 use crate::error::BatchError;
 use crate::model::{BatchState, Spec, Step, is_name_character};
 use crate::options::TrackedOutput;
+use crate::s3_model::S3Files;
 
 /// The limit on the steps of a pipeline.
 pub const STEPS_MAX: usize = 64;
@@ -84,6 +85,17 @@ impl Spec {
     /// Returns whether the batch is a step whose items are the results of another one.
     pub(crate) fn is_fed(&self) -> bool {
         self.step.as_ref().is_some_and(|step| step.each.is_some())
+    }
+
+    /// Returns whether the cluster adds the batch's items, which are the results of a step or the objects in a bucket.
+    #[must_use]
+    pub fn receives_items(&self) -> bool {
+        self.is_fed() || self.s3_input().is_some()
+    }
+
+    /// Returns whether the batch waits for the check and the listing of its buckets. Later steps wait for such a one.
+    pub(crate) fn starts_after_listing(&self) -> bool {
+        self.has::<S3Files>() && self.step.as_ref().is_none_or(|step| step.upstream().next().is_none())
     }
 
     /// Returns whether the batch is a step whose standard output is its file.

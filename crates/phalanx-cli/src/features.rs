@@ -5,10 +5,11 @@ use std::ffi::OsString;
 use clap::error::{Error, ErrorKind};
 
 /// Each feature, whether this build has it, and the commands that it adds.
-const FEATURES: [(&str, bool, &[&str]); 6] = [
+const FEATURES: [(&str, bool, &[&str]); 7] = [
     ("process", cfg!(feature = "process"), &PROCESS_COMMANDS),
     ("files", cfg!(feature = "files"), &["cp"]),
     ("kv", cfg!(feature = "kv"), &["kv"]),
+    ("s3", cfg!(feature = "s3"), &[]),
     ("docker", cfg!(feature = "docker"), &["docker"]),
     ("wasm", cfg!(feature = "wasm"), &["class"]),
     ("otlp", cfg!(feature = "otlp"), &[]),
@@ -43,6 +44,11 @@ pub(crate) fn require_programs() -> Result<(), String> {
         return Err(missing("process"));
     }
     Ok(())
+}
+
+/// Checks that the workers of this build can use S3.
+pub(crate) fn require_s3() -> Result<(), String> {
+    if cfg!(feature = "s3") { Ok(()) } else { Err(missing("s3")) }
 }
 
 /// Replaces the error for an unknown subcommand if the subcommand belongs to a feature. `given` is the

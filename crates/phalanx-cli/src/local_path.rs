@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{PathBufValueParser, TypedValueParser, ValueParser, ValueParserFactory};
 use phalanx::BatchError;
+use phalanx_batch::internal::S3Url;
 use phalanx_commands::staging::directory::refuse_url;
 
 /// A path that is not a URL. The operating system would take `s3://bucket` for a path in the directory `s3:`.
@@ -20,6 +21,39 @@ impl LocalPath {
     /// Wraps a path that the program has built, and that needs no check.
     pub(crate) fn unchecked(path: PathBuf) -> Self {
         Self(path)
+    }
+}
+
+/// A local directory, or a URL such as `s3://bucket/prefix`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Location {
+    Directory(LocalPath),
+    S3(S3Url),
+}
+
+impl Location {
+    fn new(path: PathBuf) -> Result<Self, String> {
+        if !S3Url::is_url(&path) {
+            return LocalPath::new(path).map(Self::Directory).map_err(|error| error.to_string());
+        }
+        Ok(Self::S3(path.to_str().ok_or("the URL is not UTF-8")?.parse()?))
+    }
+}
+
+impl ValueParserFactory for Location {
+    type Parser = ValueParser;
+
+    fn value_parser() -> ValueParser {
+        PathBufValueParser::new().try_map(Self::new).into()
+    }
+}
+
+impl From<Location> for PathBuf {
+    fn from(location: Location) -> Self {
+        match location {
+            Location::Directory(path) => path.0,
+            Location::S3(url) => url.to_string().into(),
+        }
     }
 }
 

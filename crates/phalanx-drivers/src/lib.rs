@@ -40,6 +40,8 @@ pub mod ports;
 mod private;
 #[cfg(all(feature = "process", unix))]
 pub mod process;
+#[cfg(feature = "s3")]
+pub mod s3;
 #[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod secrets;
 #[cfg(all(unix, any(feature = "docker", feature = "process")))]

@@ -27,6 +27,7 @@ use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared,
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
 use crate::items::Launcher;
 use crate::items::artifact::ArtifactSource;
+use crate::items::s3::S3Access;
 use crate::outcome::{Outcome, Reason, TaskEnd, panic_text};
 use crate::pinned_input::Shelf;
 use crate::spans::EventScopes;
@@ -69,6 +70,7 @@ pub struct JobHandlers {
     /// The handlers of each class, by version.
     classes: SortedMap<&'static str, SortedMap<u32, Arc<dyn AnyJob>>>,
     pub(crate) artifacts: Option<Arc<dyn ArtifactSource>>,
+    s3: Option<Arc<dyn S3Access>>,
 }
 
 phalanx_base::opaque_debug!(JobHandlers);
@@ -78,6 +80,19 @@ impl JobHandlers {
     #[doc(hidden)]
     pub fn set_artifact_source(&mut self, source: Arc<dyn ArtifactSource>) {
         self.artifacts = Some(source);
+    }
+
+    /// Lets the worker transfer the files of batches from and to S3.
+    #[doc(hidden)]
+    pub fn set_s3(&mut self, access: Arc<dyn S3Access>) {
+        self.s3 = Some(access);
+    }
+
+    /// Returns the worker's access to S3, if it has any.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn s3(&self) -> Option<&Arc<dyn S3Access>> {
+        self.s3.as_ref()
     }
 
     /// Registers the worker's handler for class `C`. Each version of a class can have its own.

@@ -70,6 +70,13 @@ macro_rules! node_builder {
                 self
             }
 
+            /// Lets the node read the inputs of batches from S3, and publish their results there. Pass the `Endpoints` of
+            /// `phalanx-drivers`, which has them with its feature `s3`.
+            pub fn s3(mut self, endpoints: impl phalanx_jobs::items::s3::S3Access) -> Self {
+                self.setup.jobs.set_s3(std::sync::Arc::new(endpoints));
+                self
+            }
+
             /// Sets the node's timeouts and limits.
             pub fn config(mut self, config: crate::Config) -> Self {
                 self.setup.config = config;

@@ -160,7 +160,7 @@ impl Catalog {
             return Ok(());
         }
 
-        if spec.is_fed() {
+        if spec.receives_items() {
             return Err(BatchError::invalid(FED_STEP));
         }
         total_items(count, items)?;

@@ -33,7 +33,7 @@ const TRIES_MAX: usize = 32;
 const ABANDONED_MAX: usize = 4;
 
 pub(super) const FED_STEP: &str =
-    "a step with `each` gets its items from another step, and accepts no others";
+    "a batch or step with `each` gets its items from a step or a bucket, and accepts no others";
 
 /// The transaction of an edit, unless it has nothing to change, and its result.
 pub(super) type Edit<T> = Result<(Option<Transaction>, T), BatchError>;
@@ -109,7 +109,7 @@ impl Catalog {
         items: &Items,
         start: Option<Start>,
     ) -> Result<(), BatchError> {
-        if spec.is_fed() && items.count() > 0 {
+        if spec.receives_items() && items.count() > 0 {
             return Err(BatchError::invalid(FED_STEP));
         }
         let root = self.new_root(spec.clone(), owner);

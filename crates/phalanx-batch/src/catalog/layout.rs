@@ -9,8 +9,8 @@
 //! | `batch/ID\0a KEY` | the first index and the hash of the items that were added with this idempotency key |
 //! | `batch/ID\0r NUMBER` | a [`ResultPage`] |
 //! | `batch/ID\0m` | the [`Archive`] of merged and expired pages |
-//! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step |
-//! | `batch/ID\0u` | the [`Publication`] of an in-place batch's files |
+//! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step, or from a bucket |
+//! | `batch/ID\0u` | the [`Publication`] of a batch whose files are in place or in S3 |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
 //! | `batch/ID\0x INDEX` | the last attempt of an item that a cancellation has stopped |
@@ -37,11 +37,10 @@ use serde::{Deserialize, Serialize};
 use super::overrides::{Overrides, current_spec};
 use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Publication, Retried};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::in_place_model::InPlace;
 use crate::model::Spec;
 use crate::reruns::Reruns;
 use crate::retention::Expired;
-use crate::reuse::DryRun;
+use crate::s3_model::S3Files;
 
 /// The first byte of every value and page.
 const FORMAT: u8 = 1;
@@ -137,9 +136,9 @@ pub(super) struct Root {
 }
 
 impl Root {
-    /// Returns whether workers save the batch's files.
+    /// Returns whether a publisher lists the batch's inputs, or saves its files.
     fn is_published(&self) -> bool {
-        self.spec.has::<InPlace>() && !self.spec.has::<DryRun>()
+        self.spec.has_destination() || self.spec.has::<S3Files>()
     }
 }
 
@@ -175,7 +174,8 @@ impl Extensible for Settings {
 impl Settings {
     /// Returns the settings of an empty submission.
     pub(super) fn new(root: &Root) -> Self {
-        let is_waiting = root.spec.step.as_ref().is_some_and(|step| !step.after.is_empty());
+        let has_after = root.spec.step.as_ref().is_some_and(|step| !step.after.is_empty());
+        let is_waiting = has_after || root.spec.starts_after_listing();
         Self {
             phase: Phase::Submitting,
             is_open: false,
@@ -202,7 +202,7 @@ impl Settings {
 /// fail the conditions of an operator's change.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 pub(super) struct Fed {
-    /// The number of upstream pages of results that have become items.
+    /// The number of upstream pages of results that have become items, or 1 once a bucket is listed.
     pub(super) cursor: u64,
     pub(super) items: u64,
     /// The space that the items take in the cluster state.
@@ -305,7 +305,7 @@ impl Stored {
             },
         };
         let [settings, progress] = [SETTINGS, PROGRESS].map(|kind| view.entry(&child_key(id, kind)));
-        let is_fed = root.as_ref().is_ok_and(|root: &Arc<Root>| root.spec.is_fed());
+        let is_fed = root.as_ref().is_ok_and(|root: &Arc<Root>| root.spec.receives_items());
         let fed = if is_fed { view.entry(&child_key(id, FED))? } else { None };
         let is_published = root.as_ref().is_ok_and(|root| root.is_published());
         let publication = if is_published { view.entry(&child_key(id, PUBLICATION))? } else { None };

@@ -65,6 +65,7 @@ pub(crate) use layout::Stored;
 use layout::{PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
 pub(crate) use reruns::LostResults;
+pub(crate) use tree_store::TreeStore;
 
 /// One transaction of a scheduler.
 pub(crate) struct Commit {

@@ -140,8 +140,8 @@ impl Catalog {
     pub(crate) async fn items(&self, id: BatchId, index: u64) -> Result<(u64, Items), BatchError> {
         let root = self.get(id)?.root.clone();
         let id = match (root.template, &root.spec.step) {
-            (Some(template), None) => template,
-            (Some(template), Some(step)) if step.each.is_none() => step_id(template, &step.name),
+            (Some(template), None) if !root.spec.receives_items() => template,
+            (Some(template), Some(step)) if !root.spec.receives_items() => step_id(template, &step.name),
             _ => id,
         };
         let page = self.pages(id, Series::Items, index..index + 1, |_| true).await?.swap_remove(0);

@@ -1,4 +1,4 @@
-//! Reads the results of an in-place batch for its publisher, and records the publisher's progress.
+//! Reads the results of a batch for its publisher, and records the publisher's progress.
 
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, ItemEnd};
@@ -12,13 +12,18 @@ use crate::model::Spec;
 use crate::output::Destination;
 
 impl Group {
-    /// Returns the place of a member's files in the output directory, unless they are temporary.
+    /// Returns the place of a member's files in the output directory or below the output prefix, if they have one.
     pub(crate) fn destination(&self, spec: &Spec) -> Option<Destination> {
+        let is_in_place = spec.in_place().is_some();
+        if !is_in_place && spec.s3_output().is_none() {
+            return None;
+        }
+
         let Some(step) = &spec.step else { return Some(Destination::Top) };
         if spec.is_saved(self.specs()) {
             Some(Destination::Step(step.name.clone()))
         } else {
-            (!spec.is_temporary()).then(|| Destination::EarlierStep(step.name.clone()))
+            (is_in_place && !spec.is_temporary()).then(|| Destination::EarlierStep(step.name.clone()))
         }
     }
 }
@@ -59,6 +64,11 @@ impl Catalog {
                 .put(key, encode(&publication));
         }
 
+        self.commit_if_unchanged(transaction).await
+    }
+
+    /// Commits a transaction, and updates the local copy. Returns false if a condition has failed.
+    pub(super) async fn commit_if_unchanged(&self, transaction: Transaction) -> Result<bool, BatchError> {
         match self.0.state.commit(transaction).await {
             Err(StateError::ConditionFailed { .. }) => self.catch_up().await.map(|()| false),
             Err(error) => Err(error.into()),

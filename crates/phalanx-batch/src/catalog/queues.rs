@@ -53,7 +53,7 @@ impl Group {
     /// Returns the number of a step's pages that no other step will read.
     fn consumed(&self, id: BatchId) -> u64 {
         // A new publisher reads all results again.
-        if self.first().publication.is_some() && self.state() != BatchState::Succeeded {
+        if self.first().header.spec.has_destination() && self.state() != BatchState::Succeeded {
             return 0;
         }
 

@@ -11,7 +11,7 @@ use crate::files::Files;
 use crate::model::Spec;
 
 /// The chunks of a batch, and the first error in transferring them.
-pub(super) struct TreeStore<'a> {
+pub(crate) struct TreeStore<'a> {
     files: &'a Files,
     holder: BatchId,
     data_set: Option<&'a str>,
@@ -19,7 +19,7 @@ pub(super) struct TreeStore<'a> {
 }
 
 impl<'a> TreeStore<'a> {
-    pub(super) fn new(files: &'a Files, id: BatchId, spec: &'a Spec) -> Self {
+    pub(crate) fn new(files: &'a Files, id: BatchId, spec: &'a Spec) -> Self {
         Self { files, holder: spec.group_id(id), data_set: spec.data_set.as_deref(), error: OnceLock::new() }
     }
 
@@ -28,7 +28,7 @@ impl<'a> TreeStore<'a> {
     }
 
     /// Returns the cause of a reader's or a writer's error. If no transfer has failed, the tree itself is invalid.
-    pub(super) fn explain(&self, error: ContentError) -> BatchError {
+    pub(crate) fn explain(&self, error: ContentError) -> BatchError {
         self.error.get().cloned().unwrap_or_else(|| BatchError::new(BatchErrorKind::Storage, error))
     }
 }

@@ -3,7 +3,7 @@
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
 //! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
 //! `collector` keeps the output of cancelled ones. The `accountant` records what each runner's `meter` has charged.
-//! The `publisher` has a worker save the recorded files of an in-place batch, and the `intake` commits new items.
+//! The `publisher` has a worker list a batch's objects in S3, or save its recorded files. The `intake` commits new items.
 
 mod accountant;
 mod attempts;
@@ -69,6 +69,7 @@ pub(crate) const CODECS: &[Codec] = &[
     recode::<protocol::Stopped>,
     recode::<meter::Reading>,
     recode::<crate::in_place::Response>,
+    recode::<crate::s3::Response>,
 ];
 
 /// The capacity of the queue of requests to the schedulers.
@@ -111,6 +112,7 @@ pub(crate) struct Schedulers {
     queries: Queries,
     catalog: Catalog,
     service: ControlService,
+    vault: Vault,
     view: watch::Receiver<Arc<ClusterView>>,
     spawn: Arc<dyn Spawn>,
 }
@@ -135,9 +137,11 @@ impl Schedulers {
             collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
                 .run(workers),
         );
-        publisher::start(cx, catalog.clone(), files.clone());
+        publisher::start(cx, catalog.clone(), files.clone(), vault.clone());
         let supply = Supply::default();
-        cx.spawn(Driver::new(cx, catalog.clone(), files, vault, monitor, supply.clone()).run(queries));
+        cx.spawn(
+            Driver::new(cx, catalog.clone(), files, vault.clone(), monitor, supply.clone()).run(queries),
+        );
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
         Self {
@@ -145,6 +149,7 @@ impl Schedulers {
             queries: handle,
             catalog,
             service,
+            vault,
             view: cx.control.membership.view(),
             spawn: cx.node.spawn.clone(),
         }
@@ -175,6 +180,18 @@ impl Schedulers {
         let checked = self.on_node(async move { check::check(&service, &view, &supply, &spec).await }).await;
         checked
             .unwrap_or_else(|| Err(BatchError::new(BatchErrorKind::Unavailable, "the node is shutting down")))
+    }
+
+    /// Checks the keys and the buckets of a batch that uses S3. Returns a warning if that is not possible for now.
+    pub(crate) async fn check_buckets(&self, spec: &Spec) -> Result<Option<String>, BatchError> {
+        if spec.s3().is_none() {
+            return Ok(None);
+        }
+
+        let checked = publisher::check_buckets(self.service.clone(), self.vault.clone(), spec.clone());
+        self.on_node(checked)
+            .await
+            .unwrap_or_else(|| Err(BatchError::unavailable("the node is shutting down")))
     }
 
     /// Returns the view of a batch's scheduler, on whichever node it runs, or `None` if it does not respond

@@ -25,9 +25,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Receipt;
-use crate::in_place;
 use crate::model::{Items, RunId, Spec};
 use crate::quota_model::Amount;
+use crate::{in_place, s3};
 
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
@@ -77,6 +77,8 @@ pub(super) enum Call {
     Usage(Option<Receipt>),
     /// Changes the output directory of an in-place batch.
     InPlace(Box<in_place::Call>),
+    /// Lists a bucket, or uploads a file to it.
+    S3(Box<s3::Call>),
 }
 
 /// An attempt that was asked to stop.

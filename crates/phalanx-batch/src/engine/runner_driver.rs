@@ -34,6 +34,7 @@ use crate::in_place::{Sessions, SharedStore, check_inputs, run_attempt};
 use crate::model::Spec;
 use crate::options::{KillWhenLost, Strict, ThreadLimit};
 use crate::quota_model::Amount;
+use crate::s3;
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
 const INBOX_MAX: usize = 256;
@@ -70,6 +71,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         cached: SortedMap::new(),
         sessions: Sessions::new(cx.environment.entropy.clone(), cx.spawn.clone()),
         stores: SortedMap::new(),
+        s3: s3::Server::new(cx.jobs.s3().cloned(), cx.spawn.clone()),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {
@@ -179,6 +181,7 @@ struct Launchers {
     sessions: Sessions,
     /// The stores of the in-place batches that have started an item here.
     stores: SortedMap<BatchId, Arc<SharedStore>>,
+    s3: s3::Server,
 }
 
 impl Launchers {
@@ -206,6 +209,9 @@ impl Launchers {
         if let Some(settings) = spec.in_place() {
             let store = self.sessions.open_store(settings, BatchId(0), &*launcher);
             store.and_then(|store| check_inputs(&store)).map_err(shortened)?;
+        }
+        if spec.s3_input().is_some() && self.s3.access.is_none() {
+            return Err(s3::NO_ENDPOINTS.to_owned());
         }
         Ok(launcher.items_max())
     }
@@ -341,6 +347,7 @@ impl Driver {
                 let launcher = self.launchers.get(&call.class);
                 self.launchers.sessions.serve(*call, launcher, reply);
             }
+            Input::Call(_, Call::S3(call), reply) => self.launchers.s3.serve(*call, reply),
             Input::Allocation(allocation) => self.core.allocation = allocation,
             Input::Load(reply) => {
                 let has_programs = self.attempts.running.values().any(|it| it.stop.has_listener());
@@ -500,7 +507,12 @@ impl Driver {
             })
         };
         let work: Work = match self.launchers.shared_store(batch, &spec) {
-            Ok(None) => launch(input),
+            Ok(None) => match spec.s3_input().zip(self.launchers.s3.access.clone()) {
+                Some((objects, access)) => {
+                    Box::pin(s3::run_attempt(access, spec.clone(), objects.url, input, launch))
+                }
+                None => launch(input),
+            },
             Ok(Some(store)) => Box::pin(run_attempt(store, spec.clone(), input, launch)),
             Err(problem) => Box::pin(std::future::ready(Some(failure(Cause::Shortage, problem)))),
         };

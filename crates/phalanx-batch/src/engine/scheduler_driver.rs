@@ -38,6 +38,7 @@ use crate::model::{Activity, Items};
 use crate::options::Held;
 use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::Found;
+use crate::s3::split_secrets;
 
 /// The delay before a failed claim, commit or read is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -407,8 +408,11 @@ impl Driver {
 
     /// Searches the result cache for those items of a lookup that are on its first page.
     fn look_up(&self, id: BatchId, mut lookup: Box<Lookup>) {
-        let (catalog, files, secrets) =
-            (self.catalog.clone(), self.files.clone(), self.vault.fingerprint(&lookup.secrets));
+        let (of_items, _) = split_secrets(&lookup.header.spec, &lookup.secrets);
+        let secrets = self.vault.fingerprint(&of_items);
+
+        let catalog = self.catalog.clone();
+        let files = self.files.clone();
         let service = self.service.clone();
         self.spawn(id, async move {
             let mut found = look_up(&catalog, &files, id, &mut lookup, secrets).await;

@@ -13,12 +13,12 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{
-    CHUNK_BYTES, Cause, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Origin,
-    WholeFiles,
+    CHUNK_BYTES, Cause, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Origin, WholeFiles,
 };
 
 use super::protocol::Problem;
 use super::store::SharedStore;
+use crate::attempt_store::AttemptStore;
 use crate::in_place_model::ChangedInput;
 use crate::model::Spec;
 use crate::output::{as_path, blocking};
@@ -243,34 +243,5 @@ impl WholeFiles for Files {
             blocking(move || store.as_user().and_then(|_guard| store.read(&content, offset)))
         });
         Some(pieces.map_ok(Bytes::from).map_err(|error| ContentError(error.to_string())).boxed())
-    }
-}
-
-/// The batch's chunks, and the outputs of earlier steps.
-struct AttemptStore {
-    chunks: Arc<dyn ChunkStore>,
-    inputs: Arc<Files>,
-}
-
-impl ChunkStore for AttemptStore {
-    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        self.chunks.put(chunk)
-    }
-
-    fn put_hashed(&self, hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        self.chunks.put_hashed(hash, chunk)
-    }
-
-    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
-        self.chunks.get(hash)
-    }
-
-    // Uploads bypass the whole files, so that the worker's cache keeps them.
-    fn common(&self) -> Option<Arc<dyn ChunkStore>> {
-        Some(self.chunks.common().unwrap_or_else(|| self.chunks.clone()))
-    }
-
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        Some(self.inputs.clone())
     }
 }

@@ -45,10 +45,13 @@ pub const STEPS_MARKER: &str = ".phalanx";
 
 /// Returns whether a file or directory is one that a run has kept beside its results. Inputs and uploads skip those.
 pub fn is_kept_aside(path: &Path) -> bool {
-    path.ends_with(REPLACED)
-        || path.file_name().is_some_and(crate::in_place_model::is_marker)
-        || path.ends_with(manifest::NAME)
+    path.file_name().is_some_and(is_reserved_name)
         || path.ends_with(STEPS) && path.join(STEPS_MARKER).is_dir()
+}
+
+/// Returns whether the name alone shows that a file or directory is [kept aside](is_kept_aside).
+pub(crate) fn is_reserved_name(name: &std::ffi::OsStr) -> bool {
+    name == REPLACED || name == manifest::NAME || crate::in_place_model::is_marker(name)
 }
 
 /// Returns whether [`Directory::save`] has failed because another file or directory has the name.

@@ -163,7 +163,7 @@ impl ScheduleService {
         let mut classes = SortedSet::new();
         for spec in catalog.group(template)?.specs() {
             classes.insert(spec.class.name.to_string());
-            classes.extend(spec.secrets.iter().map(phalanx_jobs::internal::SecretRef::permission));
+            classes.extend(spec.used_secrets().iter().map(phalanx_jobs::internal::SecretRef::permission));
             classes.extend(spec.data_set.as_ref().map(|_| Copies::NAME.to_owned()));
         }
         let owner = self.owner(principal, classes.into_iter().collect())?;

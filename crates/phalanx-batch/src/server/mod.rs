@@ -170,11 +170,12 @@ impl BatchService {
         let demand = stream::iter(queries).buffered(QUERIES).collect::<Vec<_>>().await;
         let mut demand = Vec::from_iter(demand.into_iter().flatten());
 
-        // One worker must save the files of an in-place batch whose own workers have left.
+        // A publisher needs one worker to list a bucket, or to save the files of a batch whose own workers have left.
         let is_blocked = |entry: &Entry| entry.publication.as_ref().is_some_and(|it| it.obstacle.is_some());
-        let unsaved =
-            catalog.select(|entry| entry.is_publishing() && entry.ending().is_some() && is_blocked(entry));
-        let specs = unsaved.into_iter().map(|(_, stored)| stored.entry.header.spec.clone());
+        let has_no_items = |entry: &Entry| entry.ending().is_some() || entry.awaits_listing();
+        let blocked =
+            catalog.select(|entry| entry.is_publishing() && has_no_items(entry) && is_blocked(entry));
+        let specs = blocked.into_iter().map(|(_, stored)| stored.entry.header.spec.clone());
         demand.extend(specs.map(|spec| Demand { spec, items: Some(1), held: None }));
         schedulers.supply.retain_obstacles(|batch| demand.iter().any(|it| it.spec.name == batch));
         demand

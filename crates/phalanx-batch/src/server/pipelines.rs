@@ -21,13 +21,25 @@ pub(super) fn halt_failure(entry: &Entry) -> Option<FailureGroup> {
     })
 }
 
-/// Returns why a step has not started.
-pub(super) fn wait_reason(spec: &Spec) -> WaitReason {
-    let after = spec.step.as_ref().map(|step| step.after.join(", ")).unwrap_or_default();
-    WaitReason { text: format!("The step starts after {after}."), is_stalled: false }
+/// Returns why a batch or step has not started.
+pub(super) fn wait_reason(entry: &Entry) -> WaitReason {
+    let obstacle = entry.publication.as_ref().and_then(|it| it.obstacle.as_ref());
+    let text = match (&entry.header.spec.step, obstacle) {
+        (Some(step), _) if !entry.awaits_listing() => {
+            format!("The step starts after {}.", step.after.join(", "))
+        }
+        (_, None) => "A worker is checking and listing the buckets.".to_owned(),
+        (_, Some(obstacle)) => {
+            return WaitReason {
+                text: format!("The buckets cannot be checked: {obstacle}."),
+                is_stalled: true,
+            };
+        }
+    };
+    WaitReason { text, is_stalled: false }
 }
 
-/// Returns why an in-place batch has not ended: an obstacle, or else the files that remain after its last item.
+/// Returns why a batch with a publisher has not ended: an obstacle, or else the files that remain after its last item.
 pub(super) fn publication_reason(entry: &Entry) -> Option<WaitReason> {
     match &entry.publication.as_ref()?.obstacle {
         Some(obstacle) => {
@@ -86,7 +98,8 @@ fn activity(steps: &[Status]) -> Option<Activity> {
     let mut sum: Option<Activity> = None;
     for step in steps.iter().filter(|step| !step.state.is_finished()) {
         let (mut part, name) = (step.activity.clone()?, &step.spec.step.as_ref()?.name);
-        part.waiting.truncate(if step.state == BatchState::Waiting { 0 } else { 2 });
+        part.waiting.retain(|reason| step.state != BatchState::Waiting || reason.is_stalled);
+        part.waiting.truncate(2);
         part.waiting.iter_mut().for_each(|reason| reason.text = format!("Step {name}: {}", reason.text));
         let Some(sum) = &mut sum else {
             sum = Some(part);

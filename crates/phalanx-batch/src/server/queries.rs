@@ -98,7 +98,7 @@ impl Session {
                 publication_reason(&stored.entry).map(|reason| self.parts.schedulers.idle_activity(reason))
             }
             BatchState::Waiting | BatchState::Paused if stored.entry.gate.is_waiting => {
-                Some(self.parts.schedulers.idle_activity(wait_reason(&spec)))
+                Some(self.parts.schedulers.idle_activity(wait_reason(&stored.entry)))
             }
             BatchState::Running | BatchState::Paused => {
                 let schedulers = &self.parts.schedulers;

@@ -73,6 +73,7 @@ impl Session {
         quota.check_needs(user, "an item", &spec.needs)?;
         quota.check_settings(user, spec.priority, spec.timeout)?;
         let mut warnings = self.parts.schedulers.check(&quota.apply(spec.clone())).await?;
+        warnings.extend(self.parts.schedulers.check_buckets(spec).await?);
         let limit = quota.timeout.filter(|_| spec.timeout.is_none()).map(TimeSpan);
         warnings
             .extend(limit.map(|limit| format!("the quota of {user} gives each item a timeout of {limit}")));

@@ -141,7 +141,7 @@ impl Session {
     }
 
     fn may_use_secrets(&self, spec: &Spec) -> Result<(), BatchError> {
-        spec.secrets
+        spec.used_secrets()
             .iter()
             .try_for_each(|secret| self.principal.may_run(&secret.permission()))
             .map_err(denied)

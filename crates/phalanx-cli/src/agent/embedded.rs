@@ -140,6 +140,14 @@ impl Embedded {
         Ok(())
     }
 
+    /// Stores a secret in the vault of the running cluster.
+    pub(crate) async fn put_secret(&self, name: &str, value: &[u8]) -> Result<(), Failure> {
+        if let Some((Node::Control(control), _)) = &*self.node.lock().await {
+            control.vault().put(name, value).await.map_err(Failure::failed)?;
+        }
+        Ok(())
+    }
+
     /// Kills the running items, and removes all files.
     pub(crate) async fn stop(&self) {
         let server = self.server.lock().await.take();

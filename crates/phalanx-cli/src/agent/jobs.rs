@@ -4,6 +4,7 @@
     feature = "kv",
     feature = "files",
     all(feature = "process", target_os = "linux"),
+    feature = "s3",
     feature = "docker",
     feature = "wasm"
 ))]
@@ -32,6 +33,8 @@ pub(super) struct Handlers {
     pub(super) programs: Vec<String>,
     #[cfg(all(feature = "process", target_os = "linux"))]
     pub(super) python: Option<drivers::process::Interpreters>,
+    #[cfg(feature = "s3")]
+    pub(super) s3: Option<drivers::s3::Endpoints>,
     #[cfg(feature = "docker")]
     pub(super) docker: Option<drivers::docker::Containers>,
     #[cfg(feature = "wasm")]
@@ -70,6 +73,8 @@ impl Handlers {
             process: programs.map(|it| it.port_pool(ports.clone())),
             #[cfg(all(feature = "process", target_os = "linux"))]
             programs: allowed.process.as_ref().map(|it| it.programs.clone()).unwrap_or_default(),
+            #[cfg(feature = "s3")]
+            s3: s3(&allowed.s3)?,
             #[cfg(feature = "docker")]
             docker: match (&allowed.docker, &settings.node) {
                 (Some(allowed), Some(node)) => Some(docker(allowed, settings, node).await?.port_pool(ports)),
@@ -115,6 +120,8 @@ pub(super) fn check(settings: &Settings) -> Result<(), Failure> {
     if let Some(allowed) = &_allowed.process {
         process_policy(allowed, settings)?.verify().map_err(|error| policy_failure(allowed, &error))?;
     }
+    #[cfg(feature = "s3")]
+    s3(&_allowed.s3)?;
     #[cfg(feature = "wasm")]
     _allowed.wasm.as_ref().map(wasm_policy).transpose()?;
     Ok(())
@@ -149,6 +156,15 @@ async fn kv(
     let opened =
         super::node::retry_while_in_use(|| KvStore::open(&directory, limits, &entropy), is_in_use).await;
     opened.map_err(Failure::failed)
+}
+
+#[cfg(feature = "s3")]
+fn s3(allowed: &[String]) -> Result<Option<drivers::s3::Endpoints>, Failure> {
+    if allowed.is_empty() {
+        return Ok(None);
+    }
+    let endpoints = drivers::s3::Endpoints::new(allowed);
+    endpoints.map(Some).map_err(|error| Failure::usage(format!("drivers.s3.endpoints: {error}")))
 }
 
 #[cfg(feature = "files")]
@@ -432,6 +448,10 @@ macro_rules! with_jobs {
         #[cfg(all(feature = "process", target_os = "linux"))]
         if let Some(python) = handlers.python {
             builder = builder.job::<phalanx_drivers::process::Python>(python);
+        }
+        #[cfg(feature = "s3")]
+        if let Some(endpoints) = handlers.s3 {
+            builder = builder.s3(endpoints);
         }
         #[cfg(feature = "docker")]
         if let Some(docker) = handlers.docker {

@@ -47,6 +47,7 @@ impl Personal {
         self.set("drivers.process.programs", "sh").set("drivers.process.programs-max", PROGRAMS_MAX);
         self.set("drivers.process.logs-bytes-max", "8GiB");
         self.set("drivers.process.roots", items.display()).set("drivers.process.roots", "/");
+        self.allow_s3();
         if let Ok(uv) = phalanx_commands::staging::uv::find() {
             self.set("drivers.python.uv", uv.display());
         }
@@ -56,6 +57,13 @@ impl Personal {
             self.set("drivers.python.interpreter", python);
         }
         Ok(())
+    }
+
+    /// Lets the node use whichever S3 endpoint a secret of the vault names.
+    pub(crate) fn allow_s3(&mut self) {
+        if cfg!(feature = "s3") {
+            self.set("drivers.s3.endpoints", "*");
+        }
     }
 
     /// Lets the node run any image on the Docker daemon at `socket`, with ports published only on loopback.

@@ -168,6 +168,8 @@ impl Arguments {
             keys.set("drivers.process.isolation", "auto");
             keys.set("drivers.process.hidden", std::path::absolute(&self.join_file)?.display());
         }
+        // Such a worker has no configuration file, and only an admin can store an endpoint in the vault.
+        keys.allow_s3();
         keys.set("drivers.process.run-uploads", self.allowance.allow_uploads);
         keys.set("drivers.process.roots", scratch.items().display());
         keys.set("drivers.process.no-new-privileges", true);

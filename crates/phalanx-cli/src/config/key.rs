@@ -453,6 +453,12 @@ pub(crate) const KEYS: &[Key] = &[
     ),
     one("drivers.python.idle-timeout", "DURATION", Some("5m"), "How long an unused interpreter stays warm"),
     many(
+        "drivers.s3.endpoints",
+        "URL",
+        "S3 endpoints from which batches may read and to which they may write, such as \
+         https://s3.eu-central-1.amazonaws.com, or *",
+    ),
+    many(
         "drivers.docker.images",
         "PATTERN",
         "Images that callers may run, such as busybox, team/app:3.* or *; requires a node name",
@@ -648,7 +654,8 @@ mod tests {
     #[test]
     fn keys_are_kebab_case_and_unique() {
         for (index, key) in KEYS.iter().enumerate() {
-            let is_letter = |byte: u8| byte.is_ascii_lowercase() || b"-.".contains(&byte);
+            let is_letter =
+                |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte);
             assert!(key.name.bytes().all(is_letter), "{}", key.name);
             assert!(KEYS[..index].iter().all(|other| other.name != key.name), "{}", key.name);
         }

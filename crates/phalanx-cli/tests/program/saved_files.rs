@@ -96,7 +96,7 @@ fn no_copy_gives_outputs_the_names_of_copied_files() {
 #[test]
 fn url_is_never_a_local_directory() {
     let env = TestEnv::new();
-    env.write("batch.toml", "out = 's3://bucket/a'\ncommand = ['touch', '{out}']").unwrap();
+    env.write("batch.toml", "out = 'gs://bucket/a'\ncommand = ['touch', '{out}']").unwrap();
     for line in [
         "backup save s3://bucket/a",
         "snapshot save s3://bucket/a",

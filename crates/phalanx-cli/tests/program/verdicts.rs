@@ -109,7 +109,7 @@ fn final_step_is_saved_without_destroying_a_file() {
     assert_eq!(["out/texts/a", "out/.replaced/texts/a"].map(read), ["new", "old"]);
     assert_eq!(local(&env, "--each out cat").out, "new");
     assert!(local(&env, "-f p.toml --out .").exits_with(2).err.contains("replace the inputs"));
-    assert!(local(&env, "-f p.toml --out s3://bucket/x").exits_with(2).err.contains("URL"));
+    assert!(local(&env, "-f p.toml --out gs://bucket/x").exits_with(2).err.contains("URL"));
 }
 
 #[test]

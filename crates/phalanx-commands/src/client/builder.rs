@@ -81,7 +81,7 @@ impl CommandBatchBuilder {
     }
 
     /// Parses the text of a batch file, whose keys are the flags of `phalanx batch run`. Paths are relative to the current
-    /// directory, and `params` overrides the file's parameters. The key `out` saves nothing: call
+    /// directory, and `params` overrides the file's parameters. A directory in the key `out` saves nothing: call
     /// [`CommandBatch::save_files`].
     ///
     /// # Errors
@@ -120,6 +120,9 @@ impl CommandBatchBuilder {
 
     /// Runs one item for each regular file below a directory, and sends the file to the worker as `{in}`. A second call
     /// replaces the directory.
+    ///
+    /// A URL such as `s3://bucket/prefix` stands for its objects, which the workers download. The keys come from the
+    /// vault's secret `s3`.
     pub fn each(mut self, directory: impl Into<PathBuf>) -> Self {
         self.0.form.local.each = Some(directory.into());
         self
@@ -130,6 +133,13 @@ impl CommandBatchBuilder {
     pub fn in_place(mut self, directory: impl Into<PathBuf>) -> Self {
         self.0.form.local.in_place = true;
         self.0.form.local.out = Some(directory.into());
+        self
+    }
+
+    /// Has the workers upload the files of the results below a URL such as `s3://bucket/prefix`, with the keys in the
+    /// vault's secret `s3`. The batch succeeds only once all files are in the bucket.
+    pub fn publish_to(mut self, url: impl Into<String>) -> Self {
+        self.0.form.out = Some(url.into());
         self
     }
 

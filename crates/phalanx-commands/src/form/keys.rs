@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use phalanx_base::TimeSpan;
 use phalanx_batch::internal::{
-    KillWhenLost, Notify, PAGE_BYTES_MAX, Refresh, Requirements, Retention, RetryPolicy, Spec, Strict,
+    KillWhenLost, Notify, PAGE_BYTES_MAX, Refresh, Requirements, Retention, RetryPolicy, S3Url, Spec, Strict,
     ThreadLimit,
 };
 use phalanx_jobs::internal::SecretRef;
@@ -101,6 +101,14 @@ pub struct BatchForm {
     pub retention: Option<Text<TimeSpan>>,
     /// The data set that stores the outputs. By default, the control nodes store them.
     pub data_set: Option<String>,
+    /// Take only the objects of `each` that match one of these patterns, such as *.jpg.
+    pub include: Vec<String>,
+    /// Skip the objects of `each` that match one of these patterns.
+    pub exclude: Vec<String>,
+    /// A URL such as `s3://bucket/prefix`, to which workers upload the files of the results.
+    pub out: Option<String>,
+    /// The secret of the vault with the keys and the endpoint for S3. Defaults to s3.
+    pub s3_secret: Option<String>,
     /// Turn warnings into failures, such as that for an item that writes no file.
     pub strict: bool,
     /// Reuse the results of unchanged items: true, or a salt that separates them from earlier ones.
@@ -114,7 +122,7 @@ pub struct BatchForm {
     pub steps: BTreeMap<String, BatchForm>,
     /// In a step: the steps that must have succeeded before this one starts.
     pub after: Vec<String>,
-    /// In a step: the step whose results are the items of this one.
+    /// A URL such as `s3://bucket/prefix`, whose objects are the items. In a step, also the step whose results are the items.
     pub each: Option<String>,
     /// In a step: the step whose items are the items of this one, each with its values and all its files.
     pub each_item: Option<String>,
@@ -144,6 +152,7 @@ pub struct BatchForm {
 /// The local files of a batch. Each field has the meaning of the flag of `phalanx batch run`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalFiles {
+    /// A directory, or an `s3://` URL.
     pub each: Option<PathBuf>,
     pub include: Vec<String>,
     pub exclude: Vec<String>,
@@ -168,6 +177,15 @@ pub struct LocalFiles {
     pub in_place: bool,
 }
 
+impl LocalFiles {
+    /// Returns whether any key concerns this machine, and not only objects in S3.
+    pub(crate) fn is_used(&self) -> bool {
+        let mut rest = Self { include: Vec::new(), exclude: Vec::new(), ..self.clone() };
+        rest.each.take_if(|each| S3Url::is_url(each));
+        rest != Self::default()
+    }
+}
+
 /// Reads the top level or a step. Each error starts with its key.
 pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
     let mut section = Section::new(table, BATCH_SYNONYMS);
@@ -175,6 +193,7 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
     // The name of a step has neither a slash nor a dot.
     let each = section.one::<String>("each");
     let is_directory = |each: &String| !is_step || each.contains(['/', '.']);
+    let mut out = section.one::<String>("out");
     let form = BatchForm {
         edition: section.one("edition"),
         name: section.one("name"),
@@ -211,6 +230,10 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         notify: section.one("notify").unwrap_or(false),
         is_followed: false,
         data_set: section.one("data"),
+        include: Vec::new(),
+        exclude: Vec::new(),
+        out: out.take_if(|out| S3Url::is_url(out)),
+        s3_secret: section.one("s3-secret"),
         cache: section.one("cache"),
         refresh: section.one("refresh").unwrap_or(false),
         untracked: section.all("untracked"),
@@ -228,13 +251,13 @@ pub(super) fn read(table: Table, is_step: bool) -> (BatchForm, Vec<String>) {
         overlap: section.one("overlap"),
         keep: section.one("keep"),
         dry_run: false,
-        local: local_files(&mut section, each.filter(is_directory)),
+        local: local_files(&mut section, each.filter(is_directory), out),
     };
     errors.extend(section.finish());
     (form, errors)
 }
 
-fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
+fn local_files(section: &mut Section, each: Option<String>, out: Option<String>) -> LocalFiles {
     LocalFiles {
         each: each.map(PathBuf::from),
         include: section.all("include"),
@@ -255,7 +278,7 @@ fn local_files(section: &mut Section, each: Option<String>) -> LocalFiles {
         depends: section.all("depends"),
         pass_env: section.all("pass-env"),
         wheels: section.one("wheels"),
-        out: section.one("out"),
+        out: out.map(PathBuf::from),
         in_place: section.one("in-place").unwrap_or(false),
     }
 }
@@ -294,6 +317,16 @@ impl BatchForm {
             }
         }
         self.steps.iter_mut().try_for_each(|(name, step)| step.collect_needs().map_err(|it| it.in_step(name)))
+    }
+
+    /// Moves the keys of a request that select objects to where a batch file and the flags put them.
+    pub(crate) fn collect_objects(&mut self) {
+        if let Some(url) = self.each.take_if(|each| S3Url::is_url(each)) {
+            self.local.each = Some(url.into());
+        }
+        self.local.include.append(&mut self.include);
+        self.local.exclude.append(&mut self.exclude);
+        self.steps.values_mut().for_each(Self::collect_objects);
     }
 
     /// Returns a step with the settings of this pipeline that it does not override.

@@ -212,7 +212,9 @@ impl BatchForm {
         }
 
         let has_image = self.steps.values().chain([self]).any(|step| step.image.is_some());
-        let problem = if self.local.out.is_none() {
+        let problem = if self.out.is_some() {
+            "cannot be combined with an s3:// URL, to which workers upload the results in any case"
+        } else if self.local.out.is_none() {
             "needs a directory for the results on the shared file system: add --out DIR, or use --no-copy for items that only read"
         } else if self.open {
             "cannot be combined with a queue: submit a batch for each set of items"
@@ -249,7 +251,8 @@ impl BatchForm {
             ("edition", self.steps[name].edition.is_some()),
             ("steps", !step.steps.is_empty()),
             ("params", !self.steps[name].params.is_empty()),
-            ("out", step.local.out.is_some()),
+            ("out", step.local.out.is_some() || step.out.is_some()),
+            ("s3-secret", step.s3_secret.is_some()),
             ("in-place", step.local.in_place),
             ("dry_run", step.dry_run),
         ];

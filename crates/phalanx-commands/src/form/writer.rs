@@ -129,6 +129,8 @@ impl BatchForm {
         lines.add("columns", &self.columns);
         lines.add("open", self.open);
         lines.add_local_files(&self.local);
+        lines.add("out", &self.out);
+        lines.add("s3-secret", &self.s3_secret);
 
         lines.add("command", &self.command);
         lines.add("script", &self.script);
@@ -249,6 +251,8 @@ mod tests {
         untracked = ["/opt"]
 
         [steps.b]
+        out = "s3://bucket/results"
+        s3-secret = "lab"
         after = ["a"]
         each = "a"
         each-item = "a"

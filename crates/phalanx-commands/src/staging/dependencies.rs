@@ -10,11 +10,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use blake3::Hasher;
-use phalanx_batch::internal::CacheSalt;
+use phalanx_batch::internal::{CacheSalt, Patterns};
 use serde::{Deserialize, Serialize};
 
 use super::part::Part;
-use super::pattern::Patterns;
 use super::user_records;
 use super::walk::{Selection, Walk};
 use super::warnings::WarningSink;

@@ -10,6 +10,7 @@ use phalanx_batch::{BatchError, BatchErrorKind, BatchState, Batches};
 use phalanx_jobs::items::BatchId;
 
 use super::part::Part;
+use super::s3::listing_failure;
 use crate::error::invalid;
 
 /// How long the temporary batch may be stalled, for example by a missing secret.
@@ -36,6 +37,9 @@ pub async fn finished(batches: &Batches, id: BatchId) -> Result<Status, BatchErr
     let mut last = None;
     loop {
         let status = batches.persistent().status(id, STALL_TIMEOUT).await?;
+        if let Some(failure) = status.parts().iter().find_map(listing_failure) {
+            return Err(invalid(failure));
+        }
         if status.state.is_finished() {
             return Ok(status);
         }

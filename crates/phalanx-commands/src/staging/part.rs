@@ -102,7 +102,7 @@ impl Part {
 /// Returns the error for a source without items, unless the items of this batch arrive later.
 pub fn refuse_empty(spec: &Spec, is_open: bool) -> Result<(), BatchError> {
     Err(invalid(match &spec.step {
-        Some(step) if step.each.is_some() => return Ok(()),
+        _ if spec.receives_items() => return Ok(()),
         Some(step) => format!("the input of step {} has no items, so nothing was submitted", step.name),
         None if is_open => return Ok(()),
         None => "the input has no items, so nothing was submitted; check the source and any patterns, or \

@@ -54,8 +54,7 @@ impl Template {
 /// Warns of a cached batch or step whose inputs are the same at every tick, unless the step itself sets `cache`.
 fn check_cache(Definition { form, warnings, .. }: &Definition, parts: &[Part]) -> Result<(), BatchError> {
     for Part { spec, .. } in parts {
-        let is_fed = spec.step.as_ref().is_some_and(|step| step.each.is_some());
-        let can_change = is_fed || !spec.awaited_steps().is_empty() || spec.has::<ReadsTick>();
+        let can_change = spec.receives_items() || !spec.awaited_steps().is_empty() || spec.has::<ReadsTick>();
         let text = match spec.step.as_ref().map(|step| &step.name) {
             _ if can_change || !spec.is_cached() => continue,
             Some(name) if form.steps.get(name).is_some_and(|step| step.cache.is_some()) => continue,

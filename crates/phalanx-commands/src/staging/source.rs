@@ -9,13 +9,12 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, Spec};
+use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, Patterns, S3Input, S3Url, Spec};
 use phalanx_jobs::items::{Content, Item};
 
 use super::file_columns::FileColumns;
 use super::lines::{Lines, too_large};
 use super::pages::{ItemIterator, Pages, encoded_size};
-use super::pattern::Patterns;
 use super::records::{self, Records, Rows};
 use super::table;
 use super::walk::{Selection, Walk};
@@ -66,6 +65,8 @@ pub struct Source {
     pub width: usize,
     /// The directory of the files to send. Each item has a relative path, and a placeholder for the content.
     pub root: Option<PathBuf>,
+    /// The objects that the cluster lists when the batch starts. The source then has no items itself.
+    pub objects: Option<S3Input>,
     /// Whether the row that names the columns looks like data.
     pub is_header_doubtful: bool,
     /// The values that name files to send, if there are any.
@@ -121,6 +122,7 @@ impl Source {
             columns: Vec::new(),
             width,
             root: None,
+            objects: None,
             is_header_doubtful: false,
             file_columns: None,
             bytes: None,
@@ -128,6 +130,11 @@ impl Source {
 
             pages,
         }
+    }
+
+    /// Returns whether each item is a file.
+    pub fn has_files(&self) -> bool {
+        self.root.is_some() || self.objects.is_some()
     }
 
     /// Reads all items into memory and returns them. They can then be read again.
@@ -162,8 +169,12 @@ impl SourceOptions {
     /// Returns the options that the keys of a batch file in `directory` stand for.
     pub fn of(form: &BatchForm, directory: &Path) -> Self {
         let resolve = |path: &Option<PathBuf>| {
-            path.as_ref()
-                .map(|path| if path.as_os_str() == "-" { path.clone() } else { directory.join(path) })
+            let path = path.as_ref()?;
+            Some(if path.as_os_str() == "-" || S3Url::is_url(path) {
+                path.clone()
+            } else {
+                directory.join(path)
+            })
         };
         Self {
             range: form.range.clone(),
@@ -205,7 +216,12 @@ impl SourceOptions {
 
     /// Returns whether the items are read from files on this machine.
     pub fn is_local(&self) -> bool {
-        self.is_given() && self.range.is_none()
+        self.is_given() && self.range.is_none() && !self.has_objects()
+    }
+
+    /// Returns whether the items are objects in S3.
+    pub fn has_objects(&self) -> bool {
+        self.each.as_ref().is_some_and(S3Url::is_url)
     }
 
     /// Returns the common prefix of the items, if they are the absolute paths of files that are not sent.
@@ -268,6 +284,12 @@ impl SourceOptions {
         if let Some(range) = &self.range {
             return Source::of_range(range, &self.warnings);
         }
+        if self.has_objects() {
+            return Ok(Source {
+                objects: Some(self.objects().map_err(invalid)?),
+                ..source(1, Pages::default())
+            });
+        }
         if let Some(directory) = &self.each {
             let root =
                 std::path::absolute(directory).map_err(|error| invalid(unreadable(directory, &error)))?;
@@ -287,6 +309,22 @@ impl SourceOptions {
             ));
         }
         self.open_text()
+    }
+
+    fn objects(&self) -> Result<S3Input, String> {
+        if self.no_copy || self.follow_links {
+            return Err("--no-copy and --follow-links need a directory, and not an s3:// URL".to_owned());
+        }
+        self.selection()?;
+
+        let url = self.each.as_ref().and_then(|each| each.to_str()).ok_or("the URL is not UTF-8")?;
+        Ok(S3Input {
+            url: url.parse()?,
+            include: self.include.clone(),
+            exclude: self.exclude.clone(),
+            keeps_times: self.keeps_times,
+            is_scheduled: false,
+        })
     }
 
     fn selection(&self) -> Result<Selection, String> {

@@ -144,6 +144,12 @@ impl<'a> Appender<'a> {
         local: Option<&SourceOptions>,
         is_finite: bool,
     ) -> Result<(), BatchError> {
+        if source.objects.is_some() {
+            return Err(invalid(
+                "a queue cannot take objects from S3: submit a batch, or a schedule with --cache",
+            ));
+        }
+
         let Status { id, spec, .. } = self.queue;
         let positions = positions(spec, &source.columns)?;
         let reorder = |mut page| {

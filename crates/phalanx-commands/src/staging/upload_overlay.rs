@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::{SharedSort, SortedSet};
-use phalanx_batch::internal::{Amendment, BatchState, Patch, Spec, Status, UploadExclusions};
+use phalanx_batch::internal::{Amendment, BatchState, Patch, Patterns, Spec, Status, UploadExclusions};
 use phalanx_batch::{BatchError, BatchErrorKind};
 use phalanx_jobs::items::{
     BatchId, ChunkStore, Command, ContentError, TreeEntry, Uploads, read_tree, tree_order,
 };
 
 use super::content::Discard;
-use super::pattern::Patterns;
 use super::uplink::Uplink;
 use super::upload_paths::{Root, find};
 use super::uploads::{SHARED_AGE_MIN, UploadPlan, as_path, check_reserved, reserved, warn_of_skipped};

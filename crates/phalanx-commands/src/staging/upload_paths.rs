@@ -7,11 +7,10 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use phalanx_base::sorted::SharedSort;
-use phalanx_batch::internal::is_kept_aside;
+use phalanx_batch::internal::{Patterns, is_kept_aside};
 use phalanx_jobs::items::{TREE_ENTRIES_MAX, link_stays_inside};
 
 use super::directory::is_same_directory;
-use super::pattern::Patterns;
 use crate::error::unreadable;
 
 const UNSENT_TARGET: Kind = Kind::Skipped("a link is kept only if its target is sent too");

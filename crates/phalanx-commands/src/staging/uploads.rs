@@ -9,14 +9,13 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{PAGE_BYTES_MAX, Spec, UploadExclusions};
+use phalanx_batch::internal::{PAGE_BYTES_MAX, Patterns, Spec, UploadExclusions};
 use phalanx_jobs::items::{
     ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
     write_tree,
 };
 
 use super::content::{Discard, send_file, send_file_to};
-use super::pattern::Patterns;
 use super::source::SourceOptions;
 use super::upload_paths::{Found, Kind, Root, find};
 use super::warnings::WarningSink;

@@ -4,10 +4,9 @@ use std::fs::{self, FileType};
 use std::path::{Path, PathBuf};
 
 use phalanx_base::sorted::SharedSort;
-use phalanx_batch::internal::is_kept_aside;
+use phalanx_batch::internal::{Patterns, is_kept_aside};
 
 use super::directory::is_same_directory;
-use super::pattern::Patterns;
 use super::warnings::WarningSink;
 use crate::error::unreadable;
 use crate::text::plural;

@@ -10,6 +10,7 @@ mod launcher;
 mod layout;
 mod outputs;
 mod probe;
+pub mod s3;
 #[cfg(feature = "tokio")]
 mod stop;
 mod tree;

@@ -6,6 +6,7 @@
 
 mod inputs;
 mod join;
+mod listing;
 mod outputs;
 mod page_writer;
 
@@ -19,7 +20,7 @@ use self::join::{Row, join};
 pub(super) use self::outputs::Outputs;
 use self::outputs::Product;
 use self::page_writer::PageWriter;
-use super::layout::{FED, ITEMS, SETTINGS, Settings, child_key, encode, numbered_key};
+use super::layout::{SETTINGS, Settings, child_key};
 use super::{Catalog, Stored};
 use crate::backend::Filter;
 use crate::entry::{Entry, Halt};
@@ -51,6 +52,9 @@ impl Entry {
         let step = self.header.spec.step.as_ref()?;
         let state = self.state_of_items();
         if self.gate.halt.is_some() || state.is_finished() || state == BatchState::Submitting {
+            return None;
+        }
+        if self.awaits_listing() {
             return None;
         }
         if self.gate.is_waiting {
@@ -129,18 +133,7 @@ impl Catalog {
             true => self.take_all(source, upstream, &mut writer).await?,
             false => self.take_next(source, upstream, &mut writer).await?,
         };
-        writer.flush().await?;
-
-        let mut transaction =
-            Transaction::new().if_revision(child_key(id, SETTINGS), stored.settings_revision);
-        for (last, page) in writer.pages {
-            transaction = transaction.put(numbered_key(id, ITEMS, last), page);
-        }
-        let transaction = match stored.fed_revision {
-            Some(revision) => transaction.if_revision(child_key(id, FED), revision),
-            None => transaction.if_absent(child_key(id, FED)),
-        };
-        Ok(transaction.put(child_key(id, FED), encode(&writer.fed)))
+        writer.finish().await
     }
 
     /// Writes the items for the next pages of results, and returns the new cursor.

@@ -3,11 +3,14 @@
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::SharedSort;
+use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{
     BatchId, Feed, FileList, Item, NamedFile, Repetitions, TreeEntry, tree_order, write_tree,
 };
 
-use crate::catalog::layout::{Fed, ItemPage, KEY_BYTES, encode};
+use crate::catalog::layout::{
+    FED, Fed, ITEMS, ItemPage, KEY_BYTES, SETTINGS, child_key, encode, numbered_key,
+};
 use crate::catalog::tree_store::TreeStore;
 use crate::catalog::{Catalog, Stored};
 use crate::error::BatchError;
@@ -33,7 +36,7 @@ pub(super) struct PageWriter<'a> {
     items: Vec<Item>,
     bytes: usize,
     /// The records for the cluster state, each after the index of its last item.
-    pub(super) pages: Vec<(u64, Bytes)>,
+    pages: Vec<(u64, Bytes)>,
 }
 
 impl<'a> PageWriter<'a> {
@@ -98,7 +101,24 @@ impl<'a> PageWriter<'a> {
         self.push(last).await
     }
 
-    pub(super) async fn flush(&mut self) -> Result<(), BatchError> {
+    /// Returns the transaction that adds the items, and records the cursor.
+    pub(super) async fn finish(mut self) -> Result<Transaction, BatchError> {
+        self.flush().await?;
+
+        let Self { id, stored, .. } = self;
+        let mut transaction =
+            Transaction::new().if_revision(child_key(id, SETTINGS), stored.settings_revision);
+        for (last, page) in self.pages {
+            transaction = transaction.put(numbered_key(id, ITEMS, last), page);
+        }
+        let transaction = match stored.fed_revision {
+            Some(revision) => transaction.if_revision(child_key(id, FED), revision),
+            None => transaction.if_absent(child_key(id, FED)),
+        };
+        Ok(transaction.put(child_key(id, FED), encode(&self.fed)))
+    }
+
+    async fn flush(&mut self) -> Result<(), BatchError> {
         if self.items.is_empty() {
             return Ok(());
         } else if self.pages.len() == PAGES_MAX {

@@ -1,11 +1,14 @@
-//! Has workers save the recorded files of in-place batches.
+//! Has workers save the recorded files of batches on a shared file system or in S3, and list their inputs in S3.
 //!
 //! The control node that owns the name of a batch or pipeline sends its results to one worker, and records a
 //! [`Publication`](crate::entry::Publication) once their files are durable. Only then does the batch end. There is no cursor:
 //! after any failure, a new session starts with the first result, and finds the earlier files in place.
 
+mod buckets;
 mod hits;
+mod listing;
 mod run;
+mod uploads;
 mod worker;
 
 use std::sync::Arc;
@@ -18,8 +21,10 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::ControlService;
 use phalanx_jobs::items::BatchId;
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
+use phalanx_vault::internal::Vault;
 
 pub(super) use self::hits::verify_hits;
+pub(super) use self::listing::check_buckets;
 use self::run::Run;
 use self::worker::clean;
 use crate::catalog::{Catalog, Group};
@@ -32,12 +37,14 @@ struct Publisher {
     catalog: Catalog,
     files: Files,
     service: ControlService,
+    vault: Vault,
     entropy: Arc<dyn Entropy>,
 }
 
-pub(super) fn start(cx: &ControlContext, catalog: Catalog, files: Files) {
+pub(super) fn start(cx: &ControlContext, catalog: Catalog, files: Files, vault: Vault) {
     let service = cx.control.service.clone();
-    let publisher = Publisher { catalog, files, service, entropy: cx.node.environment.entropy.clone() };
+    let publisher =
+        Publisher { catalog, files, service, vault, entropy: cx.node.environment.entropy.clone() };
     cx.spawn(publisher.run(cx.owned(|name: &String| hashed_key(name))));
 }
 

@@ -8,8 +8,10 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::Publisher;
+use super::buckets::Buckets;
+use super::uploads::Uploads;
 use super::worker::{CALL_BYTES, Worker, clean};
+use super::{Publisher, listing};
 use crate::backend::Filter;
 use crate::catalog::{Group, Stored};
 use crate::entry::{Entry, Phase, Publication};
@@ -27,9 +29,13 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The interval of the requests that keep an idle session open.
 const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
-struct Session {
-    worker: Worker,
-    id: u64,
+enum Session {
+    /// A worker's session in the output directory.
+    Directory {
+        worker: Worker,
+        id: u64,
+    },
+    Bucket(Box<Uploads>),
 }
 
 pub(super) struct Run {
@@ -112,15 +118,20 @@ impl Run {
     /// Abandons the session, and waits. A single failure is not shown, because another worker usually takes over.
     async fn fail(&mut self, group: &Group, problem: &Problem) {
         tracing::debug!(batch = group.name(), %problem, "cannot save the files of a batch; retrying");
-        self.failed.extend(self.session.take().map(|session| session.worker.name));
+        self.failed.extend(self.session.take().map(|session| match session {
+            Session::Directory { worker, .. } => worker.name,
+            Session::Bucket(uploads) => uploads.worker().clone(),
+        }));
         self.cursors.clear();
 
         if let Problem::MarkerDeleted = problem {
             let _ = self.fail_members(group, problem).await;
         }
         if self.backoff > BACKOFF_MIN {
-            let has_files = |entry: &Entry| entry.ending().is_some() || entry.succeeded() > 0;
-            let shown = group.members.iter().find(|(_, it)| it.entry.is_publishing() && has_files(&it.entry));
+            let is_affected =
+                |entry: &Entry| entry.awaits_listing() || entry.ending().is_some() || entry.succeeded() > 0;
+            let shown =
+                group.members.iter().find(|(_, it)| it.entry.is_publishing() && is_affected(&it.entry));
             let _ = self.set_obstacle(group, shown.map(|(id, _)| (*id, problem.to_string()))).await;
         }
         sleep(self.backoff).await;
@@ -167,6 +178,13 @@ impl Run {
         if !entries().any(Entry::is_publishing) {
             return Ok(());
         }
+        if let Some(buckets) = self.buckets(group)
+            && entries().any(Entry::awaits_listing)
+        {
+            listing::prepare(&self.publisher.catalog, &buckets, group, &mut self.failed).await?;
+            self.backoff = BACKOFF_MIN;
+            return Ok(());
+        }
 
         for (id, stored) in group.members.iter().filter(|(_, it)| it.entry.header.phase != Phase::Cancelled) {
             self.save_member(group, *id, stored).await?;
@@ -183,6 +201,13 @@ impl Run {
         self.failed.clear();
         self.backoff = BACKOFF_MIN;
         Ok(())
+    }
+
+    /// Returns the access to the group's buckets, if it has any.
+    fn buckets(&self, group: &Group) -> Option<Buckets> {
+        let Publisher { service, vault, .. } = &self.publisher;
+        let keys = group.first().header.spec.s3()?.keys;
+        Some(Buckets { service: service.clone(), vault: vault.clone(), keys, is_urgent: false })
     }
 
     async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), Problem> {
@@ -253,14 +278,26 @@ impl Run {
             Some(session) => session,
             None => self.open(group).await?,
         };
-        let Session { worker, id } = self.session.insert(session);
-        let response = worker.call(Request::Session(*id, request), file_bytes).await;
+        let response = match self.session.insert(session) {
+            Session::Directory { worker, id } => {
+                worker.call(Request::Session(*id, request), file_bytes).await
+            }
+            Session::Bucket(uploads) => {
+                uploads.serve(group, request).await.map_err(|it| it.to_string().into())
+            }
+        };
         self.keep_alive_at = Instant::now() + KEEP_ALIVE;
         response
     }
 
     async fn open(&mut self, group: &Group) -> Result<Session, Problem> {
-        let Publisher { service, entropy, .. } = &self.publisher;
+        let Publisher { service, files, entropy, .. } = &self.publisher;
+        if let Some((buckets, url)) = self.buckets(group).zip(group.first().header.spec.s3_output()) {
+            let uploads =
+                Uploads::open(buckets, files.clone(), entropy.clone(), (group, url), &mut self.failed).await;
+            return Ok(Session::Bucket(Box::new(uploads.map_err(|error| error.to_string())?)));
+        }
+
         let worker = match Worker::find(service, group, &self.failed).await {
             Err(_) if !self.failed.is_empty() => {
                 self.failed.clear();
@@ -275,7 +312,7 @@ impl Run {
             self.failed.push(worker.name);
             return Err(problem);
         }
-        Ok(Session { worker, id })
+        Ok(Session::Directory { worker, id })
     }
 
     /// Makes the saved files durable, and records that for the members whose items have ended.
@@ -285,8 +322,10 @@ impl Run {
         let has_succeeded = entries().all(|entry| entry.state_of_items() == BatchState::Succeeded);
 
         // Without any file, a failure needs no worker.
+        let spec = &group.first().header.spec;
+        let is_in_place = spec.in_place().is_some();
         let mut synced = Synced::default();
-        if self.session.is_some() || has_succeeded {
+        if self.session.is_some() || (has_succeeded && is_in_place) {
             let request =
                 if is_last { SessionRequest::Finish { has_succeeded } } else { SessionRequest::Sync };
             let Response::Synced(response) = self.call(group, request, 0).await? else {
@@ -307,7 +346,7 @@ impl Run {
             let publication = Publication {
                 covers: stored.entry.ending(),
                 // A retry of a failure needs the hidden files.
-                is_cleaning: has_succeeded,
+                is_cleaning: has_succeeded && is_in_place,
                 unsaved: own.or(refusal.as_ref()).cloned(),
                 report: report.clone(),
                 obstacle: None,
@@ -324,7 +363,11 @@ impl Run {
     }
 
     async fn clean(&mut self, group: &Group) -> Result<(), Problem> {
-        clean(&self.publisher.service, group, self.session.take().map(|session| session.worker)).await;
+        let worker = match self.session.take() {
+            Some(Session::Directory { worker, .. }) => Some(worker),
+            _ => None,
+        };
+        clean(&self.publisher.service, group, worker).await;
 
         let cleaning = group.members.iter().filter(|(_, it)| publication(&it.entry).is_cleaning);
         let changes = cleaning

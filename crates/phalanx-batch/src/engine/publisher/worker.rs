@@ -12,6 +12,7 @@ use crate::engine::check::{Search, find_worker};
 use crate::engine::protocol::{self, RunnerClass, encode, shortened};
 use crate::in_place::{Call, Problem, Request, Response};
 use crate::in_place_model::InPlace;
+use crate::model::Spec;
 
 /// The time limit of a call that reads no file. A sync or a deletion may take long, and a lost worker fails a call sooner.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -24,6 +25,25 @@ const CLEANUP_TRIES: usize = 3;
 
 /// The size at which a call takes no further file.
 pub(super) const CALL_BYTES: usize = 256 << 10;
+
+/// Returns a worker that could run the items of one of `specs`, and that spec. It is none of those to `avoid`.
+pub(super) async fn find<'a>(
+    service: &ControlService,
+    specs: &[&'a Spec],
+    avoid: &[NodeId],
+) -> Result<(NodeId, &'a Spec), String> {
+    let mut nodes = service.node_list().await.nodes;
+    nodes.retain(|node| !avoid.contains(&node.node));
+
+    let mut first_problem = None;
+    for spec in specs {
+        match find_worker(service, &nodes, spec).await.map_err(|error| error.to_string())? {
+            Search::Found { worker, .. } => return Ok((worker, spec)),
+            Search::Failed { problem, .. } => first_problem.get_or_insert(problem),
+        };
+    }
+    Err(first_problem.unwrap_or_default())
+}
 
 pub(super) struct Worker {
     pub(super) name: NodeId,
@@ -40,27 +60,9 @@ impl Worker {
         group: &Group,
         avoid: &[NodeId],
     ) -> Result<Self, String> {
-        let mut nodes = service.node_list().await.nodes;
-        nodes.retain(|node| !avoid.contains(&node.node));
-
-        let mut first_problem = None;
-        for (_, stored) in &group.members {
-            let spec = &stored.entry.header.spec;
-            let Some(settings) = spec.in_place() else { continue };
-            match find_worker(service, &nodes, spec).await.map_err(|error| error.to_string())? {
-                Search::Found { worker: name, .. } => {
-                    return Ok(Self {
-                        name,
-                        service: service.clone(),
-                        group: group.id,
-                        class: spec.class.clone(),
-                        settings,
-                    });
-                }
-                Search::Failed { problem, .. } => first_problem.get_or_insert(problem),
-            };
-        }
-        Err(first_problem.unwrap_or_default())
+        let (name, spec) = find(service, &Vec::from_iter(group.specs()), avoid).await?;
+        let settings = spec.in_place().ok_or("the batch has no output directory")?;
+        Ok(Self { name, service: service.clone(), group: group.id, class: spec.class.clone(), settings })
     }
 
     /// Sends a request once. `file_bytes` is the size of the files that it names.
@@ -84,6 +86,10 @@ impl Worker {
 
 /// Deletes the hidden files of a group, as far as a worker can. No worker sees a marker that is already gone.
 pub(super) async fn clean(service: &ControlService, group: &Group, mut known: Option<Worker>) {
+    if group.first().header.spec.in_place().is_none() {
+        return;
+    }
+
     let mut failed = Vec::new();
     while failed.len() < CLEANUP_TRIES {
         let worker = match known.take() {

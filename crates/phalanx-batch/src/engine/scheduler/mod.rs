@@ -264,8 +264,10 @@ impl Scheduler {
         id: BatchId,
         resolve: impl Fn(&[SecretRef]) -> Result<SecretValues, String>,
     ) {
-        if let Some(batch) = self.batches.get_mut(&id).filter(|batch| !batch.header.spec.secrets.is_empty()) {
-            batch.set_secrets(resolve(&batch.header.spec.secrets));
+        let Some(batch) = self.batches.get_mut(&id) else { return };
+        let references = batch.header.spec.granted_secrets();
+        if !references.is_empty() {
+            batch.set_secrets(resolve(&references));
             self.stirred.insert(id);
         }
     }

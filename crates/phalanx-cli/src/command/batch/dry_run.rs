@@ -66,8 +66,12 @@ async fn check(connection: &Connection, parts: &[Part]) -> Result<(), Failure> {
 
 /// Prints the heading of a step, and its template if the items are the results of another step.
 fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), Failure> {
-    let Some(step) = &spec.step else { return Ok(()) };
     let words = command.words.iter().map(|word| show_word(word, &spec.columns));
+    if let Some(objects) = spec.s3_input() {
+        return print_objects(spec, &objects.url.to_string(), words.collect(), format);
+    }
+
+    let Some(step) = &spec.step else { return Ok(()) };
     let awaited = Vec::from_iter(spec.awaited_steps().into_iter().cloned());
     let after = if awaited.is_empty() { String::new() } else { format!(", after {}", awaited.join(", ")) };
     match (format, &step.each) {
@@ -87,6 +91,18 @@ fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), F
             &json!({"step": step.name, "each": each, "command": words.collect::<Vec<_>>()}),
         ),
     }
+}
+
+/// Prints the template of a batch or step whose items are listed only when it starts.
+fn print_objects(spec: &Spec, url: &str, words: Vec<String>, format: Format) -> Result<(), Failure> {
+    let step = spec.step.as_ref().map(|step| &step.name);
+    if format == Format::Json {
+        return print_json_while_read(&json!({"step": step, "each": url, "command": words}));
+    }
+
+    let name = step.map(|name| format!("{name}, ")).unwrap_or_default();
+    let line = words.into_iter().map(|word| quote(word.as_bytes())).collect::<Vec<_>>().join(" ");
+    print_while_read(&format!("# {name}for each object below {}\n{line}\n", quote(url.as_bytes())))
 }
 
 pub(super) fn print_item(

@@ -14,6 +14,7 @@ use phalanx_commands::local_files::{CacheDirectory, LocalCache, LocalFiles, is_d
 use phalanx_commands::staging::content::Discard;
 use phalanx_commands::staging::in_place::Marker;
 use phalanx_commands::staging::part::Part;
+use phalanx_commands::staging::s3::profile_from_environment;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
 use phalanx_operator::forms::TimeSpan;
 use rustix::process::{Signal, getpid, kill_process};
@@ -34,6 +35,9 @@ const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of those intervals without any progress after which a stalled run fails.
 const STALLED_CHECKS: u32 = 3;
+
+/// The same for a run that uses S3, which must outlast the restart of a server.
+const STALLED_S3_CHECKS: u32 = 60;
 
 /// The time within which two signals count as one. `timeout` signals both its child and its process group.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
@@ -163,6 +167,12 @@ impl Local {
     pub(super) async fn start_workers(&self, target: &Target, parts: &[Part]) -> Result<(), Failure> {
         if let Some(marker) = parts.first().and_then(|part| part.marker.clone()) {
             self.marker.get_or_init(|| marker);
+        }
+        if let Some(files) = parts.first().and_then(|part| part.spec.s3()) {
+            crate::features::require_s3().map_err(Failure::usage)?;
+            let profile = profile_from_environment().map_err(Failure::usage)?;
+            Connection::open(target).await?;
+            self.cluster.put_secret(files.keys.name(), profile.as_bytes()).await?;
         }
         if self.hosts.is_empty() {
             return Ok(());
@@ -297,7 +307,10 @@ async fn warn_when_full() {
 
 /// Returns an error once a fault such as a full disk has halted a local run. A cluster would wait for its operator.
 pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
-    let Some(files) = &connection.local_files else { return std::future::pending().await };
+    if !connection.is_local {
+        return std::future::pending().await;
+    }
+    let Some(files) = &connection.local_files else { return stalled_on_s3(connection, id).await };
     let (mut checks, mut succeeded) = (0, 0);
     loop {
         sleep(SPACE_INTERVAL).await;
@@ -313,6 +326,28 @@ pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
         checks = if fault.is_some() { checks + 1 } else { 0 };
         if let Some(fault) = fault.filter(|_| checks >= STALLED_CHECKS) {
             return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
+        }
+    }
+}
+
+/// Returns an error once a run without a lasting cluster has been unable to use its buckets for a while.
+async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
+    let mut checks = 0;
+    let mut succeeded = 0;
+    loop {
+        sleep(SPACE_INTERVAL).await;
+        let Ok(status) = connection.status(id, Duration::ZERO).await else { continue };
+        if status.parts()[0].spec.s3().is_none() {
+            return std::future::pending().await;
+        }
+
+        let has_progress = std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded;
+        match fault(&status) {
+            Some(fault) if checks >= STALLED_S3_CHECKS => {
+                return Failure::failed(format!("the batch cannot continue: {fault}"));
+            }
+            Some(_) if !has_progress => checks += 1,
+            _ => checks = 0,
         }
     }
 }

@@ -202,7 +202,9 @@ fn wait_reason(batch: &BatchView) -> String {
     match batch.state.as_str() {
         _ if batch.stale => "waiting: the control node has no quorum; see `phalanx state`".to_owned(),
         "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
-        "waiting" => "waiting: earlier steps of the pipeline have not finished".to_owned(),
+        "waiting" if batch.pipeline.is_some() && !batch.stalled => {
+            "waiting: earlier steps of the pipeline have not finished".to_owned()
+        }
         "submitting" => "waiting: the batch is still being submitted".to_owned(),
         _ if batch.waiting.is_empty()
             || !batch.at_quota && !batch.held && batch.running > Some(0) && !batch.stalled =>

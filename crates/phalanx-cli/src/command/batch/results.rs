@@ -9,6 +9,7 @@ use phalanx_batch::internal::{
 };
 use phalanx_commands::staging::directory::{Directory, SavedTotals, open_directory};
 use phalanx_commands::staging::in_place::refuse_download;
+use phalanx_commands::staging::s3::listing_failure;
 use phalanx_jobs::items::Cause;
 use phalanx_operator::api::batches::{BatchView, attempts, find, item_index};
 use phalanx_operator::forms::TimeSpan;
@@ -66,7 +67,7 @@ impl Wait {
         };
         let batch = BatchView::from(&status);
         self.format.done(&batch)?;
-        let doubts = report_in_place(&status, self.format.output, self.warnings.strict);
+        let doubts = report_published(&status, self.format.output, self.warnings.strict);
         summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, &doubts))
     }
 }
@@ -109,11 +110,11 @@ pub(super) async fn summarize(
     let is_spent = status.state == BatchState::Failed && !status.is_open && batch.succeeded == batch.items;
     // The message of such a failure has its own advice, and no retry of items can cure it.
     let is_permanent = |group: &FailureGroup| group.count == 0 && group.cause == Cause::Storage;
-    let cannot_save = status
-        .parts()
-        .iter()
-        .any(|it| it.spec.in_place().is_some() && it.totals.failures.iter().any(is_permanent));
-    if !connection.is_local && !is_spent && !cannot_save {
+    let workers_save = |spec: &Spec| spec.in_place().is_some() || spec.s3_output().is_some();
+    let cannot_save =
+        status.parts().iter().any(|it| workers_save(&it.spec) && it.totals.failures.iter().any(is_permanent));
+    let is_unlisted = status.parts().iter().any(|part| listing_failure(part).is_some());
+    if !connection.is_local && (is_unlisted || (!is_spent && !cannot_save)) {
         lines.extend(
             (batch.failed > 0).then(|| format!("see their output with `phalanx batch logs {name} --failed`")),
         );
@@ -171,14 +172,22 @@ fn print_totals(SavedTotals { files, bytes, unchanged, .. }: SavedTotals, path: 
     errln!("saved {} ({}) in {path}{unchanged}", plural(files, "file"), Size(bytes));
 }
 
-/// Reports what the workers have saved for a finished in-place batch, and returns the warnings.
-pub(super) fn report_in_place(status: &Status, format: Format, is_strict: bool) -> Vec<String> {
+/// Reports what the workers have saved for a finished batch in its directory or bucket, and returns the warnings.
+pub(super) fn report_published(status: &Status, format: Format, is_strict: bool) -> Vec<String> {
     let specs = || status.parts().iter().map(|part| &part.spec);
     let mut reports =
         status.parts().iter().filter_map(|part| part.totals.fields.get::<DirectoryReport>().ok()?);
-    let Some((settings, report)) = specs().find_map(Spec::in_place).zip(reports.next_back()) else {
-        return Vec::new();
-    };
+    let Some(report) = reports.next_back() else { return Vec::new() };
+
+    if let Some(url) = specs().find_map(Spec::s3_output)
+        && format == Format::Table
+    {
+        print_totals(report.totals, url.to_string().as_ref());
+        if report.totals.replaced > 0 {
+            errln!("they replaced {}", plural(report.totals.replaced, "different object"));
+        }
+    }
+    let Some(settings) = specs().find_map(Spec::in_place) else { return Vec::new() };
 
     let saving = Saving {
         is_finished: true,

@@ -39,7 +39,7 @@ use super::login_node::use_login_context;
 use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
-use super::results::{check_downloads, report_files, report_in_place, summarize};
+use super::results::{check_downloads, report_files, report_published, summarize};
 use super::source::SourceArguments;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
@@ -49,7 +49,7 @@ use super::warnings::{self, Warnings};
 use super::{dry_run, earlier_steps};
 use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::{Exit, Failure};
-use crate::local_path::LocalPath;
+use crate::local_path::{LocalPath, Location};
 use crate::output::{Format, FormatArguments, RawArguments, plural, print, print_json_line};
 use crate::target::Target;
 
@@ -109,9 +109,15 @@ pub(crate) struct Run {
     /// Print the command of each item and check the batch, but run nothing
     #[arg(long)]
     dry_run: bool,
-    /// Save the files that items write to {out} or {outdir} in this directory
-    #[arg(long, value_name = "DIR")]
+    /// Save the files that items write to {out} or {outdir} in this directory, or below s3://BUCKET/PREFIX
+    #[arg(id = "out", long = "out", value_name = "DIR")]
+    destination: Option<Location>,
+    /// The directory in which this command saves files.
+    #[arg(skip)]
     out: Option<LocalPath>,
+    /// Secret of the vault with the AWS_* variables for s3:// URLs [default: s3]
+    #[arg(long, value_name = "NAME")]
+    s3_secret: Option<String>,
     /// Read the input files where they are, and let the workers write to --out; needs a shared file system
     #[arg(long)]
     in_place: bool,
@@ -188,7 +194,7 @@ impl Run {
                 ("--every", self.schedule.every.is_some()),
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
-            has_files: !form.local.in_place,
+            has_files: !form.local.in_place && !definition.uses_s3(),
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
@@ -224,6 +230,19 @@ impl Run {
         self.warnings.strict = form.strict;
         self.schedule.fill(form);
         self.cache.take().into_iter().for_each(|flag| form.override_cache(flag));
+        form.s3_secret = self.s3_secret.take().or(form.s3_secret.take());
+        match self.destination.take() {
+            Some(Location::S3(url)) => {
+                form.out = Some(url.to_string());
+                form.local.out = None;
+            }
+            Some(Location::Directory(path)) => {
+                form.out = None;
+                self.out = Some(path);
+            }
+            None => {}
+        }
+
         form.local.in_place |= self.in_place;
         if form.local.in_place {
             // The workers save the files, so this command has no output directory of its own.
@@ -233,8 +252,8 @@ impl Run {
             definition.has_hosts |= self.local;
         } else if self.schedule.every.is_some() && self.out.is_some() {
             return Err(Failure::usage(
-                "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run, or \
-                 add --in-place if the workers share the directory",
+                "the cluster keeps a schedule's files: omit --out, and use `phalanx batch get RUN DIR` after a run. Or \
+                 give --out an s3:// URL, or add --in-place if the workers share the directory",
             ));
         } else if let Some(out) = &form.local.out
             && self.out.is_none()
@@ -243,6 +262,7 @@ impl Run {
             let out = LocalPath::new(out.into())?;
             self.out = Some(LocalPath::unchecked(definition.directory.join(out)));
         }
+        definition.has_hosts |= self.local && definition.uses_s3();
         if self.schedule.every.is_none() {
             set_trial_tick(&mut definition.form);
             definition.form.is_followed = !self.detach && !self.local && !self.dry_run;
@@ -271,7 +291,7 @@ impl Run {
             }
         }
         self.check_out(definition, &parts)?;
-        if self.local && access.out.is_none() && !self.dry_run {
+        if self.local && access.out.is_none() && form.out.is_none() && !self.dry_run {
             earlier_steps::report_discarded(&parts);
         }
         if schedule.is_some() {
@@ -293,6 +313,7 @@ impl Run {
         let key_inputs =
             Vec::from_iter(parts.iter().filter_map(|part| KeyInputs::of(definition, part, self.local)));
         let stream = parts[0].stream.take();
+        let objects = parts[0].source.objects.take();
 
         let mut interrupts = Interrupts::listen()?;
         let start = Some(Start { is_open: form.open || stream.is_some() });
@@ -312,12 +333,13 @@ impl Run {
             };
         }
         self.format.print(&json!({"name": name, "id": id.to_string(), "items": items}), |_| {
-            let (what, noun) = match form.steps.len() {
-                0 => (plural(items, "item"), "batch"),
-                steps => (plural(steps, "step"), "pipeline"),
+            let (what, noun) = match (form.steps.len(), &objects) {
+                (0, Some(objects)) => (format!("the objects below {}", objects.url), "batch"),
+                (0, None) => (plural(items, "item"), "batch"),
+                (steps, _) => (plural(steps, "step"), "pipeline"),
             };
             errln!("submitted {what}; follow the {noun} with `phalanx batch wait {name}`");
-            if !form.local.in_place && !form.open {
+            if !form.local.in_place && form.out.is_none() && !form.open {
                 let retention = form.retention.map_or(DEFAULT_RETENTION, |period| period.0);
                 errln!("its results expire {retention} after it has finished; --retention changes that");
             }
@@ -366,11 +388,11 @@ impl Run {
         }
 
         let writes_files = last.any(|part| part.command.writes_files());
-        let is_in_place = definition.form.local.in_place;
-        match (self.out.is_some() || is_in_place, self.detach && !is_in_place) {
+        let workers_save = definition.form.local.in_place || definition.form.out.is_some();
+        match (self.out.is_some() || workers_save, self.detach && !workers_save) {
             (true, true) => Err(Failure::usage(
-                "the cluster keeps a detached batch's files: omit --out, and use `phalanx batch get` later, or add \
-                 --in-place if the workers share the directory",
+                "the cluster keeps a detached batch's files: omit --out, and use `phalanx batch get` later. Or give \
+                 --out an s3:// URL, or add --in-place if the workers share the directory",
             )),
             (false, false) if writes_files && !self.dry_run => Err(Failure::usage(match self.local {
                 true => "the items write files: add --out DIR to save them",
@@ -470,7 +492,7 @@ impl Run {
             (Format::Table, None) => {}
         }
 
-        doubts.extend(report_in_place(&status, format, form.strict));
+        doubts.extend(report_published(&status, format, form.strict));
 
         // The items of a failed batch may still be retried.
         if status.state == BatchState::Succeeded {

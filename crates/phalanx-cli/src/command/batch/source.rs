@@ -4,7 +4,7 @@ use clap::Args;
 use phalanx_commands::form::Delimiter;
 use phalanx_commands::staging::source::SourceOptions;
 
-use crate::local_path::LocalPath;
+use crate::local_path::{LocalPath, Location};
 
 /// The options that select the items
 #[derive(Debug, Clone, Default, Args)]
@@ -13,9 +13,9 @@ pub(super) struct SourceArguments {
     /// One item for each number, such as 1..100, or 001..100 for leading zeros; both ends are included
     #[arg(long, value_name = "FIRST..LAST", group = "source", allow_hyphen_values = true)]
     range: Option<String>,
-    /// One item for each regular file below a directory; the file is sent to the worker as {in}
+    /// One item for each regular file below a directory or s3://BUCKET/PREFIX; the worker gets the file as {in}
     #[arg(long, value_name = "DIR", group = "source")]
-    each: Option<LocalPath>,
+    each: Option<Location>,
     /// Take only the files of --each that match a pattern, such as '*.{jpg,png}'; can be repeated
     #[arg(long, value_name = "PATTERN", requires = "each")]
     include: Vec<String>,

@@ -78,9 +78,10 @@ pub(crate) async fn apply_schedule(
     if out.is_some() && !is_in_place {
         errln!("phalanx: a schedule ignores `out`; download the files of a run with `phalanx batch get`");
     }
-    if !is_in_place {
+    if !is_in_place && definition.form.out.is_none() {
         errln!(
-            "phalanx: only the latest {} successful runs keep their results; raise --keep, or save them with --in-place",
+            "phalanx: only the latest {} successful runs keep their results; raise --keep, or save them with --in-place \
+             or --out s3://…",
             status.schedule.keep
         );
     }

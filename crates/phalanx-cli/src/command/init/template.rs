@@ -128,7 +128,10 @@ impl Template<'_> {
             false => "",
         };
         format!(
-            "[drivers.python]\n\
+            "[drivers.s3]\n\
+             # The endpoints that batches with s3:// URLs may use from here.\n\
+             # endpoints = [\"https://s3.eu-central-1.amazonaws.com\"]\n\n\
+             [drivers.python]\n\
              # With this key, the cluster may run any Python code here, in environments that uv builds.\n\
              {uv}\n\n\
              [drivers.process]\n\

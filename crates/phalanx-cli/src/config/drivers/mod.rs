@@ -51,6 +51,8 @@ pub(crate) struct Drivers {
     pub(crate) isolation: Option<Isolation>,
     pub(crate) docker: Option<Docker>,
     pub(crate) wasm: Option<Wasm>,
+    /// The S3 endpoints that the worker may contact.
+    pub(crate) s3: Vec<String>,
     pub(crate) port_range: Option<std::ops::RangeInclusive<u16>>,
 }
 
@@ -187,6 +189,7 @@ impl Drivers {
             isolation: isolation::read(reader),
             docker: docker::read(reader, cores),
             wasm: wasm::read(reader, data_dir),
+            s3: reader.all("drivers.s3.endpoints"),
             port_range: reader.one::<docker::PortRange>("drivers.port-range").map(|range| range.0),
         };
 
@@ -198,6 +201,7 @@ impl Drivers {
         for (is_given, is_built, name) in [
             (drivers.kv.is_some(), cfg!(feature = "kv"), "kv"),
             (drivers.files.is_some(), cfg!(feature = "files"), "files"),
+            (!drivers.s3.is_empty(), cfg!(feature = "s3"), "s3"),
             (drivers.docker.is_some(), cfg!(feature = "docker"), "docker"),
             (drivers.wasm.is_some(), cfg!(feature = "wasm"), "wasm"),
         ] {

@@ -20,7 +20,7 @@ fn source_path(options: &SourceOptions) -> Option<PathBuf> {
 }
 
 impl Definition {
-    fn source_options(&self, form: &BatchForm) -> SourceOptions {
+    pub(super) fn source_options(&self, form: &BatchForm) -> SourceOptions {
         match &self.origin {
             Origin::Flags(_, options) => (**options).clone(),
             _ => SourceOptions::of(form, &self.directory),

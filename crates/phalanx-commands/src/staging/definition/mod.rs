@@ -24,12 +24,10 @@ use super::source::{LIST, Source, SourceOptions, check_separators};
 use super::stream::ItemStream;
 use super::uploads::UploadPlan;
 use super::warnings::WarningSink;
-use super::{dependencies, environment, in_place, missing_inputs};
+use super::{dependencies, environment, in_place, missing_inputs, s3};
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{Values, spelling_warning};
-use crate::form::{
-    BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, LocalFiles, check_names, naming_step,
-};
+use crate::form::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, check_names, naming_step};
 use crate::text::{escape, plural};
 
 /// A batch, pipeline or schedule as its author wrote it.
@@ -156,6 +154,7 @@ impl Definition {
 
     pub(crate) fn of_request(mut form: BatchForm, warnings: WarningSink) -> Result<Self, BatchError> {
         form.read_cache_switch();
+        form.collect_objects();
         form.collect_needs().map_err(invalid)?;
         Ok(Self { form, warnings, origin: Origin::Request, ..Self::default() })
     }
@@ -163,6 +162,12 @@ impl Definition {
     /// Returns the directory that the key `out` names.
     pub fn out(&self) -> Option<PathBuf> {
         self.form.local.out.as_ref().map(|out| self.directory.join(out))
+    }
+
+    /// Returns whether any items or the results are objects in S3.
+    pub fn uses_s3(&self) -> bool {
+        let mut forms = self.form.steps.values().chain([&self.form]);
+        self.form.out.is_some() || forms.any(|form| self.source_options(form).has_objects())
     }
 
     /// Returns the canonical paths of the directories whose files are the items of steps.
@@ -196,7 +201,7 @@ impl Definition {
         for (step, form) in &steps {
             let upstream = steps.iter().zip(&parts).find(|((name, _), _)| form.each.as_ref() == Some(name));
             let upstream = upstream
-                .map(|((_, form), part)| (&part.spec, form.each.is_some() || part.source.root.is_some()));
+                .map(|((_, form), part)| (&part.spec, form.each.is_some() || part.source.has_files()));
             let part = Box::pin(self.part(form, upstream, name, id, access)).await;
             parts.push(part.map_err(|error| self.locate(&error.in_step(step)))?);
         }
@@ -206,6 +211,7 @@ impl Definition {
             link_steps(name, id, &steps, &mut parts).map_err(|error| self.locate(&error))?;
         }
         let mut parts = self.check_names(parts).await?;
+        s3::attach(&mut parts, &self.form, self.runs_here(access)).map_err(|error| self.locate(&error))?;
         if self.form.local.in_place
             && let Some(out) = self.out()
         {
@@ -262,7 +268,7 @@ impl Definition {
     ) -> Result<Part, FormError> {
         let form = match access {
             Some(_) => &super::requirements::pin(&self.directory, form, &self.warnings)?,
-            None if form.local == LocalFiles::default() => form,
+            None if !form.local.is_used() => form,
             None => return Err(FormError::new("", "a request cannot name the server's files")),
         };
         let warnings = &self.warnings.strict(form.strict);
@@ -284,11 +290,12 @@ impl Definition {
             form.has_edition() && !form.open && !phalanx_base::planted!("inputs-lose-their-times");
         options.is_streamed = self.accepts_stream
             && self.form.steps.is_empty()
+            && self.form.out.is_none()
             && form.local.file_columns.is_empty()
             && self.reads_pipe(form);
 
         let mut source = self.source(form, upstream.map(|(spec, _)| spec), &options, lists)?;
-        let values = form.values(source.width, &source.columns, source.root.is_some());
+        let values = form.values(source.width, &source.columns, source.has_files());
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
         let mut command = form.template(&words, values)?;
         self.warn_of_mistakes(form, &words, &command, &source, values)?;
@@ -406,7 +413,7 @@ impl Definition {
             warnings.input(text).map_err(|error| FormError::new(key, error))?;
         }
 
-        let ignores_file = source.root.is_some() && !command.pieces().any(|piece| *piece == Piece::In);
+        let ignores_file = source.has_files() && !command.pieces().any(|piece| *piece == Piece::In);
         let never_retries = form.retry_delay.is_some() && form.retries.is_none() && form.max_memory.is_none();
         let texts = [
             ignores_file.then(|| format!("the {key} does not use {input}, the file's path on the worker")),

@@ -6,7 +6,7 @@ use phalanx_base::fields::{FIELDS_BYTES_MAX, encoded_len};
 use phalanx_batch::internal::{DefinitionText, Spec};
 
 use super::{Definition, Origin};
-use crate::form::{BatchForm, LocalFiles};
+use crate::form::BatchForm;
 use crate::staging::part::Part;
 use crate::staging::source::LIST;
 use crate::text::escape;
@@ -56,8 +56,7 @@ impl Definition {
 
     /// Returns the comment that names the directory to which the paths are relative, if the definition has any.
     fn heading(&self) -> String {
-        let has_files =
-            |form: &BatchForm| form.local != LocalFiles::default() || !form.requirements.is_empty();
+        let has_files = |form: &BatchForm| form.local.is_used() || !form.requirements.is_empty();
         let has_source = matches!(&self.origin, Origin::Flags(_, source) if source.is_local());
         match path::absolute(self.directory.join(".")) {
             Ok(directory) if has_source || self.form.steps.values().chain([&self.form]).any(has_files) => {

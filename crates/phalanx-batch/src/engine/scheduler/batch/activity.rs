@@ -238,7 +238,7 @@ impl Batch {
             } else if let Some(refusal) = &worker.reported.refusal {
                 format!("Workers refuse the items: {refusal}")
             } else if let Some(unfitness) = &worker.unfitness {
-                format!("Workers lack the Python environment: {}", unfitness.reason)
+                format!("Workers cannot run the items: {}", unfitness.reason)
             } else if let Some((_, error)) = &worker.faults.backoff {
                 format!("Workers get few items after repeated errors: {error}")
             } else {

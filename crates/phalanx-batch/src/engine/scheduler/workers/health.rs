@@ -3,8 +3,8 @@
 //! - A *suspect* worker fails far more items than a healthy one. It gets one trial item at a time.
 //! - A *faulty* worker cannot start attempts or store their files. It gets trial items too, unless no worker can start
 //!   the program.
-//! - An *unfit* worker cannot provide the batch's Python environment. Its attempts are not recorded while another worker
-//!   may be fit. Once all are unfit, the items fail.
+//! - An *unfit* worker cannot provide the batch's Python environment, or does not allow its S3 endpoint. Its attempts are
+//!   not recorded while another worker may be fit. Once all are unfit, the items fail.
 
 use std::time::Duration;
 

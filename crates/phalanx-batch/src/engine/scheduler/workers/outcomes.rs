@@ -111,7 +111,7 @@ impl Faults {
     }
 }
 
-/// The reason why a worker cannot provide the batch's Python environment, and when it is tried again.
+/// The reason why a worker is unfit for the batch, and when it is tried again.
 pub(in crate::engine::scheduler) struct Unfitness {
     pub(in crate::engine::scheduler) reason: String,
     pub(super) trial_at: Instant,

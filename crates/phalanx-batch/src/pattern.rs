@@ -7,6 +7,8 @@ const ALTERNATIVES_MAX: usize = 1_024;
 #[derive(Default)]
 pub struct Patterns(Vec<Pattern>);
 
+phalanx_base::opaque_debug!(Patterns);
+
 struct Pattern {
     /// The components of the path. `None` is `**`.
     names: Vec<Option<Name>>,
@@ -22,6 +24,10 @@ struct Class {
 }
 
 impl Patterns {
+    /// Parses the patterns.
+    ///
+    /// # Errors
+    /// Names the first invalid one.
     pub fn new(texts: &[String]) -> Result<Self, String> {
         let mut patterns = Vec::new();
         for text in texts {
@@ -33,11 +39,14 @@ impl Patterns {
         Ok(Self(patterns))
     }
 
+    /// Returns whether there is no pattern.
+    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns whether a pattern matches a relative path, or one of its directories.
+    #[must_use]
     pub fn matches(&self, path: &str, is_directory: bool) -> bool {
         let has = |class: &Class, letter: &char| {
             class.ranges.iter().any(|(first, last)| (first..=last).contains(&letter)) != class.is_negated

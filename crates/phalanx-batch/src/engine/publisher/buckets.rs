@@ -1,0 +1,104 @@
+//! Finds and calls a worker that may use the S3 endpoint of a batch.
+
+use std::time::Duration;
+
+use phalanx_base::{NodeId, fields};
+use phalanx_jobs::internal::SecretRef;
+use phalanx_jobs::items::s3::S3Error;
+use phalanx_jobs::{CallOptions, ControlService};
+use phalanx_vault::internal::Vault;
+
+use super::worker::find;
+use crate::engine::protocol::{self, RunnerClass, encode, shortened};
+use crate::model::Spec;
+use crate::s3::{Call, Request, Response};
+
+/// The time limit of a call. The worker limits each of its own requests, and a lost worker fails a call sooner.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// The number of workers that may turn out not to allow the endpoint, before the search gives up.
+const REFUSALS_MAX: usize = 256;
+
+/// The means to have workers send requests with the keys of one batch.
+#[derive(Clone)]
+pub(super) struct Buckets {
+    pub(super) service: ControlService,
+    pub(super) vault: Vault,
+    pub(super) keys: SecretRef,
+    pub(super) is_urgent: bool,
+}
+
+pub(super) fn invalid_response() -> S3Error {
+    S3Error::Unavailable("the worker has sent an invalid response".to_owned())
+}
+
+impl Buckets {
+    /// Sends a request to the first worker that allows the endpoint, and returns that worker with its response. A worker
+    /// that fails is added to those to `avoid`.
+    pub(super) async fn call_any(
+        &self,
+        specs: &[&Spec],
+        avoid: &mut Vec<NodeId>,
+        bucket: &str,
+        request: Request,
+    ) -> Result<(NodeId, Response), S3Error> {
+        let mut refusal = None;
+        let mut skipped = avoid.clone();
+
+        while skipped.len() < avoid.len() + REFUSALS_MAX {
+            let worker = match find(&self.service, specs, &skipped).await {
+                Ok((worker, _)) => worker,
+                Err(_) if !avoid.is_empty() => {
+                    skipped.drain(..std::mem::take(avoid).len());
+                    continue;
+                }
+                Err(problem) => return Err(refusal.unwrap_or(S3Error::Unavailable(problem))),
+            };
+
+            match self.call(&worker, bucket, request.clone()).await {
+                Ok(response) => return Ok((worker, response)),
+                Err(error @ S3Error::NotAllowed(_)) => _ = refusal.get_or_insert(error),
+                Err(error) => {
+                    avoid.push(worker);
+                    return Err(error);
+                }
+            }
+            skipped.push(worker);
+        }
+        Err(refusal.unwrap_or_else(invalid_response))
+    }
+
+    /// Sends a request once. The vault is read each time, because temporary keys are replaced during a run.
+    pub(super) async fn call(
+        &self,
+        worker: &NodeId,
+        bucket: &str,
+        request: Request,
+    ) -> Result<Response, S3Error> {
+        let keys = self.vault.resolve(std::slice::from_ref(&self.keys)).map_err(|_| self.missing_keys())?;
+        let call = Call { keys, bucket: bucket.to_owned(), is_urgent: self.is_urgent, request };
+
+        let options =
+            CallOptions { deadline: CALL_TIMEOUT, patience: Duration::from_secs(1), idempotent: false };
+        let node = self.service.worker(worker.clone()).with(options);
+        let reply = node.request::<RunnerClass>(encode(&protocol::Call::S3(Box::new(call)))).await;
+
+        let on_worker = |reason| format!("on {worker}, {}", shortened(reason));
+        match reply.ok().and_then(|reply| fields::decode::<Result<Response, S3Error>>(&reply).ok()) {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(S3Error::Unavailable(reason))) => Err(S3Error::Unavailable(on_worker(reason))),
+            Some(Err(S3Error::NotAllowed(reason))) => Err(S3Error::NotAllowed(on_worker(reason))),
+            Some(Err(S3Error::Refused(reason))) => Err(S3Error::Refused(shortened(reason))),
+            Some(Err(S3Error::InvalidObject(reason))) => Err(S3Error::InvalidObject(shortened(reason))),
+            None => Err(S3Error::Unavailable(format!("the worker {worker} does not respond"))),
+        }
+    }
+
+    fn missing_keys(&self) -> S3Error {
+        let name = self.keys.name();
+        S3Error::Refused(format!(
+            "the vault has no usable secret {name} with the keys for S3: store them with \
+             `env | grep ^AWS_ | phalanx vault put {name}`"
+        ))
+    }
+}

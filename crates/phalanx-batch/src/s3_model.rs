@@ -1,0 +1,144 @@
+//! The settings of a batch whose input files or results are objects in S3.
+
+use std::fmt;
+use std::str::FromStr;
+
+use phalanx_base::extensions::Extension;
+use phalanx_jobs::internal::SecretRef;
+use serde::{Deserialize, Serialize};
+
+const SCHEME: &str = "s3://";
+
+/// The limit that S3 sets on a key.
+pub(crate) const KEY_BYTES_MAX: usize = 1_024;
+
+/// A bucket, and the prefix that plays the role of a directory in it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct S3Url {
+    pub(crate) bucket: String,
+    /// Ends with a slash unless it is empty, so that `raw` does not select `raw-old`.
+    pub(crate) prefix: String,
+}
+
+impl S3Url {
+    /// Returns whether a path is meant as such a URL.
+    pub fn is_url(path: impl AsRef<std::ffi::OsStr>) -> bool {
+        path.as_ref().as_encoded_bytes().starts_with(SCHEME.as_bytes())
+    }
+
+    /// Returns whether an object is below this prefix.
+    pub(crate) fn contains(&self, bucket: &str, key: &str) -> bool {
+        self.bucket == bucket && key.starts_with(&self.prefix)
+    }
+
+    /// Returns whether this prefix is below `other`, and not equal to it.
+    pub(crate) fn is_inside(&self, other: &Self) -> bool {
+        self != other && other.contains(&self.bucket, &self.prefix)
+    }
+}
+
+impl FromStr for S3Url {
+    type Err = &'static str;
+
+    /// No error quotes the text, which may contain a password.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let rest = text.strip_prefix(SCHEME).ok_or("expected a URL such as s3://bucket/prefix")?;
+        let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
+
+        let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
+        let has_valid_start = bucket.starts_with(|first: char| first.is_ascii_alphanumeric());
+        if !has_valid_start || bucket.len() > 255 || !bucket.bytes().all(is_allowed) {
+            return Err(
+                "the URL has no valid bucket name: write s3://bucket/prefix, without an endpoint or keys",
+            );
+        }
+
+        let prefix =
+            if path.is_empty() || path.ends_with('/') { path.to_owned() } else { format!("{path}/") };
+        if prefix.len() >= KEY_BYTES_MAX
+            || prefix.split_terminator('/').any(|name| matches!(name, "" | "." | ".."))
+        {
+            return Err("the prefix of the URL is too long, or contains //, . or ..");
+        }
+        Ok(Self { bucket: bucket.to_owned(), prefix })
+    }
+}
+
+impl fmt::Display for S3Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{SCHEME}{}/{}", self.bucket, self.prefix)
+    }
+}
+
+impl TryFrom<String> for S3Url {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+impl From<S3Url> for String {
+    fn from(url: S3Url) -> Self {
+        url.to_string()
+    }
+}
+
+/// The objects that become the items of a batch or step when it starts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Input {
+    /// The prefix that is listed.
+    pub url: S3Url,
+    /// The [patterns](crate::internal::Patterns) of the paths to take. Without any, all are taken.
+    pub include: Vec<String>,
+    /// The patterns of the paths to skip.
+    pub exclude: Vec<String>,
+    /// Whether each input file gets the modification time of its object.
+    pub keeps_times: bool,
+    /// Whether the batch is the template of a schedule, whose objects may arrive before the first tick.
+    pub is_scheduled: bool,
+}
+
+/// Makes workers transfer the batch's files from or to S3. All steps of a pipeline have it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3Files {
+    /// The secret with the keys and the endpoint. No item gets it.
+    pub keys: SecretRef,
+    /// The source of this batch's or step's items.
+    pub input: Option<S3Input>,
+    /// The destination of the results of all steps.
+    pub output: Option<S3Url>,
+}
+
+impl Extension for S3Files {
+    const TAG: u16 = 35;
+    const IS_CRITICAL: bool = true;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_is_a_directory() {
+        for (text, url) in
+            [("s3://b", "s3://b/"), ("s3://b/raw", "s3://b/raw/"), ("s3://b/a b/%+/", "s3://b/a b/%+/")]
+        {
+            assert_eq!(text.parse::<S3Url>().unwrap().to_string(), url);
+        }
+
+        let raw: S3Url = "s3://b/raw".parse().unwrap();
+        assert!(raw.contains("b", "raw/a") && !raw.contains("b", "raw-old/a") && !raw.contains("c", "raw/a"));
+        assert!(raw.is_inside(&"s3://b".parse().unwrap()) && !raw.is_inside(&raw));
+    }
+
+    #[test]
+    fn invalid_urls_are_refused() {
+        for text in
+            ["b/raw", "s3://", "s3:///raw", "s3://../a", "s3://me:key@b", "s3://b//a", "s3://b/a/../c"]
+        {
+            assert!(text.parse::<S3Url>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Prepares a batch whose input files or results are objects in S3.
+
+use std::env;
+
+use phalanx_batch::internal::{S3Files, S3Input, S3Url, Status, Totals};
+use phalanx_jobs::internal::SecretRef;
+use phalanx_jobs::items::Word;
+
+use super::part::Part;
+use crate::form::{BatchForm, FormError};
+
+/// The name of the secret with the keys, unless the batch names another one.
+const DEFAULT_SECRET: &str = "s3";
+
+/// The environment variables with keys.
+const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+
+/// The environment variables that select the endpoint.
+const ENDPOINT_VARIABLES: [&str; 5] =
+    ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
+
+/// Returns the secret that the environment variables of this process stand for, for a cluster that has no vault of its own.
+pub fn profile_from_environment() -> Result<String, String> {
+    let value = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
+    if let Some(name) = KEY_VARIABLES[..2].iter().find(|name| value(name).is_none()) {
+        return Err(format!(
+            "an s3:// URL needs keys, but {name} is not set; for a profile of the AWS CLI, run \
+             `eval \"$(aws configure export-credentials --format env)\"`"
+        ));
+    }
+
+    let names = KEY_VARIABLES.into_iter().chain(ENDPOINT_VARIABLES);
+    Ok(names.filter_map(|name| Some(format!("{name}={}\n", value(name)?))).collect())
+}
+
+/// Returns why a batch or step has failed before any item ran, if its buckets are the reason. A retry checks them again.
+pub fn listing_failure(status: &Status) -> Option<&str> {
+    let Totals { succeeded, failed, failures, .. } = &status.totals;
+    let has_not_started = status.spec.s3().is_some() && succeeded + failed == 0;
+    if has_not_started { failures.first().map(|group| &*group.message) } else { None }
+}
+
+/// Adds the settings for S3 to all parts, if one has objects as its items, or the form has a URL for the results.
+///
+/// `runs_here` says whether the workers have the environment of this process.
+pub(super) fn attach(parts: &mut [Part], form: &BatchForm, runs_here: bool) -> Result<(), FormError> {
+    let output = form.out.as_deref().map(str::parse::<S3Url>).transpose();
+    let output = output.map_err(|problem| FormError::new("out", problem))?;
+    let inputs = || parts.iter().filter_map(|part| part.source.objects.as_ref());
+
+    let key = match (inputs().next(), &output, &form.s3_secret) {
+        (None, None, None) => return Ok(()),
+        (None, None, Some(_)) => {
+            return Err(FormError::new("s3-secret", "needs an s3:// URL in `each` or `out`"));
+        }
+        (Some(_), ..) => "each",
+        (None, Some(_), _) => "out",
+    };
+    if form.open {
+        return Err(FormError::new(
+            key,
+            "a queue cannot use an s3:// URL: submit a batch, or a schedule with --cache",
+        ));
+    }
+    if form.local.in_place {
+        return Err(FormError::new("in-place", "cannot be combined with an s3:// URL"));
+    }
+    if inputs().any(|input| Some(&input.url) == output.as_ref()) {
+        return Err(FormError::new("out", "is the prefix of the inputs, so results would replace them"));
+    }
+
+    let keys = SecretRef::new("S3", form.s3_secret.as_deref().unwrap_or(DEFAULT_SECRET));
+    let keys = keys.map_err(|problem| FormError::new("s3-secret", problem))?;
+    for part in parts {
+        let input =
+            part.source.objects.clone().map(|input| S3Input { is_scheduled: form.every.is_some(), ..input });
+        let files = S3Files { keys: keys.clone(), input, output: output.clone() };
+        part.spec.fields.set(&files).map_err(|error| FormError::new(key, error))?;
+
+        if runs_here && part.spec.inheritance().other_variables {
+            hide_keys(part).map_err(|error| FormError::new(key, error))?;
+        }
+    }
+    Ok(())
+}
+
+/// Overrides the keys that the items would inherit, unless the batch passes them.
+fn hide_keys(part: &mut Part) -> Result<(), phalanx_batch::BatchError> {
+    let secrets = part.spec.secrets.clone();
+    let is_inherited =
+        |name: &&str| env::var_os(name).is_some() && secrets.iter().all(|it| it.variable() != *name);
+
+    part.edit_command(|command| {
+        for name in KEY_VARIABLES.into_iter().filter(is_inherited) {
+            command.environment.entry(name.to_owned()).or_insert(Word(Vec::new()));
+        }
+    })
+}

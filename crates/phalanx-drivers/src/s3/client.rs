@@ -1,0 +1,310 @@
+//! Signs and sends the requests for one bucket, and repeats those that fail temporarily.
+//!
+//! `object_store` only signs. Its own client cannot list a key such as `a//b`, takes `a/` for `a`, and cannot find the
+//! multipart uploads that a killed worker has left.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use object_store::aws::AwsAuthorizer;
+use object_store::client::HttpRequest;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use phalanx_jobs::items::s3::S3Error;
+use reqwest::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
+use reqwest::redirect::Policy;
+use reqwest::{Method, Response, StatusCode};
+use rustls::{ClientConfig, RootCertStore};
+use serde::de::DeserializeOwned;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::profile::Profile;
+use super::xml::{self, ErrorDocument};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a server may send nothing.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The slowest rate at which the body of a request is expected to be sent.
+const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
+
+/// The delay after the first failure, and the limit up to which it doubles.
+const BACKOFF_MIN: Duration = Duration::from_millis(50);
+const BACKOFF_MAX: Duration = Duration::from_secs(3);
+
+/// The size limit of an XML response.
+const DOCUMENT_BYTES_MAX: usize = 8 << 20;
+
+/// The length limit of a server's message in an error.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+/// The characters that Signature Version 4 encodes in a query, and in a path.
+const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+const PATH: &AsciiSet = &QUERY.remove(b'/');
+
+/// The error codes that refuse one object, and no other.
+const INVALID_OBJECT_CODES: [&str; 7] = [
+    "EntityTooLarge",
+    "InvalidObjectName",
+    "InvalidURI",
+    "KeyTooLongError",
+    "XMinioInvalidObjectName",
+    "XMinioObjectExistsAsDirectory",
+    "XMinioParentIsObject",
+];
+
+/// Creates the HTTP client of all buckets. It follows no redirect, because that could leave the allowed endpoints.
+pub(super) fn connection_pool() -> Result<reqwest::Client, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+
+    let failed = |error: &dyn Error| format!("the worker cannot create an HTTP client: {error}");
+    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| failed(&error))?
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+
+    // An object with a `Content-Encoding` must stay as it is stored, whichever features another crate enables.
+    let builder = reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate();
+    let builder =
+        builder.use_preconfigured_tls(tls).redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
+    builder.build().map_err(|error| failed(&error))
+}
+
+/// A request about an object, or about the bucket if the key is empty.
+pub(super) struct Request<'a> {
+    pub(super) method: Method,
+    pub(super) key: &'a str,
+    pub(super) query: &'a [(&'a str, &'a str)],
+    pub(super) headers: &'a [(&'static str, String)],
+    pub(super) body: Bytes,
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn new(method: Method, key: &'a str) -> Self {
+        Self { method, key, query: &[], headers: &[], body: Bytes::new() }
+    }
+}
+
+/// A request that has failed.
+pub(super) struct Failure {
+    /// The status, unless there is no complete response.
+    pub(super) status: Option<StatusCode>,
+    /// The server's error code, which is empty if it has sent none.
+    pub(super) code: String,
+    reason: String,
+}
+
+impl Failure {
+    /// Returns a failure without a usable response, which is temporary.
+    pub(super) fn broken(reason: impl Into<String>) -> Self {
+        Self { status: None, code: String::new(), reason: reason.into() }
+    }
+
+    fn of_transport(error: &reqwest::Error) -> Self {
+        let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
+        Self::broken(causes.last().map(ToString::to_string).unwrap_or_default())
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
+        let is_overload = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 500 | 502..);
+        self.status.is_none_or(is_overload) || matches!(&*self.code, "RequestTimeout" | "OperationAborted")
+    }
+}
+
+/// The delays between the tries of one request.
+pub(super) struct Backoff {
+    delay: Duration,
+    retry_timeout: Duration,
+    /// The time of the first failure.
+    since: Option<Instant>,
+}
+
+impl Backoff {
+    /// Waits for the next try, or returns the failure if there is none.
+    pub(super) async fn wait(&mut self, failure: Failure) -> Result<(), Failure> {
+        let since = *self.since.get_or_insert_with(Instant::now);
+        if !failure.is_temporary() || since.elapsed() + self.delay > self.retry_timeout {
+            return Err(failure);
+        }
+
+        sleep(self.delay).await;
+        self.delay = BACKOFF_MAX.min(2 * self.delay);
+        Ok(())
+    }
+}
+
+pub(super) struct Client {
+    http: reqwest::Client,
+    profile: Profile,
+    bucket: String,
+    /// The URL of the bucket.
+    pub(super) location: String,
+    retry_timeout: Duration,
+}
+
+impl Client {
+    pub(super) fn new(
+        http: reqwest::Client,
+        profile: Profile,
+        bucket: &str,
+        retry_timeout: Duration,
+    ) -> Self {
+        let location = format!("{}/{}", profile.endpoint, utf8_percent_encode(bucket, QUERY));
+        Self { http, profile, bucket: bucket.to_owned(), location, retry_timeout }
+    }
+
+    pub(super) fn backoff(&self) -> Backoff {
+        Backoff { delay: BACKOFF_MIN, retry_timeout: self.retry_timeout, since: None }
+    }
+
+    /// Returns the error for the user. `verb` says what was done with the object or the prefix `key`.
+    pub(super) fn explain(&self, verb: &str, key: &str, failure: &Failure) -> S3Error {
+        let Self { bucket, profile: Profile { endpoint, .. }, .. } = self;
+        let key = String::from_iter(key.escape_debug().take(MESSAGE_CHARS_MAX));
+        let message = format!("cannot {verb} s3://{bucket}/{key} at {endpoint}: {}", failure.reason);
+
+        // Whoever completes an upload aborts the others of its key, and those start again.
+        if failure.is_temporary() || failure.code == "NoSuchUpload" {
+            S3Error::Unavailable(message)
+        } else if INVALID_OBJECT_CODES.contains(&&*failure.code) {
+            S3Error::InvalidObject(message)
+        } else {
+            S3Error::Refused(message)
+        }
+    }
+
+    /// Sends a request until it succeeds. The body of the response has not been read.
+    pub(super) async fn send(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let mut backoff = self.backoff();
+        loop {
+            match self.send_once(request).await {
+                Ok(response) => return Ok(response),
+                Err(failure) => backoff.wait(failure).await?,
+            }
+        }
+    }
+
+    /// Sends a request until it returns the document `T`.
+    pub(super) async fn fetch<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, Failure> {
+        let mut backoff = self.backoff();
+        loop {
+            let failure = match async { read_document(self.send_once(request).await?).await }.await {
+                Ok(bytes) => match xml::parse(&bytes) {
+                    Some(document) => return Ok(document),
+                    None => {
+                        Failure { status: None, ..self.refusal(StatusCode::OK, &HeaderMap::new(), &bytes) }
+                    }
+                },
+                Err(failure) => failure,
+            };
+            backoff.wait(failure).await?;
+        }
+    }
+
+    pub(super) async fn send_once(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let signed = self.sign(request).ok_or_else(|| Failure {
+            status: Some(StatusCode::BAD_REQUEST),
+            code: "InvalidURI".to_owned(),
+            reason: "no request can name this key".to_owned(),
+        })?;
+
+        let limit = IDLE_TIMEOUT + Duration::from_secs(request.body.len() as u64 / BYTES_PER_SECOND_MIN);
+        let response = timeout(limit, self.http.execute(signed)).await.map_err(|_| silence())?;
+        let response = response.map_err(|error| Failure::of_transport(&error))?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+
+        let status = response.status();
+        let headers = response.headers().clone();
+        Err(self.refusal(status, &headers, &read_document(response).await?))
+    }
+
+    fn sign(&self, request: &Request<'_>) -> Option<reqwest::Request> {
+        // A URL parser would resolve these, and name another object.
+        if request.key.split('/').any(|name| matches!(name, "." | "..")) {
+            return None;
+        }
+
+        let mut url = self.location.clone();
+        if !request.key.is_empty() {
+            url += &format!("/{}", utf8_percent_encode(request.key, PATH));
+        }
+        for (position, (name, value)) in request.query.iter().enumerate() {
+            let separator = if position == 0 { '?' } else { '&' };
+            url += &format!("{separator}{name}={}", utf8_percent_encode(value, QUERY));
+        }
+
+        let mut signed = HttpRequest::new(request.body.clone().into());
+        *signed.method_mut() = request.method.clone();
+        *signed.uri_mut() = url.parse().ok()?;
+        for (name, value) in request.headers {
+            signed.headers_mut().insert(*name, HeaderValue::from_str(value).ok()?);
+        }
+        let Profile { credential, region, .. } = &self.profile;
+        AwsAuthorizer::new(credential, "s3", region).try_authorize(&mut signed, None).ok()?;
+
+        let mut builder =
+            self.http.request(request.method.clone(), url).headers(signed.into_parts().0.headers);
+        if matches!(request.method, Method::PUT | Method::POST) {
+            // S3 requires the length even of an empty body.
+            builder = builder.header(CONTENT_LENGTH, request.body.len()).body(request.body.clone());
+        }
+        builder.build().ok()
+    }
+
+    /// Describes a response that is not the requested one.
+    fn refusal(&self, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Failure {
+        let ErrorDocument { code, message } = xml::parse(body).unwrap_or_default();
+        let region = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
+        let is_misdirected = status.is_redirection() || code == "AuthorizationHeaderMalformed";
+
+        let reason = match (&*code, region) {
+            (_, Some(region)) if is_misdirected => {
+                format!("the bucket is in the region {region}: set AWS_REGION")
+            }
+            ("InvalidAccessKeyId", _) => {
+                "the server does not know the access key: check AWS_ACCESS_KEY_ID".to_owned()
+            }
+            ("SignatureDoesNotMatch", _) => "the secret key is wrong: check AWS_SECRET_ACCESS_KEY".to_owned(),
+            ("NoSuchBucket", _) => "the bucket does not exist".to_owned(),
+            ("NoSuchKey", _) => "the object no longer exists".to_owned(),
+            ("", _) if status.is_success() => {
+                "the response is not from S3: check AWS_ENDPOINT_URL".to_owned()
+            }
+            ("", _) => format!("HTTP {status}"),
+            _ => self.profile.redact(&format!("{code}: {}", message.trim_end_matches('.'))),
+        };
+        Failure { status: Some(status), code, reason: reason.chars().take(MESSAGE_CHARS_MAX).collect() }
+    }
+}
+
+fn silence() -> Failure {
+    Failure::broken("the server does not respond")
+}
+
+/// Returns the next piece of a response's body.
+pub(super) async fn read_piece(response: &mut Response) -> Result<Option<Bytes>, Failure> {
+    let piece = timeout(IDLE_TIMEOUT, response.chunk()).await.map_err(|_| silence())?;
+    piece.map_err(|error| Failure::of_transport(&error))
+}
+
+async fn read_document(mut response: Response) -> Result<Bytes, Failure> {
+    let mut bytes = BytesMut::new();
+    while let Some(piece) = read_piece(&mut response).await? {
+        if bytes.len() + piece.len() > DOCUMENT_BYTES_MAX {
+            return Err(Failure::broken("the response is too large"));
+        }
+        bytes.extend_from_slice(&piece);
+    }
+    Ok(bytes.freeze())
+}
+
+/// Returns the text of a header.
+pub(super) fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
+    response.headers().get(name)?.to_str().ok()
+}

@@ -1,0 +1,113 @@
+//! Lets a worker read the input files of batches from S3, and publish their results there.
+//!
+//! A batch names a secret of the vault, which has the keys and the endpoint. The worker has no keys of its own, and never
+//! asks an instance metadata service for any. Requests use the node's Tokio runtime, which needs I/O and time enabled.
+
+mod bucket;
+mod client;
+mod profile;
+mod upload;
+mod xml;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use phalanx_jobs::items::s3::{Bucket, S3Access, S3Error};
+use tokio::sync::Semaphore;
+
+use self::client::Client;
+use self::profile::{Profile, parse_endpoint};
+
+/// The S3 endpoints that a worker may contact. Pass them to the method `s3` of the node's builder.
+///
+/// # Examples
+///
+/// ```
+/// use phalanx_drivers::s3::Endpoints;
+///
+/// let endpoints = Endpoints::new(["https://s3.eu-central-1.amazonaws.com", "http://minio.lab:9000"])?;
+/// # Ok::<(), phalanx_drivers::s3::InvalidEndpoint>(())
+/// ```
+pub struct Endpoints {
+    /// The normalized URLs, or `None` if every endpoint is allowed.
+    allowed: Option<Vec<String>>,
+    /// The connection pool. Loading the system's certificates takes time, so it is created on first use.
+    http: OnceLock<Result<reqwest::Client, String>>,
+    /// The memory for the parts of uploads, in MiB.
+    buffers: Arc<Semaphore>,
+}
+
+phalanx_base::opaque_debug!(Endpoints);
+
+/// The error for an endpoint that is not a valid URL.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("an endpoint is a URL with only a host and a port, such as https://s3.eu-central-1.amazonaws.com")]
+#[non_exhaustive]
+pub struct InvalidEndpoint;
+
+impl Endpoints {
+    /// Allows the endpoints with these URLs. `*` allows every endpoint.
+    ///
+    /// # Errors
+    /// Fails if a URL has another scheme than `http` or `https`, or has a user, a path or a query.
+    pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, InvalidEndpoint> {
+        let mut allowed = Vec::new();
+        let mut allows_all = false;
+        for url in urls {
+            match url.as_ref() {
+                "*" => allows_all = true,
+                url => allowed.push(parse_endpoint(url).ok_or(InvalidEndpoint)?),
+            }
+        }
+
+        Ok(Self {
+            allowed: (!allows_all).then_some(allowed),
+            http: OnceLock::new(),
+            buffers: Arc::new(Semaphore::new(upload::BUFFERS_MIB as usize)),
+        })
+    }
+}
+
+impl S3Access for Endpoints {
+    fn open(
+        &self,
+        profile: &[u8],
+        bucket: &str,
+        retry_timeout: Duration,
+    ) -> Result<Arc<dyn Bucket>, S3Error> {
+        let profile = Profile::parse(profile).map_err(S3Error::Refused)?;
+        let endpoint = &profile.endpoint;
+        if self.allowed.as_ref().is_some_and(|allowed| !allowed.contains(endpoint)) {
+            return Err(S3Error::NotAllowed(format!(
+                "the worker does not allow the endpoint {endpoint}: add it to drivers.s3.endpoints"
+            )));
+        }
+
+        let http = self.http.get_or_init(client::connection_pool).clone().map_err(S3Error::NotAllowed)?;
+        let client = Arc::new(Client::new(http, profile, bucket, retry_timeout));
+        Ok(Arc::new(bucket::S3Bucket { client, buffers: self.buffers.clone() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(allowed: &[&str], endpoint: &str) -> Result<String, S3Error> {
+        let profile = format!("AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=key\nAWS_ENDPOINT_URL={endpoint}");
+        let bucket = Endpoints::new(allowed).unwrap().open(profile.as_bytes(), "lab", Duration::ZERO)?;
+        Ok(bucket.location().to_owned())
+    }
+
+    #[test]
+    fn only_listed_endpoints_are_allowed() {
+        assert_eq!(open(&["https://S3.test:443/"], "https://s3.test").unwrap(), "https://s3.test/lab");
+        assert!(open(&["*"], "http://s3.test:9000").is_ok());
+
+        for other in ["http://s3.test", "https://s3.test:9000", "https://s3.test.other.test"] {
+            assert!(matches!(open(&["https://s3.test"], other), Err(S3Error::NotAllowed(_))), "{other}");
+        }
+        assert!(matches!(open(&[], "https://s3.test"), Err(S3Error::NotAllowed(_))));
+        assert!(Endpoints::new(["s3.test"]).is_err());
+    }
+}
