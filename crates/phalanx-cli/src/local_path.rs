@@ -28,15 +28,28 @@ impl LocalPath {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Location {
     Directory(LocalPath),
-    S3(S3Url),
+    /// The planner checks the URL, because clap's error would print a password in it.
+    S3(String),
 }
 
 impl Location {
     fn new(path: PathBuf) -> Result<Self, String> {
         if !S3Url::is_url(&path) {
-            return LocalPath::new(path).map(Self::Directory).map_err(|error| error.to_string());
+            return Self::directory(path).map(Self::Directory);
         }
-        Ok(Self::S3(path.to_str().ok_or("the URL is not UTF-8")?.parse()?))
+        Ok(Self::S3(path.to_str().ok_or("the URL is not UTF-8")?.to_owned()))
+    }
+
+    /// Returns a local directory, unless the path looks like a mistyped URL.
+    pub(crate) fn directory(path: PathBuf) -> Result<LocalPath, String> {
+        if path.starts_with("s3:") || refuse_url(&path).is_err() {
+            return Err(
+                "this is a URL, but only s3://bucket/prefix works here; for a local directory of that name, \
+                        start the path with ./"
+                    .to_owned(),
+            );
+        }
+        Ok(LocalPath(path))
     }
 }
 
@@ -52,7 +65,7 @@ impl From<Location> for PathBuf {
     fn from(location: Location) -> Self {
         match location {
             Location::Directory(path) => path.0,
-            Location::S3(url) => url.to_string().into(),
+            Location::S3(url) => url.into(),
         }
     }
 }
@@ -106,6 +119,14 @@ mod tests {
         for path in ["-", "a:b", "12:30/a", "./s3://bucket", "/mirror/https://host", "s3:/bucket"] {
             assert!(LocalPath::new(path.into()).is_ok(), "{path}");
         }
+    }
+
+    #[test]
+    fn mistyped_url_is_no_directory() {
+        for text in ["s3:/bucket/a", "S3://bucket", "s3a://bucket", "https://s3.test/bucket"] {
+            assert!(Location::new(text.into()).unwrap_err().contains("s3://bucket/prefix"), "{text}");
+        }
+        assert!(matches!(Location::new("./s3:/bucket".into()), Ok(Location::Directory(_))));
     }
 
     #[test]

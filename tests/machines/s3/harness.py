@@ -74,7 +74,7 @@ class Exchange(BaseHTTPRequestHandler):
 
 
 class Site:
-    """Three control nodes and three workers, of which `w3` allows only another endpoint."""
+    """Three control nodes and three workers, of which `w3` does not allow the proxy."""
 
     def __init__(self) -> None:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -100,6 +100,7 @@ class Site:
             line += f" --role worker --worker-credential-file credential --resources cores=3 --labels {name}"
             line += f" --drivers.process.programs bash --drivers.process.roots {Path('jobs').resolve()}"
             line += f" --drivers.s3.endpoints {'http://127.0.0.1:9002' if name == 'w3' else PROXY}"
+            line += " --drivers.s3.endpoints https://127.0.0.1:9000"
 
         environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")}
         with open(f"{name}.log", "a") as log:

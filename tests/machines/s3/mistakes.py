@@ -21,6 +21,7 @@ def mistakes_are_reported_before_any_item_runs(site: Site) -> None:
     site.store_keys("wrong", AWS_SECRET_ACCESS_KEY="wrong-secret-key")
     site.store_keys("unknown", AWS_ACCESS_KEY_ID="nobody")
     site.store_keys("elsewhere", AWS_ENDPOINT_URL="http://127.0.0.1:9003")
+    site.store_keys("tls", AWS_ENDPOINT_URL="https://127.0.0.1:9000")
     marker = Path("jobs/ran").resolve()
 
     for flags, expected in [
@@ -40,6 +41,9 @@ def mistakes_are_reported_before_any_item_runs(site: Site) -> None:
         ("--each s3://test/raw --out out --no-copy", "need a directory"),
         ("--each s3://test/raw --out out --in-place", "s3://"),
         ("--open --out s3://test/out", "queue"),
+        ("--each s3://test/raw --out s3:/test/out", "s3://bucket/prefix"),
+        (f"--each s3://me:{os.environ['AWS_SECRET_ACCESS_KEY']}@test/raw --out out", "bucket name"),
+        ("--each s3://test/raw --out out --s3-secret tls", "use an http:// endpoint"),
     ]:
         run = site.run(
             f"""batch run {flags} --script 'touch {marker} "$out"; : "$item" "${{in-}}"'""", code=None
@@ -51,7 +55,7 @@ def mistakes_are_reported_before_any_item_runs(site: Site) -> None:
 def keys_that_may_only_read_are_refused_for_results(site: Site) -> None:
     Exchange.fault = lambda it: it.command == "PUT" and it.refuse(403, "AccessDenied")
     run = site.run(f"batch run --each s3://test/raw --out s3://test/out {COPY}", code=2)
-    assert "cannot write to s3://test/out/" in run.stderr and "AccessDenied" in run.stderr, run.stderr
+    assert "cannot write to s3://test/out/" in run.stderr and "s3:PutObject" in run.stderr, run.stderr
 
 
 def items_get_the_keys_only_on_request(site: Site) -> None:
@@ -89,14 +93,20 @@ def key_that_is_no_file_name_fails_its_item(site: Site) -> None:
 def result_without_a_key_of_its_own_fails_the_batch(site: Site) -> None:
     bucket.put("top/in/", {"a": b"input"})
     for flags, name, expected in [
-        ("--each s3://test/raw --out s3://test/same", "one", "has a file with the same name"),
+        ("--each s3://test/raw --out s3://test/same", "one", "has a file with the name"),
+        ("--each s3://test/raw --out s3://test/nested", "${item/a/sub}", "cannot save"),
         ("--each s3://test/raw --out s3://test/bytes", "$(printf '\\''\\377'\\'')$PHALANX_INDEX", "UTF-8"),
         ("--each s3://test/top/in --out s3://test/top", "in/a", "among the inputs"),
     ]:
-        script = f"""'mkdir -p "$outdir/in"; cat "$in" "$in" > "$outdir/{name}"'"""
+        script = f"""'install -D -m 644 "$in" "$outdir/{name}"'"""
         run = site.run(f"batch run {flags} --script {script}", code=1)
         assert expected in run.stderr, run.stderr
     assert bucket.get("top/") == {"in/a": b"input"}
+
+    Path("steps.toml").write_text(
+        'steps.in = { each = "s3://test/top/in", command = ["cp", "{in}", "{out}"] }'
+    )
+    assert "rename the step" in site.run("batch run -f steps.toml --out s3://test/top", code=2).stderr
 
 
 def schedule_runs_only_new_and_changed_objects(site: Site) -> None:

@@ -18,7 +18,8 @@ pub(crate) use self::server::Server;
 use crate::model::Spec;
 
 /// The reason why a worker without access to S3 refuses a batch.
-pub(crate) const NO_ENDPOINTS: &str = "the worker allows no S3 endpoint: list one in drivers.s3.endpoints";
+pub(crate) const NO_ENDPOINTS: &str =
+    "the worker allows no S3 endpoint: list one in drivers.s3.endpoints in its configuration, and restart it";
 
 /// Splits a batch's [granted secrets](Spec::granted_secrets) into those of its items, and the keys for S3.
 pub(crate) fn split_secrets(spec: &Spec, granted: &SecretValues) -> (SecretValues, SecretValues) {

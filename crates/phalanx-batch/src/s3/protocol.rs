@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) struct Call {
     pub(crate) keys: SecretValues,
     pub(crate) bucket: String,
-    /// Whether a client waits, so that a failed request is repeated only briefly.
+    /// Whether a failed request is repeated only briefly, so that the user learns the reason soon.
     pub(crate) is_urgent: bool,
     pub(crate) request: Request,
 }

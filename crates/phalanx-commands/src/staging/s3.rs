@@ -69,6 +69,18 @@ pub(super) fn attach(parts: &mut [Part], form: &BatchForm, runs_here: bool) -> R
         return Err(FormError::new("out", "is the prefix of the inputs, so results would replace them"));
     }
 
+    for step in parts.iter().filter_map(|part| part.spec.step.as_ref()) {
+        if let Some(prefix) = output.as_ref().map(|output| format!("{output}{}/", step.name))
+            && let Some(input) = inputs().find(|input| input.url.to_string().starts_with(&prefix))
+        {
+            let problem = format!(
+                "the results of step {} could replace the inputs in {}: rename the step",
+                step.name, input.url
+            );
+            return Err(FormError::new("out", problem));
+        }
+    }
+
     let keys = SecretRef::new("S3", form.s3_secret.as_deref().unwrap_or(DEFAULT_SECRET));
     let keys = keys.map_err(|problem| FormError::new("s3-secret", problem))?;
     for part in parts {

@@ -10,7 +10,7 @@ use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, Page, S3Error, Upl
 use reqwest::{Method, Response, StatusCode};
 use tokio::sync::Semaphore;
 
-use super::client::{Client, Failure, Request, header, read_piece};
+use super::client::{Action, Client, Failure, Request, header, read_piece};
 use super::upload::Uploader;
 use super::xml::{Listing, decode_key};
 
@@ -70,7 +70,7 @@ impl S3Bucket {
         let body = stream::try_unfold(reader, |mut reader| async move {
             match reader.next().await {
                 Ok(piece) => Ok(piece.map(|piece| (piece, reader))),
-                Err(failure) => Err(reader.client.explain("read", &reader.object.key, &failure)),
+                Err(failure) => Err(reader.client.explain(Action::Read, &reader.object.key, &failure)),
             }
         });
         Ok(Download { object, body: body.boxed() })
@@ -102,17 +102,19 @@ impl Bucket for S3Bucket {
 
     fn list<'a>(&'a self, prefix: &'a str, token: Option<&'a str>) -> BoxFuture<'a, Result<Page, S3Error>> {
         Box::pin(async move {
-            self.page(prefix, token).await.map_err(|it| self.client.explain("list", prefix, &it))
+            self.page(prefix, token).await.map_err(|it| self.client.explain(Action::List, prefix, &it))
         })
     }
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Download, S3Error>> {
-        Box::pin(async move { self.download(key).await.map_err(|it| self.client.explain("read", key, &it)) })
+        Box::pin(
+            async move { self.download(key).await.map_err(|it| self.client.explain(Action::Read, key, &it)) },
+        )
     }
 
     fn check_writable<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<(), S3Error>> {
         Box::pin(async move {
-            self.probe(prefix).await.map_err(|it| self.client.explain("write to", prefix, &it))
+            self.probe(prefix).await.map_err(|it| self.client.explain(Action::Write, prefix, &it))
         })
     }
 

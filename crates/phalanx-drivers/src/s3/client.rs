@@ -4,6 +4,7 @@
 //! multipart uploads that a killed worker has left.
 
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -104,15 +105,45 @@ impl Failure {
         Self { status: None, code: String::new(), reason: reason.into() }
     }
 
+    /// Returns a failure of a request that no server has refused, and that cannot succeed either.
+    fn permanent(code: &str, reason: String) -> Self {
+        Self { status: Some(StatusCode::BAD_REQUEST), code: code.to_owned(), reason }
+    }
+
     fn of_transport(error: &reqwest::Error) -> Self {
-        let causes = std::iter::successors(Some(error as &dyn Error), |&error| error.source());
-        Self::broken(causes.last().map(ToString::to_string).unwrap_or_default())
+        let cause = root_cause(error);
+        match cause.downcast_ref() {
+            Some(rustls::Error::InvalidMessage(_)) if error.is_connect() => {
+                Self::permanent("", "the server does not speak TLS: use an http:// endpoint".to_owned())
+            }
+            Some(rustls::Error::InvalidCertificate(_)) => {
+                Self::permanent("", format!("{cause}; for a private CA, set SSL_CERT_FILE on the workers"))
+            }
+            _ => Self::broken(cause.to_string()),
+        }
     }
 
     pub(super) fn is_temporary(&self) -> bool {
         let is_overload = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 500 | 502..);
         self.status.is_none_or(is_overload) || matches!(&*self.code, "RequestTimeout" | "OperationAborted")
     }
+}
+
+/// Returns the innermost cause. The `source` of an I/O error skips the error that it wraps.
+fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
+    let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+    match wrapped {
+        Some(inner) => root_cause(inner),
+        None => error.source().map_or(error, root_cause),
+    }
+}
+
+/// What a request does with an object or a prefix.
+#[derive(Clone, Copy)]
+pub(super) enum Action {
+    List,
+    Read,
+    Write,
 }
 
 /// The delays between the tries of one request.
@@ -161,11 +192,20 @@ impl Client {
         Backoff { delay: BACKOFF_MIN, retry_timeout: self.retry_timeout, since: None }
     }
 
-    /// Returns the error for the user. `verb` says what was done with the object or the prefix `key`.
-    pub(super) fn explain(&self, verb: &str, key: &str, failure: &Failure) -> S3Error {
+    /// Returns the error for the user.
+    pub(super) fn explain(&self, action: Action, key: &str, failure: &Failure) -> S3Error {
+        let (verb, permission) = match action {
+            Action::List => ("list", "s3:ListBucket"),
+            Action::Read => ("read", "s3:GetObject"),
+            Action::Write => ("write to", "s3:PutObject"),
+        };
         let Self { bucket, profile: Profile { endpoint, .. }, .. } = self;
         let key = String::from_iter(key.escape_debug().take(MESSAGE_CHARS_MAX));
-        let message = format!("cannot {verb} s3://{bucket}/{key} at {endpoint}: {}", failure.reason);
+
+        let mut message = format!("cannot {verb} s3://{bucket}/{key} at {endpoint}: {}", failure.reason);
+        if failure.code == "AccessDenied" {
+            message += &format!("; the keys need the permission {permission}");
+        }
 
         // Whoever completes an upload aborts the others of its key, and those start again.
         if failure.is_temporary() || failure.code == "NoSuchUpload" {
@@ -206,11 +246,8 @@ impl Client {
     }
 
     pub(super) async fn send_once(&self, request: &Request<'_>) -> Result<Response, Failure> {
-        let signed = self.sign(request).ok_or_else(|| Failure {
-            status: Some(StatusCode::BAD_REQUEST),
-            code: "InvalidURI".to_owned(),
-            reason: "no request can name this key".to_owned(),
-        })?;
+        let invalid = || Failure::permanent("InvalidURI", "no request can name this key".to_owned());
+        let signed = self.sign(request).ok_or_else(invalid)?;
 
         let limit = IDLE_TIMEOUT + Duration::from_secs(request.body.len() as u64 / BYTES_PER_SECOND_MIN);
         let response = timeout(limit, self.http.execute(signed)).await.map_err(|_| silence())?;
@@ -263,14 +300,16 @@ impl Client {
         let region = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
         let is_misdirected = status.is_redirection() || code == "AuthorizationHeaderMalformed";
 
+        let wrong = |name| {
+            format!("{code}: replace {name}, which a cluster reads from the batch's secret in its vault")
+        };
         let reason = match (&*code, region) {
             (_, Some(region)) if is_misdirected => {
                 format!("the bucket is in the region {region}: set AWS_REGION")
             }
-            ("InvalidAccessKeyId", _) => {
-                "the server does not know the access key: check AWS_ACCESS_KEY_ID".to_owned()
-            }
-            ("SignatureDoesNotMatch", _) => "the secret key is wrong: check AWS_SECRET_ACCESS_KEY".to_owned(),
+            ("InvalidAccessKeyId", _) => wrong("AWS_ACCESS_KEY_ID"),
+            ("SignatureDoesNotMatch", _) => wrong("AWS_SECRET_ACCESS_KEY"),
+            ("ExpiredToken" | "InvalidToken" | "InvalidTokenId", _) => wrong("AWS_SESSION_TOKEN"),
             ("NoSuchBucket", _) => "the bucket does not exist".to_owned(),
             ("NoSuchKey", _) => "the object no longer exists".to_owned(),
             ("", _) if status.is_success() => {

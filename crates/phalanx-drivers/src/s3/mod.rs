@@ -79,7 +79,8 @@ impl S3Access for Endpoints {
         let endpoint = &profile.endpoint;
         if self.allowed.as_ref().is_some_and(|allowed| !allowed.contains(endpoint)) {
             return Err(S3Error::NotAllowed(format!(
-                "the worker does not allow the endpoint {endpoint}: add it to drivers.s3.endpoints"
+                "the worker does not allow the endpoint {endpoint}: add it to drivers.s3.endpoints in the worker's \
+                 configuration, and restart the worker"
             )));
         }
 

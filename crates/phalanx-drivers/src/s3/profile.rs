@@ -33,7 +33,11 @@ impl Profile {
             }
             Ok(Some(values[0].to_owned()))
         };
-        let require = |name| get(&[name])?.ok_or_else(|| format!("the keys for S3 lack AWS_{name}"));
+        let require = |name| {
+            get(&[name])?.ok_or_else(|| {
+                format!("the batch's secret for S3 lacks AWS_{name}: store it again with `phalanx vault put`")
+            })
+        };
 
         let credential = AwsCredential {
             key_id: require("ACCESS_KEY_ID")?,
@@ -116,6 +120,6 @@ mod tests {
             let error = Profile::parse(text.as_bytes()).err().unwrap();
             assert!(error.contains(expected) && !error.contains("hunter2"), "{error}");
         }
-        assert!(Profile::parse(b"hunter2").err().unwrap().contains("lack AWS_ACCESS_KEY_ID"));
+        assert!(Profile::parse(b"hunter2").err().unwrap().contains("lacks AWS_ACCESS_KEY_ID"));
     }
 }

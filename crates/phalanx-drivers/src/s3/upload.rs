@@ -9,7 +9,7 @@ use quick_xml::escape::escape;
 use reqwest::Method;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-use super::client::{Client, Failure, Request, header};
+use super::client::{Action, Client, Failure, Request, header};
 use super::xml::{CompletedUpload, OpenUpload, OpenUploads, decode_key};
 
 /// The memory for the parts of all uploads on a worker.
@@ -89,7 +89,7 @@ impl<'a> Uploader<'a> {
     }
 
     fn explain(&self, failure: &Failure) -> S3Error {
-        self.client.explain("write", &self.upload.key, failure)
+        self.client.explain(Action::Write, &self.upload.key, failure)
     }
 
     fn metadata(&self) -> [(&'static str, String); 2] {

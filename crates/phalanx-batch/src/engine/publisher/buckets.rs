@@ -25,7 +25,6 @@ pub(super) struct Buckets {
     pub(super) service: ControlService,
     pub(super) vault: Vault,
     pub(super) keys: SecretRef,
-    pub(super) is_urgent: bool,
 }
 
 pub(super) fn invalid_response() -> S3Error {
@@ -55,7 +54,7 @@ impl Buckets {
                 Err(problem) => return Err(refusal.unwrap_or(S3Error::Unavailable(problem))),
             };
 
-            match self.call(&worker, bucket, request.clone()).await {
+            match self.send(&worker, bucket, request.clone(), true).await {
                 Ok(response) => return Ok((worker, response)),
                 Err(error @ S3Error::NotAllowed(_)) => _ = refusal.get_or_insert(error),
                 Err(error) => {
@@ -68,15 +67,26 @@ impl Buckets {
         Err(refusal.unwrap_or_else(invalid_response))
     }
 
-    /// Sends a request once. The vault is read each time, because temporary keys are replaced during a run.
+    /// Sends a request to a worker that has succeeded before.
     pub(super) async fn call(
         &self,
         worker: &NodeId,
         bucket: &str,
         request: Request,
     ) -> Result<Response, S3Error> {
+        self.send(worker, bucket, request, false).await
+    }
+
+    /// Sends a request once. The vault is read each time, because temporary keys are replaced during a run.
+    async fn send(
+        &self,
+        worker: &NodeId,
+        bucket: &str,
+        request: Request,
+        is_urgent: bool,
+    ) -> Result<Response, S3Error> {
         let keys = self.vault.resolve(std::slice::from_ref(&self.keys)).map_err(|_| self.missing_keys())?;
-        let call = Call { keys, bucket: bucket.to_owned(), is_urgent: self.is_urgent, request };
+        let call = Call { keys, bucket: bucket.to_owned(), is_urgent, request };
 
         let options =
             CallOptions { deadline: CALL_TIMEOUT, patience: Duration::from_secs(1), idempotent: false };

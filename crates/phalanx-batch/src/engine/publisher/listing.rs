@@ -32,7 +32,7 @@ pub(in crate::engine) async fn check_buckets(
     spec: Spec,
 ) -> Result<Option<String>, BatchError> {
     let Some(files) = spec.s3() else { return Ok(None) };
-    let buckets = Buckets { service, vault, keys: files.keys, is_urgent: true };
+    let buckets = Buckets { service, vault, keys: files.keys };
     let mut lister = Lister { buckets: &buckets, specs: &[&spec], avoid: &mut Vec::new() };
 
     let is_first = spec.step.as_ref().is_none_or(|step| step.position == 0);
@@ -48,9 +48,9 @@ pub(in crate::engine) async fn check_buckets(
         let selection = Selection::new(input, files.output.as_ref())?;
         match next.is_none() && !listed.iter().any(|file| selection.takes(file)) {
             true if input.is_scheduled => {
-                Ok(Some(format!("{}. A run without items fails", no_objects(input))))
+                Ok(Some(format!("{}. A run without items fails", no_objects(input, files.output.as_ref()))))
             }
-            true => Err(S3Error::Refused(no_objects(input))),
+            true => Err(S3Error::Refused(no_objects(input, files.output.as_ref()))),
             false => Ok(None),
         }
     };
@@ -83,13 +83,16 @@ pub(super) async fn prepare(
     catalog.end_listing(group, failure).await.map_err(|error| error.to_string())
 }
 
-fn no_objects(S3Input { url, include, exclude, .. }: &S3Input) -> String {
-    if !include.is_empty() || !exclude.is_empty() {
-        format!("no object below {url} matches the patterns, which are relative to that prefix")
-    } else if url.prefix.contains('*') {
-        format!("there is no object below {url}: select objects with a pattern, as in --include '*.txt'")
+fn no_objects(S3Input { url, include, exclude, .. }: &S3Input, output: Option<&S3Url>) -> String {
+    let reason = if include.is_empty() && exclude.is_empty() {
+        format!("there is no object below {url}, which is a prefix: select single objects with --include")
     } else {
-        format!("there is no object below {url}")
+        format!("no object below {url} matches the patterns, which are relative to that prefix")
+    };
+    if output.is_some_and(|output| output.is_inside(url)) {
+        reason + "; the output prefix is skipped"
+    } else {
+        reason
     }
 }
 
@@ -173,7 +176,7 @@ impl Lister<'_> {
         }
 
         if selected.is_empty() {
-            return Err(S3Error::Refused(no_objects(input)));
+            return Err(S3Error::Refused(no_objects(input, output)));
         }
         selected.shared_sort_by(|one, other| tree_order(one.path.as_bytes(), other.path.as_bytes()));
         Ok(selected)

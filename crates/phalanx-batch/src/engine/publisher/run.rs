@@ -207,7 +207,7 @@ impl Run {
     fn buckets(&self, group: &Group) -> Option<Buckets> {
         let Publisher { service, vault, .. } = &self.publisher;
         let keys = group.first().header.spec.s3()?.keys;
-        Some(Buckets { service: service.clone(), vault: vault.clone(), keys, is_urgent: false })
+        Some(Buckets { service: service.clone(), vault: vault.clone(), keys })
     }
 
     async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), Problem> {

@@ -30,8 +30,7 @@ pub(super) struct Uploads {
     sender: Sender,
     /// The prefixes of the inputs that a result could replace.
     inputs: Vec<S3Url>,
-    /// The number of the item that has each key, by the key's hash.
-    claims: SortedMap<[u8; 16], u64>,
+    claims: Claims,
     unsaved: SortedMap<BatchId, Unsaved>,
     totals: SavedTotals,
 }
@@ -61,7 +60,7 @@ impl Uploads {
         Ok(Self {
             inputs: inputs.filter(|input| !url.is_inside(input)).collect(),
             sender: Sender { buckets, files, entropy, worker, url },
-            claims: SortedMap::new(),
+            claims: Claims::default(),
             unsaved: SortedMap::new(),
             totals: SavedTotals::default(),
         })
@@ -153,9 +152,34 @@ impl Uploads {
             return Err(format!("it would be among the inputs in {input}"));
         }
 
-        let hash = blake3::hash(key.as_bytes());
-        let owner = *self.claims.entry(std::array::from_fn(|at| hash.as_bytes()[at])).or_insert(item);
-        if owner == item { Ok(key) } else { Err(format!("item {owner} has a file with the same name")) }
+        self.claims.add(item, path).map(|()| key)
+    }
+}
+
+/// The paths that results have, by their hashes. As in a directory, a file's path cannot be the parent of another, because
+/// some servers then omit the other from their listings.
+#[derive(Default)]
+struct Claims(SortedMap<[u8; 16], Claim>);
+
+#[derive(Clone, Copy, PartialEq)]
+enum Claim {
+    /// A file of the item with this number.
+    File(u64),
+    Directory,
+}
+
+impl Claims {
+    fn add(&mut self, item: u64, path: &str) -> Result<(), String> {
+        let parents = path.match_indices('/').map(|(end, _)| (&path[..end], Claim::Directory));
+        for (path, claim) in parents.chain([(path, Claim::File(item))]) {
+            let hash = blake3::hash(path.as_bytes());
+            match *self.0.entry(std::array::from_fn(|at| hash.as_bytes()[at])).or_insert(claim) {
+                existing if existing == claim => {}
+                Claim::File(owner) => return Err(format!("item {owner} has a file with the name {path:?}")),
+                Claim::Directory => return Err("another result is in a directory of that name".to_owned()),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -200,4 +224,24 @@ async fn next_bytes(chunks: &mut BoxStream<'_, Result<Bytes, ContentError>>) -> 
         bytes.extend_from_slice(&chunks.try_next().await?.unwrap_or_default());
     }
     Ok(bytes.freeze())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_collide_as_in_a_directory() {
+        for (first, second, fits) in [
+            ("a/b", "a/c", true),
+            ("a", "ab/c", true),
+            ("a", "a", false),
+            ("a", "a/b/c", false),
+            ("a/b/c", "a/b", false),
+        ] {
+            let mut claims = Claims::default();
+            claims.add(1, first).unwrap();
+            assert_eq!(claims.add(2, second).is_ok(), fits, "{first} and {second}");
+        }
+    }
 }

@@ -113,6 +113,9 @@ pub(super) async fn summarize(
     let workers_save = |spec: &Spec| spec.in_place().is_some() || spec.s3_output().is_some();
     let cannot_save =
         status.parts().iter().any(|it| workers_save(&it.spec) && it.totals.failures.iter().any(is_permanent));
+    if status.state == BatchState::Cancelled && batch.succeeded > 0 && workers_save(&status.parts()[0].spec) {
+        lines.push("the workers may not have saved the files of all items that have succeeded".to_owned());
+    }
     let is_unlisted = status.parts().iter().any(|part| listing_failure(part).is_some());
     if !connection.is_local && (is_unlisted || (!is_spent && !cannot_save)) {
         lines.extend(

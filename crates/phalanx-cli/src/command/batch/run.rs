@@ -233,7 +233,7 @@ impl Run {
         form.s3_secret = self.s3_secret.take().or(form.s3_secret.take());
         match self.destination.take() {
             Some(Location::S3(url)) => {
-                form.out = Some(url.to_string());
+                form.out = Some(url);
                 form.local.out = None;
             }
             Some(Location::Directory(path)) => {
@@ -259,7 +259,7 @@ impl Run {
             && self.out.is_none()
             && !self.detach
         {
-            let out = LocalPath::new(out.into())?;
+            let out = Location::directory(out.into()).map_err(|why| Failure::usage(format!("out: {why}")))?;
             self.out = Some(LocalPath::unchecked(definition.directory.join(out)));
         }
         definition.has_hosts |= self.local && definition.uses_s3();
@@ -339,7 +339,9 @@ impl Run {
                 (steps, _) => (plural(steps, "step"), "pipeline"),
             };
             errln!("submitted {what}; follow the {noun} with `phalanx batch wait {name}`");
-            if !form.local.in_place && form.out.is_none() && !form.open {
+            if let Some(url) = &form.out {
+                errln!("the workers upload its results to {url}");
+            } else if !form.local.in_place && !form.open {
                 let retention = form.retention.map_or(DEFAULT_RETENTION, |period| period.0);
                 errln!("its results expire {retention} after it has finished; --retention changes that");
             }
