@@ -191,3 +191,18 @@ def test_commands_get_their_environment_and_evict_others(
             words = f"batch run --where added --range 1..2 --requirements {requirement} --wheels wheels tool"
             assert subprocess.check_output([find_program(), *words.split()], cwd=tmp_path) == output * 2
         assert len(list(root.glob(".phalanx-python-*/env-*/bin"))) == 1
+
+
+def test_dependency_on_phalanx_is_never_fetched(own_cluster: DevCluster, tmp_path: Path, uv: str) -> None:
+    wheel = repack(install(tmp_path / "site", "tool", "1.0", "Requires-Dist: Phalanx>=0.1\n"))
+    (tmp_path / "wheels").mkdir()
+    (tmp_path / "wheels" / wheel.name).write_bytes(wheel.content)
+
+    # Neither the client nor the worker has an index, so a request for the package would fail.
+    (tmp_path / "requirements.txt").write_text("--no-index\n--find-links wheels\ntool\n")
+    pin = [find_program(), "batch", "pin", f"--python={sys.executable}", "requirements.txt"]
+    assert subprocess.check_output(pin, cwd=tmp_path).split() == [b"tool==1.0"]
+
+    with worker(own_cluster, "offline", f"--drivers.python.uv={os.path.abspath(uv)}"):
+        words = "batch run --where added --range 1..1 --requirements tool --wheels wheels tool"
+        assert subprocess.check_output([find_program(), *words.split()], cwd=tmp_path) == b"1.0\n"

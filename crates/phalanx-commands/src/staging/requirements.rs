@@ -228,15 +228,19 @@ impl Requirements {
         // The client's own index may be unreachable for workers, and its URL may have a password.
         let names_index = self.lines.iter().any(|line| line.starts_with("-i") || line.contains("index-url"));
         let index = if names_index { " --emit-index-url" } else { "" };
-        let words = format!("pip compile --universal --no-python-downloads -{index}");
+        let words = format!("pip compile --universal --no-python-downloads --override /dev/fd/3 -{index}");
         let lines = [&self.lines[..], &self.index_pages].concat();
         Self { lines, directory: self.directory.clone(), ..Self::default() }.uv(&words, &python)
     }
 
-    /// Runs uv with the requirements as its input.
+    /// Runs uv with the requirements as its input. Its file descriptor 3 has the override that drops [`OWN_PACKAGE`], even
+    /// if another package depends on it.
     fn uv(&self, words: &str, arguments: &[&str]) -> Result<Output, BatchError> {
-        let mut command = Command::new(super::uv::find()?);
+        let script = format!("exec \"$0\" \"$@\" 3<<END\n{OWN_PACKAGE}; python_version < '0'\nEND");
+        let mut command = Command::new("/bin/sh");
         command
+            .args(["-c", &script])
+            .arg(super::uv::find()?)
             .args(["--color=never", "--quiet"])
             .args(words.split(' '))
             .args(arguments)

@@ -33,9 +33,12 @@ const STAMP: &str = "used";
 
 /// Takes uv, the environment and the request for Python. Joins uv's error into one line, which becomes the message.
 /// A long error loses its middle, because the cause comes last.
+///
+/// The override drops every requirement of `phalanx`, because that name may belong to another project on an index.
 const BUILD: &str = r#"set -f
+echo "phalanx; python_version < '0'" > overrides.txt
 log=$("$0" venv -q --no-project --python "$2" "$1" 2>&1 &&
-    "$0" pip install -q --python "$1" -r in/requirements.txt 2>&1) && exit
+    "$0" pip install -q --python "$1" -r in/requirements.txt --override overrides.txt 2>&1) && exit
 echo ${log%%hint:*} | sed -E 's/^(.{200}).{5,}(.{170})$/\1 ... \2/' >&2
 exit 1"#;
 
