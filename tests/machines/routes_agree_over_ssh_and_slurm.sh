@@ -3,6 +3,7 @@
 # conda: minio-server
 . "$HERE/servers/slurm.sh"
 . "$HERE/servers/sshd.sh"
+S3_HOST=10.77.0.1
 . "$HERE/servers/s3.sh"
 cd $HOME && cp -r "$REPOSITORY/tests/routes" .
 printf 'echo Welcome\nexport SEED=0\n' > .bashrc

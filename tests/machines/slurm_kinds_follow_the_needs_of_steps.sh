@@ -27,6 +27,7 @@ NODE_SETUP="[ \$(hostname) = n1 ] || { mount -t tmpfs dev $TOP/dev; cp -a /dev/n
 submitted() { sacct -a -X -n -P -o Partition,JobName | grep -c "^$1|phalanx"; }
 
 # The user's other jobs fill the limit, which is no reason to refuse the node or to report a problem.
+await 60 as_tester sbatch --test-only -p cpu -t 5 --wrap true || give_up "the user's account"
 for job in 1 2; do as_tester sbatch -p busy -t 5 --wrap true > /dev/null || give_up "the other jobs"; done
 export SBATCH_EXPORT=NONE SBATCH_OUTPUT=elsewhere MODULEPATH=/site/modules
 start_control --slurm '-M test -p cpu -t 30 -c 2' --max-workers 4 --data-dir "$HOME/data"

@@ -16,13 +16,21 @@ impl Assignment {
         Self { kinds, prefix: prefix.to_owned(), spare }
     }
 
-    /// Returns how many of `items` fall to this kind. Those are the items for which all smaller kinds are exhausted. An
-    /// exhausted kind keeps its share, so that it tries again.
-    pub(super) fn share(&mut self, spec: &Spec, mut items: u64) -> u64 {
+    /// Returns how many of `items` fall to this kind. Those are the items for which all smaller kinds are exhausted, or
+    /// have started a worker in vain. Such a kind keeps its share, so that it tries again.
+    pub(super) fn share(
+        &mut self,
+        spec: &Spec,
+        mut items: u64,
+        was_unused: impl Fn(&FutureWorkers) -> bool,
+    ) -> u64 {
         for position in FutureWorkers::candidates(&self.kinds, spec) {
             let kind = &self.kinds[position];
             if kind.prefix == self.prefix {
                 return items;
+            }
+            if was_unused(kind) {
+                continue;
             }
             if !kind.is_exhausted {
                 break;
@@ -53,10 +61,14 @@ mod tests {
         let shares = |prefix, is_exhausted| {
             let small = FutureWorkers { is_exhausted, spare: 2, ..kind("small", 4.0) };
             let mut assignment = Assignment::new(vec![kind("large", 16.0), small], prefix);
-            [6, 6].map(|items| assignment.share(&spec, items))
+            [6, 6].map(|items| assignment.share(&spec, items, |_| false))
         };
 
         assert_eq!([shares("small", false), shares("large", false)], [[6, 6], [0, 0]]);
         assert_eq!([shares("small", true), shares("large", true)], [[6, 6], [0, 4]]);
+
+        let small = FutureWorkers { spare: 2, is_unused_by_jobs: true, ..kind("small", 4.0) };
+        let mut assignment = Assignment::new(vec![kind("large", 16.0), small], "large");
+        assert_eq!(assignment.share(&spec, 6, |kind| kind.is_unused_by_jobs), 6);
     }
 }

@@ -73,8 +73,9 @@ struct Provisioner<'a> {
     /// The resources that the kind declares. They override those of the provider's offer.
     declared: Resources,
     max: usize,
-    /// The kind's position among all kinds.
+    /// The kind's position among all kinds, and their prefixes.
     position: usize,
+    prefixes: &'a [String],
     problems: &'a Problems,
     /// When the provider was last queried, and about which workers.
     queried: Option<(Instant, BTreeSet<NodeId>)>,
@@ -94,15 +95,15 @@ struct Provisioner<'a> {
     gone: BTreeSet<NodeId>,
 }
 
-/// Provisions the workers of the kind at `position` among `count` kinds, until the future is dropped.
+/// Provisions the workers of the kind at `position` among those with these `prefixes`, until the future is dropped.
 #[expect(clippy::disallowed_methods, reason = "the plan limits the number of drains")]
-pub(super) fn run(
+pub(super) fn run<'a>(
     control: Control,
     kind: WorkerKind,
     position: usize,
-    count: usize,
-    problems: &Problems,
-) -> BoxFuture<'_, Infallible> {
+    prefixes: &'a [String],
+    problems: &'a Problems,
+) -> BoxFuture<'a, Infallible> {
     let WorkerKind { provider, has_status, drainer, limits, workers } = kind;
     let traits = Traits { has_status, is_temporary: workers.is_temporary };
     let (drains, mut requested) = mpsc::unbounded_channel();
@@ -112,9 +113,10 @@ pub(super) fn run(
         drainer,
         traits,
         declared: workers.size.clone(),
-        future: FutureWorkers { is_declared: count > 1, ..workers },
+        future: FutureWorkers { is_declared: prefixes.len() > 1, ..workers },
         max: limits.max,
         position,
+        prefixes,
         problems,
         queried: None,
         query_error: None,
@@ -191,15 +193,32 @@ impl Provisioner<'_> {
     /// Updates the node's notice, and what its batch service knows about future workers.
     fn publish(&mut self) {
         let problems = self.plan.problems().or(self.query_error.clone()).or(self.shortfall.clone());
-        let problems = if self.is_acting { problems } else { None };
+        let problems = if self.is_acting { problems.or_else(|| self.orphan()) } else { None };
         self.problems.set(self.position, problems.or(self.offer_error.clone()));
 
         self.future.delay = serde_json::from_slice(&self.control.machines().delay(self.delay_key())).ok();
         self.future.is_exhausted = self.plan.is_exhausted(now()) || self.shortfall.is_some();
+        self.future.unused_by_batches = self.plan.unused_by().clone();
+        self.future.is_unused_by_jobs = self.plan.has_unplaceable_instances();
         self.future.spare = if self.shortfall.is_some() { 0 } else { self.plan.spare(now()) };
         if self.max > 0 {
             self.control.batch_supply().set(self.future.clone());
         }
+    }
+
+    /// Describes a machine of a further kind that was removed from the configuration, so that no provider can stop it.
+    fn orphan(&self) -> Option<String> {
+        let further = format!("{}.", self.future.prefix);
+        let is_orphan = |worker: &NodeId| {
+            let has_kind = |prefix| worker.as_str().starts_with(&format!("{prefix}-"));
+            worker.as_str().starts_with(&further) && !self.prefixes.iter().any(has_kind)
+        };
+
+        let worker = self.control.machines().list().into_iter().find(is_orphan)?;
+        Some(format!(
+            "the machine {worker} may still exist, but its kind was removed: restore the kind with max = 0 until its \
+             machines have stopped"
+        ))
     }
 
     /// Learns the size of a worker from the provider. Every control node needs it, because each admits batches.
@@ -353,8 +372,11 @@ impl Provisioner<'_> {
                 && self.future.includes(&it.node)
                 && !self.future.outdated.contains(&it.node)
         };
-        if let Some(shortfall) =
-            nodes.iter().filter(is_sample).map(|it| survey::shortfall(&self.declared, it)).min()
+        if let Some(shortfall) = nodes
+            .iter()
+            .filter(is_sample)
+            .map(|it| survey::shortfall(&self.declared, &self.future.labels, it))
+            .min()
         {
             self.shortfall = shortfall;
         }
@@ -396,7 +418,7 @@ impl Provisioner<'_> {
             tracing::debug!(%worker, %error, "cannot clean up after a failed start");
             may_exist = self.traits.has_status || failure.kind == FailureKind::Failed;
         }
-        self.plan.handle_start_failed(now(), worker, &failure.to_string());
+        self.plan.handle_provider_failed(now(), worker, &failure.to_string());
         if !may_exist {
             self.plan.handle_removed(worker);
         }

@@ -57,7 +57,7 @@ impl Control {
     /// Call this with the same kinds on every control node. One of them acts at a time. It records each machine in the
     /// cluster state from before its start until after its stop, so the node that takes over knows them all.
     ///
-    /// Work goes to the smallest kind that fits it, and to the next while that one is at its maximum or fails. A kind
+    /// Work goes to the smallest kind that fits it, and to the next while that one is at its maximum, fails or goes unused. A kind
     /// with GPUs is started only for work that no other kind fits. An idle worker is not stopped if it can store the
     /// replicas of data sets, or is a storage worker.
     ///
@@ -73,11 +73,11 @@ impl Control {
 
     async fn provision_kinds(self, kinds: Vec<WorkerKind>) -> Result<(), ProvisionError> {
         kind::check(&kinds)?;
-        let count = kinds.len();
-        let problems = Problems::new(self.clone(), count);
+        let prefixes = Vec::from_iter(kinds.iter().map(|kind| kind.workers.prefix.clone()));
+        let problems = Problems::new(self.clone(), kinds.len());
 
         // Each kind has a loop of its own, so that a provider which hangs delays no other.
-        let run = |(position, kind)| driver::run(self.clone(), kind, position, count, &problems);
+        let run = |(position, kind)| driver::run(self.clone(), kind, position, &prefixes, &problems);
         tokio::select! {
             biased;
             () = self.stopped() => {}

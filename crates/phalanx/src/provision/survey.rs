@@ -12,7 +12,8 @@ use super::assignment::Assignment;
 use super::drain::{is_per_node, stores_replicas};
 use super::plan::{Snapshot, WorkerSnapshot};
 use crate::{
-    ClassId, Control, Count, InstanceRecord, InstanceState, Job, NodeId, NodeStatus, NodeSummary, Resources,
+    ClassId, Control, Count, InstanceRecord, InstanceState, Job, Labels, NodeId, NodeStatus, NodeSummary,
+    Resources,
 };
 
 /// Maximum number of workers whose tasks are queried concurrently.
@@ -61,7 +62,7 @@ pub(super) async fn survey(
         // A single kind may have properties that nobody has declared, so it is tried for every job.
         let instances = waiting(job, &ready);
         snapshot.waiting += if future.is_declared {
-            assignment.share(&spec_of(job), instances as u64) as usize
+            assignment.share(&spec_of(job), instances as u64, |kind| kind.is_unused_by_jobs) as usize
         } else {
             instances
         };
@@ -95,13 +96,14 @@ fn add_batches(
             snapshot.has_unknown_demand = true;
             continue;
         };
-        let share = assignment.share(spec, *items);
+
+        // A batch whose settings have changed counts as a new one, which has no backoff.
+        let key = format!("{}/{}", spec.name, spec.revision());
+        let share = assignment.share(spec, *items, |kind| kind.unused_by_batches.contains(&key));
         if share == 0 && held.is_none() {
             continue;
         }
 
-        // A batch whose settings have changed counts as a new one, which has no backoff.
-        let key = format!("{}/{}", spec.name, spec.revision());
         snapshot.slots.extend(future.slots(spec).map(|slots| (key.clone(), slots)));
         snapshot.doubtful.extend(future.may_lack(spec).then(|| key.clone()));
         snapshot.held_batches.extend(held.is_some().then(|| key.clone()));
@@ -120,8 +122,16 @@ fn held_workers(nodes: &[NodeSummary], demand: &[Demand]) -> BTreeSet<NodeId> {
     nodes.iter().filter(is_held).map(|node| node.node.clone()).collect()
 }
 
-/// Describes a resource of which a worker has less than its kind declares. Memory is left out, because the system keeps some.
-pub(super) fn shortfall(declared: &Resources, worker: &NodeSummary) -> Option<String> {
+/// Describes a declared label or resource that a worker lacks. Memory is left out, because the system keeps some.
+pub(super) fn shortfall(declared: &Resources, labels: &Labels, worker: &NodeSummary) -> Option<String> {
+    if let Some(label) = labels.items().iter().find(|label| worker.labels.item(label.name()).is_none()) {
+        return Some(format!(
+            "the worker {} lacks the label {}, which its kind declares",
+            worker.node,
+            label.name()
+        ));
+    }
+
     let total = Resources::from_class_names(worker.classes.iter().map(|class| &*class.name));
     let actual = |name| total.get(name).unwrap_or_default();
     let (name, amount) =

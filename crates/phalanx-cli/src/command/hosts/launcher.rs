@@ -95,14 +95,17 @@ impl Launcher {
 
                     let is_dropped = matches!((&end, &host.route), (End::Disconnected(_), Route::Ssh { .. }));
                     interruptions += u32::from(is_dropped);
+                    let is_interrupted = is_dropped && interruptions <= INTERRUPTIONS_MAX;
                     if !matches!(end, End::Stopped) {
-                        let report =
-                            self.report_end(worker, is_dropped && interruptions <= INTERRUPTIONS_MAX);
+                        let report = self.report_end(worker, is_interrupted);
                         // Without the report, the worker is lost after `lost-after`.
                         let _ = timeout(REPORT_TIMEOUT, Box::pin(report)).await;
                     }
 
-                    if !std::mem::replace(&mut has_worked, true) || started.elapsed() > BACKOFF_MAX {
+                    if !std::mem::replace(&mut has_worked, true)
+                        || is_interrupted
+                        || started.elapsed() > BACKOFF_MAX
+                    {
                         backoff = BACKOFF_MIN;
                     }
                     end

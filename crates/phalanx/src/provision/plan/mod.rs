@@ -137,6 +137,8 @@ pub(super) struct Plan {
     start_backoff: Backoff,
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
+    /// Whether that error came from the provider's `start`, so that its next success clears it too.
+    has_provider_failed: bool,
     /// The provider's reason, if it has refused the last start because of a limit.
     refusal: Option<String>,
     /// The number of waiting instances that more workers would not help.
@@ -146,6 +148,8 @@ pub(super) struct Plan {
     batches: SortedMap<String, Option<Instant>>,
     /// The last postponement of each batch that has left a new temporary worker unused, or has held its workers.
     postponements: SortedMap<String, Duration>,
+    /// The batches that have left a new worker unused.
+    unused_by: BTreeSet<String>,
 }
 
 impl Plan {
@@ -158,10 +162,12 @@ impl Plan {
             machines,
             start_backoff,
             start_error: None,
+            has_provider_failed: false,
             refusal: None,
             unplaceable: 0,
             batches,
             postponements: SortedMap::new(),
+            unused_by: BTreeSet::new(),
         }
     }
 
@@ -219,6 +225,13 @@ impl Plan {
             machine.is_unproven = false;
         }
         self.start_error = Some(format!("cannot start the worker {worker}: {error}"));
+        self.has_provider_failed = false;
+    }
+
+    /// Handles an error of the provider's `start`, as opposed to a machine that fails later.
+    pub(super) fn handle_provider_failed(&mut self, now: Instant, worker: &NodeId, error: &str) {
+        self.handle_start_failed(now, worker, error);
+        self.has_provider_failed = true;
     }
 
     /// Handles a start that a limit of the provider has refused. That is routine, so the backoff does not grow.
@@ -230,6 +243,9 @@ impl Plan {
 
     pub(super) fn handle_started(&mut self) {
         self.refusal = None;
+        if std::mem::take(&mut self.has_provider_failed) {
+            self.start_error = None;
+        }
     }
 
     /// Postpones a worker's drain because its replicas cannot move to other workers. Returns `true` only the
@@ -298,6 +314,7 @@ impl Plan {
     fn needed_by_batches(&mut self, now: Instant, snapshot: &Snapshot) -> usize {
         self.batches.retain(|batch, _| snapshot.batches.contains_key(batch));
         self.postponements.retain(|batch, _| snapshot.batches.contains_key(batch));
+        self.unused_by.retain(|batch| snapshot.batches.contains_key(batch));
         let (mut workers, mut first_round, is_temporary) = (0.0, 1, self.traits.is_temporary);
         for (batch, waiting) in &snapshot.batches {
             let Some(since) = *self.batches.entry(batch.clone()).or_insert(Some(now)) else { continue };
@@ -306,6 +323,7 @@ impl Plan {
             if self.usable().any(|it| it.is_unused(now, since) && (!is_temporary || is_new(it))) {
                 let retry_at = is_temporary.then(|| self.postpone(now, batch));
                 self.batches.insert(batch.clone(), retry_at);
+                self.unused_by.insert(batch.clone());
             } else if since <= now {
                 let slots = snapshot.slots.get(batch);
                 if slots.is_some()

@@ -1,5 +1,6 @@
 //! Follows machines through the queue of a provider that reports their status.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
@@ -109,6 +110,15 @@ impl Plan {
             || self.start_error.is_some()
             || self.refusal.is_some()
             || self.machines.values().any(|machine| machine.is_overdue(now))
+    }
+
+    /// Returns the batches that have left a new worker unused.
+    pub(in crate::provision) fn unused_by(&self) -> &BTreeSet<String> {
+        &self.unused_by
+    }
+
+    pub(in crate::provision) fn has_unplaceable_instances(&self) -> bool {
+        self.unplaceable > 0
     }
 
     /// Counts the workers that are idle, or that are expected soon.

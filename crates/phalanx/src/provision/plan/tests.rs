@@ -525,3 +525,17 @@ fn limit_of_the_provider_is_no_problem_and_causes_no_growing_backoff() {
         now += LIMIT_RETRY;
     }
 }
+
+#[test]
+fn later_start_clears_only_an_error_of_the_provider() {
+    let now = Instant::now();
+    let (mut plan, ..) = with_busy_worker(now, Traits::default());
+
+    plan.handle_provider_failed(now, &worker(7), "the socket timed out");
+    plan.handle_started();
+    assert_eq!(plan.problems(), None);
+
+    plan.handle_start_failed(now, &worker(8), "it ended before it connected");
+    plan.handle_started();
+    assert!(plan.problems().is_some());
+}
