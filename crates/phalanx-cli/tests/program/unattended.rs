@@ -94,8 +94,11 @@ fn logins_in_use_outlast_a_month_and_doctor_reports_what_lapses() {
     assert_eq!(remotely(&env, "night", "whoami -o json").json()["renews"], Value::Null);
 }
 
+/// The days between two ticks. A schedule waits for 30 seconds after the clock has jumped, so daily ticks would take hours.
+const PERIOD: u64 = 40;
+
 /// The day on which the scheduled run fails, the days without backups, and the day on which two nodes are dead.
-const FAILED_NIGHT: u64 = 100;
+const FAILED_NIGHT: u64 = 3 * PERIOD;
 const NO_BACKUPS: std::ops::RangeInclusive<u64> = 185..=200;
 const OUTAGE: u64 = 200;
 
@@ -110,7 +113,7 @@ fn restart(agent: &mut Agent, start: impl FnOnce() -> Agent) {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour"]
+#[ignore = "takes twenty minutes"]
 fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     let env = environment_with_clock();
     let first = start(&env, "c1", "--expected-controls 3");
@@ -128,7 +131,7 @@ fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     log_in(&env, "anna", "--role run");
     let [fault, ticks] = ["fault", "ticks"].map(|name| env.path(name).display().to_string());
     env.write("job.sh", &format!("echo $PHALANX_TICK >> {ticks}; [ ! -e {fault} ]")).unwrap();
-    remotely(&env, "anna", "batch run --name night --every @daily --upload job.sh -- sh job.sh")
+    remotely(&env, "anna", &format!("batch run --name night --every {PERIOD}d --upload job.sh -- sh job.sh"))
         .exits_with(0);
 
     let is_planted = |notice: &String| !notice.starts_with("alive") && !notice.ends_with(DISK_FULL);
@@ -146,11 +149,13 @@ fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
 
         // Timers follow the monotonic clock. A change of any batch makes the nodes read the wall clock at once.
         remotely(&env, "anna", "batch run --retention 1h --range 1..1 -- true").exits_with(0);
-        eventually("the night's run has ended", || {
-            let schedule = cli(&env, "c1", "schedule describe night -o json").try_json().ok()?;
-            let count = |key: &str| schedule["totals"][key].as_u64().unwrap();
-            (count("succeeded") + count("failed") == day).then_some(())
-        });
+        if day % PERIOD == 0 {
+            eventually("the night's run has ended", || {
+                let schedule = cli(&env, "c1", "schedule describe night -o json").try_json().ok()?;
+                let count = |key: &str| schedule["totals"][key].as_u64().unwrap();
+                (count("succeeded") + count("failed") == day / PERIOD).then_some(())
+            });
+        }
 
         if day == FAILED_NIGHT {
             await_notices(1);
@@ -184,7 +189,7 @@ fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     assert!(notices[0].starts_with("batch-failed night-"), "{notices:?}");
     assert_eq!(notices[1..], expected);
 
-    assert_eq!(fs::read_to_string(ticks).unwrap().lines().count(), 400);
+    assert_eq!(fs::read_to_string(ticks).unwrap().lines().count() as u64, 400 / PERIOD);
     remotely(&env, "archivist", "backup verify backups").exits_with(0);
     assert_eq!(findings(&env), [""; 0]);
 }
