@@ -3,7 +3,7 @@
 # apt: slurmctld slurmd slurm-client munge slurmdbd mariadb-server
 before_slurm() {
     install -d -o mysql $S/db
-    mariadb-install-db --user mysql --datadir $S/db > $S/db.log 2>&1
+    mariadb-install-db --no-defaults --user=mysql --datadir=$S/db > $S/db.log 2>&1 || give_up "the database"
     mariadbd --no-defaults --user=mysql --datadir=$S/db --socket=$S/db/socket --bind-address=127.0.0.1 \
         --skip-grant-tables >> $S/db.log 2>&1 &
     await 60 mariadb --socket $S/db/socket -e 'select 1' || give_up "MariaDB"

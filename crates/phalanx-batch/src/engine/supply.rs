@@ -25,6 +25,9 @@ pub struct FutureWorkers {
     pub labels: Labels,
     /// Whether they have no other labels, GPUs and custom resources than those above. That holds among several kinds.
     pub is_declared: bool,
+    /// Whether the provider of one among several kinds has yet to report their size. None is started until then, because it
+    /// might have GPUs.
+    pub is_size_pending: bool,
     /// Whether they are temporary workers, which hold no data.
     pub is_temporary: bool,
     /// Whether no further one can be expected soon, because the kind is at its maximum, fails, or waits in a long queue.
@@ -81,7 +84,7 @@ impl FutureWorkers {
         let is_absent = |(name, need): (&str, u64)| {
             let is_known = match name {
                 "cores" | "memory" => false,
-                "gpu" => self.is_declared,
+                "gpu" => self.is_declared && !self.is_size_pending,
                 _ => self.is_declared || self.is_slurm,
             };
             is_known && need > 0 && self.size.get(name).is_none()
@@ -120,7 +123,8 @@ impl FutureWorkers {
         let gpus = |at: usize| amount(at, "gpu").unwrap_or(0);
 
         let mut fitting = Vec::from_iter((0..kinds.len()).filter(|at| kinds[*at].misfit(spec).is_none()));
-        if fitting.iter().any(|at| gpus(*at) == 0) {
+        let needs_gpu = spec.needs.get("gpu").is_some_and(|amount| amount > 0.0);
+        if !needs_gpu && fitting.iter().any(|at| gpus(*at) == 0) {
             fitting.retain(|at| gpus(*at) == 0);
         }
         fitting.shared_sort_by_key(|at| {

@@ -26,7 +26,7 @@ pub(crate) fn environment() -> TestEnv {
 
 pub(crate) fn start(env: &TestEnv, name: &str, flags: &str) -> Agent {
     let root = env.path(&format!("{name}-work"));
-    fs::create_dir(&root).unwrap();
+    fs::create_dir_all(&root).unwrap();
     let flags = format!(
         "--notify {} --drivers.process.programs true --drivers.process.programs false --drivers.process.programs sh --drivers.process.roots {} {flags}",
         env.path("notify").display(),

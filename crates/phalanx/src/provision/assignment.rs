@@ -26,6 +26,9 @@ impl Assignment {
     ) -> u64 {
         for position in FutureWorkers::candidates(&self.kinds, spec) {
             let kind = &self.kinds[position];
+            if kind.is_size_pending {
+                continue;
+            }
             if kind.prefix == self.prefix {
                 return items;
             }
@@ -70,5 +73,26 @@ mod tests {
         let small = FutureWorkers { spare: 2, is_unused_by_jobs: true, ..kind("small", 4.0) };
         let mut assignment = Assignment::new(vec![kind("large", 16.0), small], "large");
         assert_eq!(assignment.share(&spec, 6, |kind| kind.is_unused_by_jobs), 6);
+    }
+
+    #[test]
+    fn kind_of_unknown_size_gets_no_work_and_blocks_none() {
+        let kind = |prefix: &str, size| FutureWorkers {
+            prefix: prefix.to_owned(),
+            size,
+            is_declared: true,
+            ..FutureWorkers::default()
+        };
+        let unknown = FutureWorkers { is_size_pending: true, ..kind("unknown", Resources::new()) };
+        let kinds = [unknown, kind("gpu", Resources::new().cores(8.0).with("gpu", 1.0))];
+        let shares = |needs| {
+            let spec =
+                Spec { needs, ..Spec::new(String::new(), ClassId { name: "process".into(), version: 1 }) };
+            ["unknown", "gpu"]
+                .map(|prefix| Assignment::new(kinds.to_vec(), prefix).share(&spec, 1, |_| false))
+        };
+
+        assert_eq!(shares(Resources::new().cores(1.0)), [0, 0]);
+        assert_eq!(shares(Resources::new().with("gpu", 1.0)), [0, 1]);
     }
 }

@@ -11,14 +11,14 @@ use std::time::Duration;
 use futures_util::future::{AbortHandle, BoxFuture, abortable};
 use futures_util::{FutureExt, StreamExt, stream};
 use phalanx_base::sorted::SortedMap;
-use phalanx_batch::internal::FutureWorkers;
+use phalanx_batch::internal::{FutureWorkers, WaitReason};
 use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use super::drain::Drainer;
 use super::kind::{WorkerKind, worker_name};
-use super::plan::{Order, Plan, Snapshot, Status, Traits};
+use super::plan::{LIMIT_RETRY, Order, Plan, Snapshot, Status, Traits};
 use super::provider::{ErasedProvider, FailureKind, ProvisionError};
 use super::survey;
 use crate::{Control, NodeId, NodeStatus, NodeSummary, Resources};
@@ -82,7 +82,7 @@ struct Provisioner<'a> {
     query_error: Option<String>,
     /// When to ask for the provider's offer, or `None` once it is known, and why the last request has failed.
     offer_at: Option<Instant>,
-    offer_error: Option<String>,
+    offer_error: Option<ProvisionError>,
     /// How the latest workers differ from the declared resources.
     shortfall: Option<String>,
     eager_surveys: u32,
@@ -106,6 +106,7 @@ pub(super) fn run<'a>(
 ) -> BoxFuture<'a, Infallible> {
     let WorkerKind { provider, has_status, drainer, limits, workers } = kind;
     let traits = Traits { has_status, is_temporary: workers.is_temporary };
+    let has_several = prefixes.len() > 1;
     let (drains, mut requested) = mpsc::unbounded_channel();
     let mut provisioner = Provisioner {
         control,
@@ -113,7 +114,7 @@ pub(super) fn run<'a>(
         drainer,
         traits,
         declared: workers.size.clone(),
-        future: FutureWorkers { is_declared: prefixes.len() > 1, ..workers },
+        future: FutureWorkers { is_declared: has_several, is_size_pending: has_several, ..workers },
         max: limits.max,
         position,
         prefixes,
@@ -194,7 +195,8 @@ impl Provisioner<'_> {
     fn publish(&mut self) {
         let problems = self.plan.problems().or(self.query_error.clone()).or(self.shortfall.clone());
         let problems = if self.is_acting { problems.or_else(|| self.orphan()) } else { None };
-        self.problems.set(self.position, problems.or(self.offer_error.clone()));
+        let offer_error = self.offer_error.as_ref().filter(|error| error.kind != FailureKind::AtLimit);
+        self.problems.set(self.position, problems.or(offer_error.map(ToString::to_string)));
 
         self.future.delay = serde_json::from_slice(&self.control.machines().delay(self.delay_key())).ok();
         self.future.is_exhausted = self.plan.is_exhausted(now()) || self.shortfall.is_some();
@@ -232,12 +234,14 @@ impl Provisioner<'_> {
                 self.future.time_limit = offer.time_limit;
                 self.future.size =
                     self.declared.iter().fold(offer.size, |size, (name, amount)| size.with(name, amount));
+                self.future.is_size_pending = false;
                 self.offer_at = None;
                 self.offer_error = None;
             }
             Err(error) => {
-                self.offer_at = Some(Instant::now() + STATUS_INTERVAL);
-                self.offer_error = (error.kind != FailureKind::AtLimit).then(|| error.to_string());
+                let delay = if error.kind == FailureKind::AtLimit { LIMIT_RETRY } else { STATUS_INTERVAL };
+                self.offer_at = Some(Instant::now() + delay);
+                self.offer_error = Some(error);
             }
         }
         self.publish();
@@ -273,7 +277,18 @@ impl Provisioner<'_> {
 
     /// Records why further workers are delayed, so that every control node can explain a batch's wait.
     async fn record_delay(&mut self) {
-        let report = self.plan.delay(now()).and_then(|delay| serde_json::to_vec(&delay).ok());
+        let delay = match &self.offer_error {
+            Some(error) if self.future.is_size_pending => Some(WaitReason {
+                text: format!(
+                    "The provider refuses further workers for now: {}.",
+                    error.to_string().trim_end_matches('.')
+                ),
+                is_stalled: error.kind != FailureKind::AtLimit,
+            }),
+            _ => self.plan.delay(now()),
+        };
+
+        let report = delay.and_then(|delay| serde_json::to_vec(&delay).ok());
         if let Err(error) =
             self.control.machines().set_delay(self.delay_key(), report.unwrap_or_default().into()).await
         {

@@ -47,7 +47,7 @@ const UNUSED_RETRY_MAX: Duration = Duration::from_secs(30 * 60);
 const LEFT_AFTER: Duration = Duration::from_secs(10);
 
 /// The delay after a start that a limit of the provider has refused.
-const LIMIT_RETRY: Duration = Duration::from_secs(10);
+pub(super) const LIMIT_RETRY: Duration = Duration::from_secs(10);
 
 /// The minimum and maximum number of workers, and how long one may be idle before it is stopped.
 #[derive(Debug, Clone, Copy)]
