@@ -5,7 +5,7 @@ HERE=$(dirname "$(readlink -f "$0")")/../machines
 if [ "$1" != --isolated ]; then
     directory=$(mktemp -d) && mkdir "$directory/bin" && cp "$1" "$directory/bin/phalanx" || exit
     script=$(readlink -f "$0")
-    (cd "$directory" && PATH=$directory/bin:$PATH unshare --net --mount --uts --pid --fork --mount-proc sh "$script" --isolated)
+    (cd "$directory" && PATH=$directory/bin:$PATH unshare --net --mount --uts --pid --fork --kill-child --mount-proc sh "$script" --isolated)
     code=$?
     rm -rf "$directory"
     exit $code

@@ -89,6 +89,8 @@ pub(crate) struct Publication {
     pub(crate) report: Option<DirectoryReport>,
     /// Why no file is published for now.
     pub(crate) obstacle: Option<String>,
+    /// When the files were saved, in Unix milliseconds. The catalog sets it.
+    pub(crate) saved_ms: u64,
 }
 
 /// Identifies the results with which the items of a batch have ended.

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import sys
+from datetime import datetime, timezone
 from pathlib import Path
 from urllib.parse import quote_plus
 from urllib.request import Request, urlopen
@@ -146,8 +147,10 @@ def expired_keys_hold_the_batch_until_they_are_replaced(site: Site) -> None:
     wait_until(lambda: "ExpiredToken" in site.run("batch describe expired").stdout, "the reason is shown")
     assert site.describe("expired")["state"] == "running"
 
+    released = datetime.now(timezone.utc).replace(microsecond=0)
     Exchange.fault = None
     site.run("batch wait expired")
+    assert datetime.fromisoformat(site.describe("expired")["finished"].replace("Z", "+00:00")) >= released
     assert bucket.get("expired/") == FILES
 
 

@@ -399,8 +399,9 @@ impl Stored {
             .saturating_sub(self.archive.freed_bytes)
     }
 
-    /// Returns the time of the last change or result, in Unix milliseconds.
+    /// Returns the time of the last change, result or publication, in Unix milliseconds.
     pub(crate) fn changed_ms(&self) -> u64 {
-        self.settings.changed_ms.max(self.entry.progress.updated_ms)
+        let saved_ms = self.entry.publication.as_ref().map_or(0, |it| it.saved_ms);
+        self.settings.changed_ms.max(self.entry.progress.updated_ms).max(saved_ms)
     }
 }

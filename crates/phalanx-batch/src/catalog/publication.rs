@@ -53,7 +53,11 @@ impl Catalog {
         changes: Vec<(BatchId, &Stored, Publication)>,
     ) -> Result<bool, BatchError> {
         let mut transaction = Transaction::new();
-        for (id, stored, publication) in changes {
+        for (id, stored, mut publication) in changes {
+            if publication.covers.is_some() && publication.saved_ms == 0 {
+                publication.saved_ms = self.0.clock.unix_ms();
+            }
+
             let key = child_key(id, PUBLICATION);
             transaction = match stored.publication_revision {
                 Some(revision) => transaction.if_revision(&key, revision),

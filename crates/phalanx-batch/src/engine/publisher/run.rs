@@ -349,7 +349,7 @@ impl Run {
                 is_cleaning: has_succeeded && is_in_place,
                 unsaved: own.or(refusal.as_ref()).cloned(),
                 report: report.clone(),
-                obstacle: None,
+                ..Publication::default()
             };
             changes.push((id, stored, publication));
         }
