@@ -32,6 +32,13 @@ impl S3Url {
         self.bucket == bucket && key.starts_with(&self.prefix)
     }
 
+    /// Returns whether this prefix is the directory `name` of `parent`, or is below that.
+    #[must_use]
+    pub fn is_in_directory(&self, parent: &Self, name: &str) -> bool {
+        let directory = Self { prefix: format!("{}{name}/", parent.prefix), ..parent.clone() };
+        directory.contains(&self.bucket, &self.prefix)
+    }
+
     /// Returns whether this prefix is below `other`, and not equal to it.
     pub(crate) fn is_inside(&self, other: &Self) -> bool {
         self != other && other.contains(&self.bucket, &self.prefix)

@@ -113,7 +113,7 @@ fn restart(agent: &mut Agent, start: impl FnOnce() -> Agent) {
 }
 
 #[test]
-#[ignore = "takes twenty minutes"]
+#[ignore = "takes a quarter of an hour"]
 fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     let env = environment_with_clock();
     let first = start(&env, "c1", "--expected-controls 3");

@@ -70,8 +70,8 @@ pub(super) fn attach(parts: &mut [Part], form: &BatchForm, runs_here: bool) -> R
     }
 
     for step in parts.iter().filter_map(|part| part.spec.step.as_ref()) {
-        if let Some(prefix) = output.as_ref().map(|output| format!("{output}{}/", step.name))
-            && let Some(input) = inputs().find(|input| input.url.to_string().starts_with(&prefix))
+        if let Some(output) = &output
+            && let Some(input) = inputs().find(|input| input.url.is_in_directory(output, &step.name))
         {
             let problem = format!(
                 "the results of step {} could replace the inputs in {}: rename the step",
