@@ -104,7 +104,8 @@ named! {
     ScheduleProblemKind {
         /// The latest run that has succeeded or failed has failed, or three runs in a row were replaced.
         Failed = "failed",
-        /// Ticks were missed. This lasts for an hour and until a later run succeeds, or until those ticks have been run.
+        /// Ticks were missed. The problem ends when those ticks have been run. It also ends once an hour has passed and a later
+    /// run has succeeded.
         Missed = "missed",
         /// The owner was revoked, or has lost a permission.
         Revoked = "revoked",

@@ -279,7 +279,7 @@ impl Target {
     }
 }
 
-/// Connects to the user's control node with this socket, if another machine that shares the home directory runs it.
+/// Connects over the network to the control node that owns `socket`, if that node runs on another login node.
 async fn connect_to_other_machine(socket: &Path) -> Result<Option<Client>, Failure> {
     let Some(host) = Host::other(socket) else { return Ok(None) };
     let is_control = |node: &Installation| node.socket == socket && node.role == Role::Control;

@@ -24,7 +24,7 @@ const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
 /// The same for a step of the background audit.
 const BRIEF_MAX: (Duration, usize) = (Duration::from_millis(100), HASHES_MAX);
 
-/// The time limit of the references in a description.
+/// How long the description of a batch may spend on listing the chunks that the batch refers to.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The time limit of a request. A client gives up on a node that is silent for much longer.

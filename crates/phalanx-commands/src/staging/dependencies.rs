@@ -22,7 +22,7 @@ use crate::form::BatchForm;
 
 type Digest = [u8; 32];
 
-/// The record of the runs with one content of one path.
+/// Records whether a path may have changed during a run that used it. Each content of each path has its own record.
 #[derive(Default, Serialize, Deserialize)]
 struct Usage {
     generation: u64,

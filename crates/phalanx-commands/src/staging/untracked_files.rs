@@ -29,7 +29,7 @@ const SEPARATORS: &str = " \t\n=,:;<>|&([`@";
 pub(super) struct Declarations {
     /// The paths that the keys cover, or need not cover.
     paths: Vec<PathBuf>,
-    /// Whether a salt stands for the version of all other files, as it does without an edition.
+    /// Whether the user tracks the files outside `paths` by changing the salt. That is assumed only without an edition.
     has_version: bool,
     has_edition: bool,
     /// Whether this process can see the author's files.
@@ -132,8 +132,8 @@ pub(super) fn describe(paths: &BTreeSet<String>) -> String {
     )
 }
 
-/// Returns each place in an argument or a script at which an absolute path may start, as the texts that the path could be:
-/// up to the next quote, and up to the next separator. Of a pattern, only the directory counts.
+/// Finds the absolute paths in an argument or a script. Where a path ends is unknown, so each has two candidates: the text
+/// up to the next quote, and the text up to the next separator. For a glob pattern, only its directory is returned.
 fn path_candidates(text: &str) -> impl Iterator<Item = [&str; 2]> {
     let is_quote = |letter| letter == '"' || letter == '\'';
     let is_separator = |letter| SEPARATORS.contains(letter);

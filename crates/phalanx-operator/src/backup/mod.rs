@@ -136,8 +136,8 @@ impl Backups {
         Self { max_age, ..self }
     }
 
-    /// Sets whether to save a cluster that was created again after the newest backup, and to restore a backup of a cluster
-    /// with another name.
+    /// Overrides two refusals. A save is refused if the cluster was created again since its newest backup. A restore is
+    /// refused if the backup is of a cluster with another name.
     pub fn force(self, is_forced: bool) -> Self {
         Self { is_forced, ..self }
     }

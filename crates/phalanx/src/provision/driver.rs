@@ -80,8 +80,9 @@ struct Provisioner<'a> {
     /// When the provider was last queried, and about which workers.
     queried: Option<(Instant, BTreeSet<NodeId>)>,
     query_error: Option<String>,
-    /// When to ask for the provider's offer, or `None` once it is known, and why the last request has failed.
+    /// When to ask for the provider's offer, or `None` once it is known.
     offer_at: Option<Instant>,
+    /// Why the last request for the offer has failed.
     offer_error: Option<ProvisionError>,
     /// How the latest workers differ from the declared resources.
     shortfall: Option<String>,

@@ -315,7 +315,7 @@ impl Run {
         Ok(Session::Directory { worker, id })
     }
 
-    /// Makes the saved files durable, and records that for the members whose items have ended.
+    /// Makes the saved files durable. Then records a publication for each member whose items have ended.
     async fn end_members(&mut self, group: &Group) -> Result<(), Problem> {
         let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
         let is_last = entries().all(|entry| entry.ending().is_some());

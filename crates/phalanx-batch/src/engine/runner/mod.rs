@@ -372,7 +372,7 @@ impl<R> Runner<R> {
             .collect()
     }
 
-    /// Notes that an attempt which is about to end has finished its work as if the worker were not stopping.
+    /// Notes that the worker's shutdown has not affected an attempt that is about to end, so that its result counts.
     pub(super) fn handle_unaffected(&mut self, batch: BatchId, run: u64) {
         let run = self.lanes.get_mut(&batch).and_then(|lane| lane.running.get_mut(&run));
         if let Some(run) = run.filter(|run| run.is_interrupted && !run.is_aborted) {

@@ -34,7 +34,8 @@ pub(super) struct Topology {
     group: Option<u64>,
 }
 
-/// A holder on the storage workers, whose writers bypass the control nodes and report no missed copy.
+/// A holder whose chunks are on storage workers. Its writers bypass the control nodes, which therefore never learn that a
+/// copy was not written.
 #[derive(Default)]
 struct Tracked {
     /// The number of chunks on each worker.

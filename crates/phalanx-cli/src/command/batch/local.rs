@@ -344,7 +344,7 @@ async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
         let has_progress = std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded;
         match fault(&status) {
             Some(fault) if checks >= STALLED_S3_CHECKS => {
-                let hint = "run the command again; only --cache keeps results that are not in the bucket yet";
+                let hint = "run the command again; items run again too, unless this run has used --cache";
                 return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(hint);
             }
             Some(_) if !has_progress => checks += 1,

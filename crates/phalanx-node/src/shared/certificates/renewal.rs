@@ -130,7 +130,7 @@ impl Certificates {
             };
 
             if let Err(error) = self.records.update(write).await {
-                tracing::debug!(name, %error, "cannot record the use of a login; its next use will");
+                tracing::debug!(name, %error, "cannot record the use of a login; will retry at its next use");
             }
         }
     }

@@ -17,7 +17,8 @@ pub fn invitation_command(login: &Certificate) -> String {
     format!("phalanx invite operator {} {}", login.name, invitation_flags(login))
 }
 
-/// Returns the caller's certificate with a later end, in hexadecimal. It has no route, because a token has no certificate.
+/// Renews the caller's certificate, and returns the new one in hexadecimal. The operation has no HTTP route, because HTTP
+/// clients use tokens instead of certificates.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenewLogin {}
@@ -92,8 +93,9 @@ impl ApiOperation for LimitLogin {
         // Any control node may accept the invitation, and an older one would ignore the lifetime.
         let control = cx.control()?;
         if let Some(node) = control.control_older_than(Release::V0_1_15).await {
-            let message =
-                format!("the control node {node} may be too old for a lifetime; upgrade or remove it");
+            let message = format!(
+                "the control node {node} may run a version that does not support --lifetime; upgrade or remove it"
+            );
             return Err(ApiError::new(Code::Unsupported, message));
         }
 

@@ -132,7 +132,7 @@ impl Batch {
         }
     }
 
-    /// Returns the later check of the shared files, if a program that has succeeded was too short for one of its own.
+    /// Returns a deferred check of the shared files, if the program has succeeded too quickly to justify a check of its own.
     fn defer_scan(
         &self,
         slot: &Slot,
