@@ -33,7 +33,7 @@ pub struct FutureWorkers {
     /// Whether no further one can be expected soon, because the kind is at its maximum, fails, or waits in a long queue.
     pub is_exhausted: bool,
     /// The batches, by name and revision, that have left a new worker of this kind unused. They need something that
-    /// nobody has declared, such as more memory.
+    /// the kind does not declare, such as more memory.
     pub unused_by_batches: BTreeSet<String>,
     /// Whether waiting instances of jobs have done so.
     pub is_unused_by_jobs: bool,

@@ -138,7 +138,7 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
     }
 }
 
-/// What a request does with an object or a prefix.
+/// The operation of a request on an object or a prefix.
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     List,
@@ -207,7 +207,7 @@ impl Client {
             message += &format!("; the keys need the permission {permission}");
         }
 
-        // Whoever completes an upload aborts the others of its key, and those start again.
+        // A client that completes an upload aborts the other uploads of that key, which then start again.
         if failure.is_temporary() || failure.code == "NoSuchUpload" {
             S3Error::Unavailable(message)
         } else if INVALID_OBJECT_CODES.contains(&&*failure.code) {

@@ -333,7 +333,8 @@ impl Provisioner<'_> {
     }
 
     async fn run_survey(&mut self) {
-        let (was_acting, is_recorded) = (self.is_acting, self.remove_gone().await);
+        let was_acting = self.is_acting;
+        let is_recorded = self.remove_gone().await;
         self.is_acting = self.is_responsible();
         if !self.is_acting {
             self.draining.values().for_each(AbortHandle::abort);

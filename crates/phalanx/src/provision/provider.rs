@@ -77,7 +77,7 @@ pub struct Offer {
     pub time_limit: Option<Duration>,
 }
 
-/// What is known about a machine after a failed start.
+/// The known state of a machine after a failed start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
     /// Nothing was requested.

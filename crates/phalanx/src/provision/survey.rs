@@ -59,7 +59,7 @@ pub(super) async fn survey(
     let demand = control.batch_demand().await;
     let mut assignment = Assignment::new(control.batch_supply().kinds(), &future.prefix);
     for job in &jobs {
-        // A single kind may have properties that nobody has declared, so it is tried for every job.
+        // A single kind may have undeclared properties, so it is tried for every job.
         let instances = waiting(job, &ready);
         snapshot.waiting += if future.is_declared {
             assignment.share(&spec_of(job), instances as u64, |kind| kind.is_unused_by_jobs) as usize
