@@ -44,9 +44,9 @@ macro_rules! named {
 }
 
 named! {
-    /// What a schedule does about ticks that passed while the cluster was down or had no quorum.
+    /// The policy for ticks that passed while the cluster was down or had no quorum.
     MissedPolicy {
-        /// Runs the latest tick, however late. The earlier ones are missed.
+        /// Runs the latest tick, no matter how late it is. The earlier ticks are recorded as missed.
         Once = "once",
         /// Runs the latest tick only if it is at most five minutes late.
         Skip = "skip",
@@ -54,15 +54,16 @@ named! {
 }
 
 named! {
-    /// What a schedule does at a tick while an earlier run has not finished.
+    /// The policy for a tick that arrives while an earlier run has not finished.
     OverlapPolicy {
         /// Skips the tick.
         Skip = "skip",
-        /// Starts the run when the earlier one has finished. If a later tick comes first, it waits instead.
+        /// Starts the run when the earlier one has finished. If another tick arrives meanwhile, the waiting tick is skipped,
+        /// and the new tick waits in its place.
         Wait = "wait",
         /// Cancels the earlier run, and starts the new one.
         Replace = "replace",
-        /// Starts the run, unless 16 are unfinished.
+        /// Starts the run, unless the schedule already has 16 unfinished runs.
         Allow = "allow",
     }
 }
@@ -80,7 +81,7 @@ named! {
 }
 
 named! {
-    /// What became of a tick.
+    /// The outcome of a tick.
     RunOutcome {
         /// The batch has not finished.
         Running = "running",
@@ -102,14 +103,16 @@ named! {
 named! {
     /// The category of a [`ScheduleProblem`].
     ScheduleProblemKind {
-        /// The latest run that has succeeded or failed has failed, or three runs in a row were replaced.
+        /// The latest run has failed, counting only runs that have either succeeded or failed. Also reported when three
+        /// consecutive runs were cancelled by the `replace` overlap policy.
         Failed = "failed",
-        /// Ticks were missed. The problem ends when those ticks have been run. It also ends once an hour has passed and a later
-    /// run has succeeded.
+        /// Ticks were missed. The problem ends when those ticks have been run. It also ends once an hour has passed and a
+        /// later run has succeeded.
         Missed = "missed",
         /// The owner was revoked, or has lost a permission.
         Revoked = "revoked",
-        /// A tick is overdue, a run blocks later ones, or the clock went back over ticks that have fired.
+        /// A tick is overdue, an unfinished run blocks later ones, or the clock was set back to before ticks that have
+        /// already fired.
         Stalled = "stalled",
     }
 }
@@ -128,7 +131,8 @@ pub struct Schedule {
     pub missed: MissedPolicy,
     /// The policy for overlapping runs. The default is [`OverlapPolicy::Skip`].
     pub overlap: OverlapPolicy,
-    /// How many succeeded runs keep their batch, and how many others: 1 to 30. The default is 3.
+    /// How many successful runs keep their batch, from 1 to 30. The same number of unsuccessful runs keep theirs too. The
+    /// default is 3.
     pub keep: u32,
 }
 
@@ -157,7 +161,7 @@ impl Schedule {
         Self { overlap, ..self }
     }
 
-    /// Sets how many finished runs keep their batch.
+    /// Sets how many successful runs keep their batch. The same number of unsuccessful runs keep theirs too.
     #[must_use]
     pub fn keep(self, keep: u32) -> Self {
         Self { keep, ..self }
@@ -183,7 +187,8 @@ impl Schedule {
     }
 }
 
-/// An entry in a schedule's history: a run, or consecutive ticks that started none for the same reason.
+/// An entry in a schedule's history. It describes either one run, or consecutive ticks that all started no run for the same
+/// reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ScheduleRun {
@@ -207,19 +212,19 @@ pub struct ScheduleRun {
     pub finished_ms: Option<u64>,
 }
 
-/// A lasting condition of a schedule that needs attention.
+/// A persistent condition of a schedule that needs an operator's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ScheduleProblem {
     /// The category.
     pub kind: ScheduleProblemKind,
-    /// What is wrong, without the schedule's name.
+    /// A description of the problem, which does not include the schedule's name.
     pub message: String,
-    /// What to do about it.
+    /// The steps that resolve the problem.
     pub advice: String,
 }
 
-/// The counts of a schedule since it was created.
+/// The numbers of runs and ticks of a schedule since it was created.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ScheduleTotals {
@@ -250,7 +255,7 @@ pub struct ScheduleStatus {
     pub state: ScheduleState,
     /// The next five ticks, in Unix milliseconds. The first may be due already. A paused schedule skips them.
     pub next_ms: Vec<u64>,
-    /// The history, newest first. In a list, it has only five entries.
+    /// The history, newest first. In a list of schedules, the history is limited to five entries.
     pub runs: Vec<ScheduleRun>,
     /// The counts since the schedule was created.
     pub totals: ScheduleTotals,
@@ -262,18 +267,19 @@ pub struct ScheduleStatus {
 
 /// A request about schedules. Repeating one has no further effect.
 ///
-/// Anyone may read. A change needs the owner or an admin, and the permission for the template's classes.
+/// Any operator may read schedules. To change one, the caller must be its owner or an admin, and must have permission to run
+/// the classes of its template.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ScheduleRequest {
-    /// Creates or updates a schedule, and makes the caller its owner. An update keeps the history and an
-    /// operator's pause. Returns the `Schedule`.
+    /// Creates or updates a schedule, and makes the caller its owner. An update keeps the history, and a schedule that an
+    /// operator has paused stays paused. Returns the `Schedule`.
     Apply {
         /// The settings.
         schedule: Box<Schedule>,
-        /// A complete template that the caller has submitted. It replaces the schedule's earlier one.
+        /// The ID of a template that the caller has finished submitting. It replaces the schedule's previous template.
         template: BatchId,
     },
-    /// Returns the `Schedules` whose names follow this one, sorted by name. An empty list is the end.
+    /// Returns the next page of `Schedules`, sorted by name and starting after this name. An empty page marks the end.
     List(String),
     /// Returns the `Schedule` with this name.
     Find(String),
@@ -282,20 +288,20 @@ pub enum ScheduleRequest {
     Run {
         /// The schedule.
         name: String,
-        /// The ID of the run's batch, which the client draws.
+        /// The ID of the run's batch, which the client generates at random.
         id: BatchId,
     },
-    /// Skips all ticks until the schedule is resumed. Unfinished runs go on. Returns the `Schedule`.
+    /// Skips all ticks until the schedule is resumed. Unfinished runs continue. Returns the `Schedule`.
     Pause(String),
     /// Ends a pause, and acknowledges failed and missed runs. Returns the `Schedule`.
     Resume(String),
-    /// Deletes a schedule and its template, if it exists. Its runs stay. Returns `Done`.
+    /// Deletes a schedule and its template, if the schedule exists. The batches of its runs are kept. Returns `Done`.
     Remove(String),
     /// Like `Run`, for a past tick instead of the current time. Since 0.1.15.
     RunTick {
         /// The schedule.
         name: String,
-        /// The ID of the run's batch, which the client draws.
+        /// The ID of the run's batch, which the client generates at random.
         id: BatchId,
         /// The tick, in Unix milliseconds.
         tick_ms: u64,

@@ -1,4 +1,7 @@
-//! Checks that the chunks to which a batch or pipeline refers exist, in parts that fit the time of a request.
+//! Checks that the chunks to which a batch or pipeline refers still exist.
+//!
+//! An audit is split into parts, each of which is short enough for one request. A *holder* is the unit to which stored chunks
+//! belong, such as a batch, a pipeline or an artifact.
 
 use std::time::Duration;
 
@@ -18,16 +21,16 @@ use crate::model::BatchState;
 use crate::removal_model::FileLosses;
 use crate::storage_model::{FileFindings, StoredFiles};
 
-/// The time and the number of chunks after which a request starts no further part.
+/// The time and the number of chunks at which an audit request stops listing chunks, and checks those that it has listed.
 const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
 
-/// The same for a step of the background audit.
+/// Like `REQUEST_MAX`, for one step of the background audit.
 const BRIEF_MAX: (Duration, usize) = (Duration::from_millis(100), HASHES_MAX);
 
 /// How long the description of a batch may spend on listing the chunks that the batch refers to.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time limit of a request. A client gives up on a node that is silent for much longer.
+/// The timeout for one part of an audit. A client gives up on a node that takes much longer than this to respond.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
 impl Group {
@@ -39,7 +42,7 @@ impl Group {
 }
 
 impl Catalog {
-    /// Audits all batches, pipelines, templates of schedules and artifacts, except those in data sets.
+    /// Audits all batches, pipelines, schedule templates and artifacts. Skips those whose files are stored in a data set.
     pub(crate) async fn find_losses(&self) -> Result<FileLosses, BatchError> {
         self.catch_up().await?;
         let mut losses = FileLosses::default();
@@ -63,7 +66,8 @@ impl Catalog {
         Ok(losses)
     }
 
-    /// Returns the findings of the background audit, with each holder under its worst problem.
+    /// Returns the findings of the background audit, by the names of the holders. A holder with several problems is listed
+    /// only under the worst one.
     pub(crate) async fn file_findings(&self) -> FileFindings<String> {
         let FileFindings { lost, unavailable, short, is_complete } = self.0.files.findings().await;
 
@@ -77,7 +81,8 @@ impl Catalog {
             self.0.files.cache_owners().into_iter().map(|(id, owner)| (id, format!("the cache of {owner}"))),
         );
 
-        // A new cluster has no state, and so no coordinator.
+        // A new cluster has no cluster state yet, and so no audit coordinator that could report complete findings. If there
+        // are no holders, there is nothing to audit.
         let is_complete = is_complete || (names.is_empty() && self.catch_up().await.is_ok());
         let mut take_names = |holders: Vec<BatchId>| {
             SortedSet::from_iter(holders.iter().filter_map(|holder| names.remove(holder)))
@@ -92,7 +97,8 @@ impl Catalog {
         }
     }
 
-    /// Measures the files of a batch or pipeline, and checks the first ones. The background audit covers the others.
+    /// Returns the storage use of a batch or pipeline, and checks up to `HASHES_MAX` of its chunks. The background audit
+    /// checks the remaining chunks.
     pub(crate) async fn describe_files(&self, id: BatchId) -> Result<StoredFiles, BatchError> {
         let group = self.group(self.group(id)?.first().header.spec.group_id(id))?;
         let files = &self.0.files;
@@ -119,13 +125,14 @@ impl Catalog {
         Ok(stored)
     }
 
-    /// Returns the artifacts that this version can read, each after its hash.
+    /// Returns the hash and the record of each artifact. Skips the records that this version cannot decode.
     fn artifacts(&self) -> Vec<(String, StoredArtifact)> {
         let records = self.0.records.list(artifact_model::TABLE).into_iter();
         records.filter_map(|(hash, record)| Some((hash, StoredArtifact::decode(&record.value)?))).collect()
     }
 
-    /// Checks a small part of a holder of any kind. A holder that does not exist is complete.
+    /// Audits a small part of a holder, which may also be an artifact. Returns `Audit::Complete` if the holder does not
+    /// exist.
     pub(super) async fn audit_briefly(
         &self,
         holder: BatchId,
@@ -140,7 +147,7 @@ impl Catalog {
             }
         };
 
-        // A batch may release files while they are checked, so only a second failure counts.
+        // A batch may release files during the check, which then look lost. A failed check is therefore repeated once.
         match attempt().await? {
             Audit::Missing | Audit::Unknown => attempt().await,
             audit => Ok(audit),
@@ -183,7 +190,8 @@ impl Catalog {
         Ok(timeout(TIMEOUT, Box::pin(check)).await.map_or(Audit::Unknown, outcome))
     }
 
-    /// Adds the references from `cursor` on to `chunks`, until one of the `limits` is reached.
+    /// Adds the hashes of the chunks that the group refers to, starting at `cursor`, to `chunks`. Stops when the time or the
+    /// number of chunks in `limits` is reached.
     async fn list_part(
         &self,
         group: &Group,
@@ -208,7 +216,8 @@ impl Catalog {
                 continue;
             };
 
-            // The inputs of such a step are results of an earlier one, which a retry may have replaced since.
+            // The input files of a fed step are the results of an earlier step, and a retry of that step may have replaced
+            // them. Once the fed step has succeeded, its input files are therefore not checked.
             let is_consumed = stored.root.spec.is_fed() && stored.entry.state() == BatchState::Succeeded;
             let with_files = with_files && !(series == Series::Items && is_consumed);
 

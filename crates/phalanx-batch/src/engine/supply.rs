@@ -1,4 +1,7 @@
-//! The workers that a provisioner can start. Admission counts on them, and a batch's status explains the wait for them.
+//! Describes the workers that a provisioner can start.
+//!
+//! The batch service uses this information to admit a batch that no connected worker can run, and to explain in a batch's
+//! status why the batch is waiting.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,46 +20,49 @@ const DETECTED_LABELS: [&str; 2] = ["python", "isolation"];
 /// The known properties of one kind of workers that have not started yet.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct FutureWorkers {
-    /// The part of their names before the hyphen.
+    /// The prefix of the workers' names, without the hyphen that follows it.
     pub prefix: String,
-    /// The resources of each. An amount that is not listed is unknown.
+    /// The resources of each worker. The amount of a resource that is not listed is unknown.
     pub size: Resources,
-    /// The labels of each.
+    /// The labels of each worker.
     pub labels: Labels,
-    /// Whether they have no other labels, GPUs and custom resources than those above. That holds among several kinds.
+    /// Whether `labels` and `size` list all of the workers' labels, GPUs and custom resources. This is assumed if the
+    /// provisioner has several kinds of workers.
     pub is_declared: bool,
-    /// Whether the provider of one among several kinds has yet to report their size. None is started until then, because it
-    /// might have GPUs.
+    /// Whether the provider has yet to report the workers' size. This is set only if there are several kinds. No worker of
+    /// this kind is started until the size is known, because the worker might have GPUs.
     pub is_size_pending: bool,
-    /// Whether they are temporary workers, which hold no data.
+    /// Whether the workers are temporary, and so hold no data.
     pub is_temporary: bool,
-    /// Whether no further one can be expected soon, because the kind is at its maximum, fails, or waits in a long queue.
+    /// Whether no additional worker can be expected soon: the kind has reached its maximum, its workers fail to start, or
+    /// they wait in a long queue.
     pub is_exhausted: bool,
-    /// The batches, by name and revision, that have left a new worker of this kind unused. They need something that
-    /// the kind does not declare, such as more memory.
+    /// The waiting batches, by name and revision, that did not use a newly started worker of this kind. Such a batch needs
+    /// something that the kind does not declare, such as more memory.
     pub unused_by_batches: BTreeSet<String>,
-    /// Whether waiting instances of jobs have done so.
+    /// Whether instances of jobs kept waiting although a worker of this kind was idle.
     pub is_unused_by_jobs: bool,
     /// The number of workers that are idle, or that are expected soon.
     pub spare: usize,
-    /// How long each runs items.
+    /// How long each worker can run items, if that time is limited.
     pub time_limit: Option<Duration>,
-    /// A sentence that says why they have not started.
+    /// The reason why the workers have not started yet.
     pub delay: Option<WaitReason>,
-    /// Whether they are Slurm jobs, which share the control node's file system.
+    /// Whether the workers are Slurm jobs, which share the control node's file system.
     pub is_slurm: bool,
-    /// The workers that were requested with other options, and may differ from the future ones.
+    /// The workers that were requested with different Slurm options than the current ones. Their resources and labels may
+    /// differ from those of future workers.
     pub outdated: BTreeSet<NodeId>,
 }
 
 impl FutureWorkers {
-    /// Returns whether the provisioner has started a worker.
+    /// Returns whether `worker` is of this kind, judging by the prefix of its name.
     #[must_use]
     pub fn includes(&self, worker: &NodeId) -> bool {
         worker.as_str().strip_prefix(&self.prefix).is_some_and(|rest| rest.starts_with('-'))
     }
 
-    /// Returns the most items of a batch that one worker runs at a time, if that is known.
+    /// Returns the maximum number of a batch's items that one worker can run concurrently, if that is known.
     #[must_use]
     pub fn slots(&self, spec: &Spec) -> Option<u64> {
         let slots = |(name, need)| self.size.thousandths().find(|it| it.0 == name)?.1.checked_div(need);
@@ -69,7 +75,7 @@ impl FutureWorkers {
         !spec.selector.is_empty() || self.size.fits(&spec.needs) == 0
     }
 
-    /// Explains why these workers cannot run a batch, if that is certain.
+    /// Returns the reason why these workers cannot run a batch, or `None` if they may be able to run it.
     #[must_use]
     pub fn misfit(&self, spec: &Spec) -> Option<String> {
         if let Some(selector) = self.unmatched_selector(spec) {
@@ -115,8 +121,8 @@ impl FutureWorkers {
         selector(spec).ok()?.filter(|selector| !selector.matches(&labels))
     }
 
-    /// Returns the positions of the kinds that may be started for a batch, the smallest first. Those with GPUs are among
-    /// them only if no other kind fits.
+    /// Returns the indexes in `kinds` of the kinds that may be started for a batch, from the smallest to the largest. Kinds
+    /// with GPUs are included only if the batch needs a GPU, or no other kind fits.
     #[must_use]
     pub fn candidates(kinds: &[Self], spec: &Spec) -> Vec<usize> {
         let amount = |at: usize, name| kinds[at].size.thousandths().find(|it| it.0 == name).map(|it| it.1);
@@ -133,7 +139,8 @@ impl FutureWorkers {
         fitting
     }
 
-    /// Explains why none of the `kinds` can run a batch, if there are any and that is certain.
+    /// Returns the reason why none of the `kinds` can run a batch. Returns `None` if `kinds` is empty, or one of them may
+    /// fit.
     pub(super) fn common_misfit(kinds: &[Self], spec: &Spec) -> Option<String> {
         if let [only] = kinds {
             return only.misfit(spec);
@@ -145,32 +152,32 @@ impl FutureWorkers {
     }
 }
 
-/// A batch that wants further workers, or whose workers wait for disk space.
+/// A batch that needs more workers, or whose workers wait for disk space.
 #[derive(Debug, Clone)]
 pub struct Demand {
     /// The definition of the batch.
     pub spec: Spec,
     /// The number of items that wait for resources, or `None` if the batch's scheduler has not responded.
     pub items: Option<u64>,
-    /// If the batch's results wait for disk space: the number of its items on each worker.
+    /// The number of the batch's items on each worker. This is set only while the batch's results wait for disk space.
     pub held: Option<BTreeMap<NodeId, u32>>,
 }
 
-/// The link between a control node's batch service and its provisioner. Cheap to clone.
+/// The state that a control node's batch service shares with its provisioner. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Supply {
     kinds: watch::Sender<Vec<FutureWorkers>>,
     wanted: watch::Sender<()>,
-    /// The workers that are about to be forgotten, and whose items are not to blame.
+    /// The workers that are about to be forgotten only because their connection has ended. See `note_interrupted`.
     interrupted: watch::Sender<BTreeSet<NodeId>>,
-    /// Why each waiting batch was stalled while it had workers, by its name and revision.
+    /// For each waiting batch, by name and revision, the reason why it was stalled while it still had workers.
     obstacles: watch::Sender<SortedMap<(String, u32), String>>,
 }
 
 phalanx_base::opaque_debug!(Supply);
 
 impl Supply {
-    /// Describes a kind of workers that the provisioner can start, in place of the one with the same prefix.
+    /// Registers a kind of workers that the provisioner can start. Replaces the kind with the same prefix, if there is one.
     pub fn set(&self, workers: FutureWorkers) {
         self.kinds.send_modify(|kinds| match kinds.iter_mut().find(|it| it.prefix == workers.prefix) {
             Some(known) => *known = workers,
@@ -199,7 +206,8 @@ impl Supply {
         self.wanted.send_replace(());
     }
 
-    /// Declares that only the connection of a worker has ended, so that forgetting it counts as no loss for its items.
+    /// Records that a worker has not failed, and only its connection has ended. When the worker is then forgotten, its
+    /// running items count as interrupted instead of lost.
     pub fn note_interrupted(&self, worker: NodeId) {
         self.interrupted.send_modify(|all| _ = all.insert(worker));
     }
@@ -212,7 +220,7 @@ impl Supply {
         self.kinds.borrow().iter().any(|it| it.is_slurm)
     }
 
-    /// Remembers why a batch is stalled, because the reason disappears with the workers that gave it.
+    /// Remembers why a batch is stalled. Workers report that reason, so it would otherwise disappear when they stop.
     pub(crate) fn note_obstacle(&self, spec: &Spec, activity: &Activity) {
         let key = (spec.name.clone(), spec.revision());
         let reason = activity.waiting.iter().find(|it| it.is_stalled && **it != no_worker(spec));
@@ -227,7 +235,7 @@ impl Supply {
         self.obstacles.send_modify(|all| all.retain(|(batch, _), _| is_waiting(batch)));
     }
 
-    /// Adds the provisioner's reason to a batch whose items wait for resources.
+    /// If items of a batch wait for resources, adds to `activity` why the provisioner has not supplied workers yet.
     pub(crate) fn explain(&self, spec: &Spec, mut activity: Activity) -> Activity {
         let kinds = self.kinds();
         let candidates = FutureWorkers::candidates(&kinds, spec);
@@ -254,12 +262,12 @@ impl Supply {
     }
 }
 
-/// Returns the reason of a batch that has no worker.
+/// Returns the wait reason for a batch that no connected worker can run.
 pub(super) fn no_worker(spec: &Spec) -> WaitReason {
     let selector =
         if spec.selector.is_empty() { String::new() } else { format!(" and matches {}", spec.selector) };
     let options = if spec.fields.has_critical() { " and supports the batch's options" } else { "" };
-    // Users do not choose the version of a driver's class.
+    // Omit the version for a built-in class, because users do not choose it.
     let version =
         if spec.template.is_empty() { format!("version {} of ", spec.class.version) } else { String::new() };
     WaitReason {

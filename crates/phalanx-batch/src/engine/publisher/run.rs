@@ -1,4 +1,7 @@
-//! Publishes the files of one batch or pipeline, with as many sessions as it takes.
+//! Publishes the result files of one batch or pipeline to its output directory or S3 bucket.
+//!
+//! Files are saved through a session with a worker. If the session fails, a new one starts again from the first result. The
+//! *members* of a group are the steps of the pipeline, or the single batch.
 
 use std::time::Duration;
 
@@ -22,7 +25,7 @@ use crate::model::{BatchState, encoded_len};
 use crate::options::{Strict, TrackedOutput};
 use crate::output::{Destination, Output, list_outputs};
 
-/// The delay after the first failure, and the limit up to which it doubles.
+/// The initial and the maximum backoff. The backoff doubles after each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
@@ -30,7 +33,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
 enum Session {
-    /// A worker's session in the output directory.
+    /// A session with a worker that writes to the output directory.
     Directory {
         worker: Worker,
         id: u64,
@@ -42,7 +45,7 @@ pub(super) struct Run {
     publisher: Publisher,
     id: BatchId,
     session: Option<Session>,
-    /// The number of each member's pages of results that the session has saved.
+    /// For each member, the number of result pages that the current session has saved.
     cursors: SortedMap<BatchId, u64>,
     /// The workers whose sessions have failed since the last success.
     failed: Vec<NodeId>,
@@ -59,13 +62,13 @@ fn publication(entry: &Entry) -> Publication {
     entry.publication.as_deref().cloned().unwrap_or_default()
 }
 
-/// Returns the members whose items have ended, and whose publications do not cover that yet.
+/// Returns the members whose items have all ended, but whose publication has not been recorded as complete yet.
 fn ended_members(group: &Group) -> impl Iterator<Item = (BatchId, &Stored)> {
     let members = group.members.iter().map(|(id, stored)| (*id, &**stored));
     members.filter(|(_, stored)| stored.entry.is_publishing() && stored.entry.ending().is_some())
 }
 
-/// Returns why a strict batch or pipeline cannot succeed with the directory that `report` describes.
+/// Returns the reason to fail a strict batch or pipeline, if `report` shows a problem in its output directory.
 fn strict_failure(group: &Group, report: &DirectoryReport) -> Option<Unsaved> {
     if !group.specs().any(|spec| spec.has::<Strict>()) {
         return None;
@@ -94,7 +97,7 @@ impl Run {
         }
     }
 
-    /// Runs until it is dropped.
+    /// Publishes new results whenever the catalog changes, until the future is dropped.
     pub(super) async fn run(mut self) {
         let mut entries = self.publisher.catalog.entries();
         loop {
@@ -115,7 +118,8 @@ impl Run {
         }
     }
 
-    /// Abandons the session, and waits. A single failure is not shown, because another worker usually takes over.
+    /// Abandons the session after a failure, and waits for the backoff. The problem appears in the batch's status only from
+    /// the second consecutive failure on, because another worker usually takes over.
     async fn fail(&mut self, group: &Group, problem: &Problem) {
         tracing::debug!(batch = group.name(), %problem, "cannot save the files of a batch; retrying");
         self.failed.extend(self.session.take().map(|session| match session {
@@ -152,7 +156,8 @@ impl Run {
         self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
     }
 
-    /// Records the obstacle of one member, and clears those of the others.
+    /// Records why the files of one member cannot be published for now, and clears that reason for all other members. `None`
+    /// clears it for every member.
     async fn set_obstacle(&self, group: &Group, obstacle: Option<(BatchId, String)>) -> Result<(), Problem> {
         let mut changes = Vec::new();
         for (id, stored) in &group.members {
@@ -169,7 +174,7 @@ impl Run {
         self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
     }
 
-    /// Saves the new results, and ends the members whose items have ended.
+    /// Saves the new results, and completes the publication of each member whose items have all ended.
     async fn advance(&mut self, group: &Group) -> Result<(), Problem> {
         let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
         if entries().any(|entry| entry.current_publication().is_some_and(|it| it.is_cleaning)) {
@@ -203,7 +208,7 @@ impl Run {
         Ok(())
     }
 
-    /// Returns the access to the group's buckets, if it has any.
+    /// Returns a handle for accessing the group's S3 buckets, or `None` if the group does not use S3.
     fn buckets(&self, group: &Group) -> Option<Buckets> {
         let Publisher { service, vault, .. } = &self.publisher;
         let keys = group.first().header.spec.s3()?.keys;
@@ -267,7 +272,7 @@ impl Run {
         self.call(group, request, bytes).await.map(drop)
     }
 
-    /// Sends a request to the session, which is opened if necessary.
+    /// Sends a request to the session. Opens a session first if there is none.
     async fn call(
         &mut self,
         group: &Group,
@@ -321,7 +326,8 @@ impl Run {
         let is_last = entries().all(|entry| entry.ending().is_some());
         let has_succeeded = entries().all(|entry| entry.state_of_items() == BatchState::Succeeded);
 
-        // Without any file, a failure needs no worker.
+        // Without an open session there are no files to sync, so no worker is needed. The exception is an in-place batch that
+        // has succeeded, whose output directory still has to be checked.
         let spec = &group.first().header.spec;
         let is_in_place = spec.in_place().is_some();
         let mut synced = Synced::default();
@@ -345,7 +351,7 @@ impl Run {
             let own = unsaved.iter().find(|(member, _)| *member == id).map(|(_, it)| it);
             let publication = Publication {
                 covers: stored.entry.ending(),
-                // A retry of a failure needs the hidden files.
+                // Delete the hidden files only after a success, because a retry of a failed batch needs them.
                 is_cleaning: has_succeeded && is_in_place,
                 unsaved: own.or(refusal.as_ref()).cloned(),
                 report: report.clone(),

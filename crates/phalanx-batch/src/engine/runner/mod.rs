@@ -1,8 +1,11 @@
-//! The core of a worker's runner. It shares the worker's resources among batches, and answers their
-//! schedulers.
+//! The state machine of a worker's runner, which performs no I/O. The runner divides the worker's resources among batches,
+//! and responds to their schedulers.
 //!
-//! The runner decides which batch gets a free slot, and only then asks that batch's scheduler for an item.
-//! Only short items, and those whose input files take time to arrive, are requested in advance.
+//! The runner decides which batch gets a free slot, and only then asks that batch's scheduler for an item. Only short items,
+//! and those whose input files take time to arrive, are requested in advance.
+//!
+//! A *lane* is the runner's state for one batch. An *exchange* is a request from a scheduler, with *orders* for its batches.
+//! The runner keeps the exchange open until it has changes to report, or a timer expires.
 
 mod allocation;
 mod lane;
@@ -35,34 +38,36 @@ use crate::model::Spec;
 /// The minimum interval between reports on batches that have unstarted items.
 const LINGER: Duration = Duration::from_millis(20);
 
-/// How long an item may wait for a slot before it is returned, and a slot for an item before it is freed.
+/// How long a queued item may wait for a slot before it is returned to the scheduler. Also how long a reserved slot may wait
+/// for an item before it is freed.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The resolution of the timers for such waits.
+/// The interval at which timeouts such as `WAIT_MAX` are checked.
 const TICK: Duration = Duration::from_millis(250);
 
-/// How long a batch may have no item here before its pooled processes are ended and checked.
+/// How long a batch may have no items on this worker before its pooled processes are stopped and checked.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The minimum interval between the checks of a refused batch.
+/// The minimum interval between checks of whether the worker can now accept a batch that it has refused.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The number of ended batches whose late orders are rejected.
+/// The number of ended batches that the runner remembers, so that it can reject orders for them that arrive late.
 const ENDED_MAX: usize = 256;
 
-/// The runner's handling of items, which follows from the worker's status.
+/// Whether the runner accepts and runs items. The mode follows from the worker's status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Mode {
     Ready,
-    /// Running items finish, and unstarted ones are returned.
+    /// Running items may finish. Unstarted items are returned to their schedulers.
     Draining,
-    /// Running items are stopped and returned too, unless a handler finishes its work in time.
+    /// Like `Draining`, but running items are also stopped and returned. An item whose handler still finishes its work in
+    /// time keeps its result.
     Stopped,
-    /// Like `Stopped`, until the worker restarts.
+    /// Like `Stopped`, but final: the mode does not change again until the worker restarts.
     Leaving,
 }
 
-/// An attempt to start.
+/// The description of an attempt that the I/O driver must start.
 pub(super) struct Start {
     pub(super) batch: BatchId,
     pub(super) owner: String,
@@ -79,19 +84,20 @@ pub(super) struct Start {
     pub(super) _interest: Option<Interest>,
 }
 
-/// The I/O that the core asks for. `R` is the driver's handle to an open exchange.
+/// An operation that the runner asks its I/O driver to perform. `R` is the I/O driver's handle to an open exchange.
 pub(super) enum Action<R> {
-    /// Ends with [`Runner::handle_end`], even if the attempt is killed.
+    /// Starts an attempt. The I/O driver calls [`Runner::handle_end`] when the attempt ends, even if it was killed.
     Start(Start),
-    /// Ends with [`Runner::handle_fetched`], unless the driver leaves the files to the attempt.
+    /// Fetches the input files of a queued item, and then calls [`Runner::handle_fetched`]. The I/O driver may skip both, in
+    /// which case the attempt fetches the files itself.
     Fetch(Fetch),
     Kill(u64),
     /// Kills an attempt without a grace period.
     Abort(u64),
     Reply(R, Option<Reply>),
-    /// Ends with [`Runner::handle_pool_check`].
+    /// Checks a batch's pooled processes. The I/O driver passes the outcome to [`Runner::handle_pool_check`].
     CheckPool(BatchId, Arc<Spec>),
-    /// Frees what the launcher keeps for a batch. None of its items is running.
+    /// Frees the launcher's state for a batch that has ended. None of the batch's items is running.
     Release(BatchId, Arc<Spec>),
 }
 
@@ -112,23 +118,24 @@ pub(super) struct Runner<R> {
     ledger: Ledger,
     mode: Mode,
     pub(super) allocation: Allocation,
-    /// An interrupted attempt that started before this time has had the whole allocation.
+    /// Set if the worker shuts down because its time allocation, such as a Slurm job, ends. An interrupted attempt that
+    /// started by this time counts as too long for a whole allocation.
     outlasted_before: Option<Instant>,
     lanes: SortedMap<BatchId, Lane>,
     callers: SortedMap<Boot, Caller<R>>,
     ended: VecDeque<(BatchId, u64)>,
-    /// Each user's decayed usage, in seconds of the whole worker.
+    /// Each user's resource usage, which decays over time. The unit is one second of use of the whole worker.
     usage: SortedMap<Arc<str>, f64>,
     charged_at: Option<Instant>,
     /// The number of attempts that have failed since the last success.
     failures: u64,
-    /// Counts changes. It also numbers attempts and results.
+    /// A counter that increases with every change. Its values also serve as the IDs of attempts and results.
     version: u64,
     next_tick: Option<Instant>,
     actions: VecDeque<Action<R>>,
 }
 
-/// The epoch of a lane whose batch has ended, while its items are being killed.
+/// The epoch that marks the lane of an ended batch. The lane remains until its running items have been killed.
 const ENDED: u64 = 0;
 
 impl<R> Runner<R> {
@@ -161,12 +168,13 @@ impl<R> Runner<R> {
         self.lanes.values().map(|lane| lane.running.len() + lane.unrecorded()).sum()
     }
 
-    /// Returns the spec and the owner of a batch whose items are the results of another step.
+    /// Returns the spec and the owner of `batch`, if it is a step whose items are the results of another step.
     pub(super) fn fed_step(&self, batch: BatchId) -> Option<(&Spec, &str)> {
         self.lanes.get(&batch).filter(|lane| lane.spec.is_fed()).map(|lane| (&*lane.spec, &*lane.owner))
     }
 
-    /// Returns whether an earlier step of the same pipeline has items for this worker that need no more resources.
+    /// Returns whether an earlier step of the same pipeline has items waiting for this worker. Only a step counts that has at
+    /// least the priority of `spec`, and whose items need no more resources than those of `spec`.
     pub(super) fn has_earlier_work(&self, spec: &Spec) -> bool {
         self.lanes.values().any(|other| {
             let steps = other.spec.step.as_ref().zip(spec.step.as_ref());
@@ -186,7 +194,7 @@ impl<R> Runner<R> {
         self.lanes.values().any(|lane| !lane.running.is_empty())
     }
 
-    /// Returns whether the schedulers know everything, and have recorded all results.
+    /// Returns whether no item or pool check is running, and the schedulers have seen every change and recorded every result.
     pub(super) fn is_settled(&self) -> bool {
         let is_seen =
             |lane: &Lane| self.callers.get(&lane.scheduler).is_none_or(|caller| caller.seen >= lane.version);
@@ -220,8 +228,10 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Opens an exchange. `admit` returns the limit on a new batch's class, or why the worker refuses the
-    /// batch.
+    /// Applies the orders of a scheduler's exchange, and keeps the exchange open for a later reply.
+    ///
+    /// `admit` decides whether the worker accepts a batch. It returns the limit on concurrent items of the batch's class, if
+    /// there is one, or the reason for the refusal.
     pub(super) fn handle_exchange(
         &mut self,
         now: Instant,
@@ -230,7 +240,7 @@ impl<R> Runner<R> {
         handle: R,
         mut admit: impl FnMut(&Spec) -> Result<Option<usize>, String>,
     ) {
-        // A worker that stops waits for its open requests.
+        // A stopping worker waits for its open requests to complete, so only a ready worker holds an exchange for longer.
         let extra_hold = if self.mode == Mode::Ready { exchange.extra_hold() } else { Duration::ZERO };
         let Exchange { sequence, generation, seen, accepts_results, orders, .. } = exchange;
         if generation.is_some_and(|generation| generation != self.generation) {
@@ -297,7 +307,8 @@ impl<R> Runner<R> {
         true
     }
 
-    /// Applies a changed spec to the attempts that start from now on. A restore can also change a step's inputs.
+    /// Applies a changed spec to the attempts that start from now on. The queued items are returned to the scheduler, because
+    /// a restore of the cluster state can also change the inputs of a step.
     fn update_spec(&mut self, order: &mut Order, admit: impl FnOnce(&Spec) -> Result<Option<usize>, String>) {
         if let Some((lane, (spec, _))) = self.lanes.get_mut(&order.batch).zip(order.introduction.take())
             && *lane.spec != spec
@@ -351,8 +362,8 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Ends the batches whose epoch is no later than the given one. Returns the remaining ones with their
-    /// epochs.
+    /// Ends each of `batches`, unless the runner has seen a later epoch for it than the given one. Returns the batches that
+    /// the runner still has, with their epochs.
     pub(super) fn end_batches(&mut self, batches: &[(BatchId, u64)]) -> Vec<(BatchId, u64)> {
         for (batch, epoch) in batches {
             let Some(lane) = self.lanes.get_mut(batch).filter(|lane| lane.epoch <= *epoch) else { continue };
@@ -395,15 +406,15 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Makes the schedulers learn which batches wait for a transfer of chunks.
+    /// Marks the batches that wait for a transfer of chunks as changed, so that their schedulers are notified of the wait.
     pub(super) fn handle_transfers(&mut self, is_waiting: impl Fn(BatchId) -> bool) {
         for (_, lane) in self.lanes.iter_mut().filter(|(batch, _)| is_waiting(**batch)) {
             lane.version = next(&mut self.version);
         }
     }
 
-    /// Starts what fits and answers the exchanges that are due. Call it after any input, and when resources
-    /// were released. Returns when to call it again at the latest.
+    /// Starts the items that fit into the free resources, and replies to the exchanges that are due. Call this after every
+    /// input, and whenever resources have been released. Returns the deadline for the next call.
     pub(super) fn advance(&mut self, now: Instant, is_waiting: impl Fn(BatchId) -> bool) -> Option<Instant> {
         self.charge(now);
         if self.next_tick.take_if(|tick| *tick <= now).is_some() {
@@ -441,8 +452,8 @@ impl<R> Runner<R> {
         self.actions.pop_front()
     }
 
-    /// Returns items that other workers could start sooner, and stops reserving for schedulers that do not
-    /// respond.
+    /// Gives back the queued items that other workers could start sooner. Also stops reserving slots for schedulers that do
+    /// not respond.
     fn expire(&mut self, now: Instant) {
         for lane in self.lanes.values_mut() {
             if lane.expire_queue(now) {
@@ -465,7 +476,8 @@ impl<R> Runner<R> {
             let Some(pool) = lane.pool.as_mut().filter(|it| it.is_unchecked) else {
                 continue;
             };
-            // A process that the worker's stop has interrupted cannot be checked.
+            // A pool that only becomes idle during the worker's shutdown is not checked, because the shutdown has interrupted
+            // its processes.
             let is_idle = lane.running.is_empty() && lane.queue.is_empty();
             pool.idle_since = pool.idle_since.or((!is_leaving).then_some(now)).filter(|_| is_idle);
             let Some(since) = pool.idle_since else { continue };
@@ -498,7 +510,8 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Returns whether a lane's next item is a suspect that must wait for another suspect.
+    /// Returns whether a lane's next item is a *suspect* that must wait for a running one. A suspect is an item that fails if
+    /// one more worker is lost while running it. A worker runs only one suspect at a time.
     fn is_held_up(&self, lane: &Lane) -> bool {
         lane.queue.front().is_some_and(|queued| queued.grant.ticket.is_suspect)
             && self
@@ -584,13 +597,15 @@ impl<R> Runner<R> {
         let (mut reports, mut version, accepts_results) =
             (std::mem::take(&mut caller.fenced), caller.seen, caller.accepts_results);
         let mut changed: Vec<_> = self.changed(boot, version).collect();
-        // In this order, the changes that do not fit stay above the reply's version.
+        // Report the oldest changes first. Those that do not fit into this reply then have a greater version than the reply,
+        // so a later reply includes them.
         changed.shared_sort_by_key(|(_, lane)| lane.version);
         let prefetch_max = QUEUED_MAX.saturating_sub(self.lanes.values().map(|lane| lane.queue.len()).sum());
         let mut bytes = 0;
         for (batch, lane) in changed {
             let mut report = lane.report(now, *batch, accepts_results, prefetch_max);
-            // The next scheduler would not wait for the attempts of a worker that has left.
+            // A batch with a permit must not have its items granted again while they still run here. After a failover, the
+            // new scheduler would not wait for a worker that has left, so report leaving only once the attempts have ended.
             report.is_leaving =
                 self.mode == Mode::Leaving && (lane.permit.is_none() || lane.running.is_empty());
             if self.mode != Mode::Ready {

@@ -1,4 +1,4 @@
-//! Turns changes in the cluster into work for the audit.
+//! Watches the cluster for changes, and schedules the audit work that each change requires.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -19,17 +19,18 @@ use crate::files::policy::{Site, Status, Tier};
 
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long repair waits for an unreachable node to return, and for the writes to a holder to pause.
+/// How long repair waits for an unreachable node to return. Also the longest time that counting a holder's copies is
+/// postponed while chunks are still being written to the holder.
 const REPAIR_DELAY: Duration = Duration::from_secs(300);
 
-/// The facts whose change may affect the files of every holder.
+/// The state of the nodes that store files. A change of this state may affect the files of every holder.
 #[derive(Clone, PartialEq)]
 pub(super) struct Topology {
     pub(super) sites: Vec<Site>,
     pub(super) workers: Vec<Listed>,
     /// Whether this node knows the status of every storage worker.
     pub(super) is_surveyed: bool,
-    /// A control node that has restarted may have a new disk.
+    /// The current boot of each control node. A restart counts as a change, because the node may have a new disk.
     boots: Vec<Boot>,
     group: Option<u64>,
 }
@@ -40,7 +41,7 @@ pub(super) struct Topology {
 struct Tracked {
     /// The number of chunks on each worker.
     chunks: Vec<u64>,
-    /// The first change since the copies were last counted.
+    /// When `chunks` first changed after the last count of the holder's copies was scheduled.
     changed_at: Option<Instant>,
 }
 
@@ -70,7 +71,8 @@ impl Auditor {
         Topology { sites, workers: network.workers(), is_surveyed, boots, group: network.group() }
     }
 
-    /// Adds the work for single holders to the agenda. Returns when the topology changes, or the last holder is gone.
+    /// Watches for changes that affect individual holders, and adds the resulting work to the agenda. Returns when the
+    /// topology changes, or when no holder is left.
     pub(super) async fn follow_changes(&self, cx: &NodeState, topology: &Topology) {
         let mut concerns = self.signals().received.subscribe();
         let mut surveys = self.director.survey.subscribe();
@@ -84,7 +86,8 @@ impl Auditor {
                 for (holder, concern) in self.signals().received.send_replace(Concerns::new()) {
                     match concern {
                         Concern::Copies => agenda.counts.waiting.extend([holder]),
-                        // A check's own failed reads would otherwise repeat it forever.
+                        // The failed reads of a check raise this concern too. Ignore it for a holder whose files are known to
+                        // be lost, or the check would repeat forever.
                         Concern::References if !self.ledger.is_lost(holder) => agenda.check_first(holder),
                         Concern::References | Concern::Garbage => {}
                     }
@@ -94,7 +97,8 @@ impl Auditor {
                     track_workers(cx, &surveys.borrow_and_update(), &mut tracked, agenda);
                 }
 
-                // A batch that appears without having run may come from a snapshot, or this replica may have lagged.
+                // Audit each new batch that is not running. Such a batch may have been restored from a snapshot, or it may
+                // have run while this node's replica of the cluster state was lagging.
                 if entries.has_changed().unwrap_or(false) {
                     let entries = entries.borrow_and_update();
                     let new =
@@ -110,7 +114,10 @@ impl Auditor {
     }
 }
 
-/// Has a holder's copies counted once its writes pause, and its references checked if a worker has lost chunks.
+/// Compares each holder's chunk counts on the storage workers with those of the previous survey.
+///
+/// If a worker has fewer chunks than before, schedules a check of the holder's references. After any change, schedules a
+/// count of the holder's copies once the writes have paused, or after `REPAIR_DELAY` at the latest.
 fn track_workers(
     cx: &NodeState,
     survey: &Survey,
