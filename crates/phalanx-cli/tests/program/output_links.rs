@@ -56,8 +56,8 @@ fn link_without_a_collected_target_fails_its_item() {
 
     let cases = [
         (absolute.as_str(), "is absolute"),
-        ("touch ../beside; ln -s ../beside a", "leaves out/"),
-        ("mkdir d; ln -s .. d/up; ln -s d/up/../in a", "leaves out/"),
+        ("touch ../beside; ln -s ../beside a", "points outside out/"),
+        ("mkdir d; ln -s .. d/up; ln -s d/up/../in a", "points outside out/"),
         ("ln -s missing a", "target is not in out/"),
         ("ln -s file/../file a", "target is not in out/"),
         ("ln -s a b; ln -s b a", "forms a loop"),

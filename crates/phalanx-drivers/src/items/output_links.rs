@@ -1,7 +1,8 @@
 //! Replaces the symbolic links below `out/` with the files to which they lead.
 //!
-//! Links are resolved in the listing of `out/`, never by the file system. A link can therefore only give a second name
-//! to a file that is collected anyway, even if the worker may read more than the item.
+//! Links are resolved against the listing of `out/`, never by the file system. A link can therefore only give a second name
+//! to a file that is collected anyway. An item cannot use a link to obtain a file that only the worker has permission to
+//! read.
 
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Component, Path, PathBuf};
@@ -16,7 +17,8 @@ use super::outputs::{ENTRY_BYTES, Output, Outputs};
 /// The number of links that one path may pass through, as on Linux.
 const HOPS_MAX: usize = 40;
 
-/// The total size of the paths that are listed or visited. Nested links to directories multiply the visits.
+/// The limit on the total size of the paths that are listed or visited. The limit is needed because nested links to
+/// directories multiply the number of visits.
 const PATH_BYTES_MAX: u64 = 4 * TREE_BYTES_MAX;
 
 enum Entry {
@@ -39,7 +41,7 @@ impl LinkError {
         let reason = match self {
             Self::Dangling => "whose target is not in out/: remove it, or copy with `cp -rL`",
             Self::Outside => {
-                "that is absolute or leaves out/: use `ln -sr` within out/, or copy with `cp -rL`"
+                "that is absolute or points outside out/: use `ln -sr` within out/, or copy with `cp -rL`"
             }
             Self::Loop => "that forms a loop: remove it",
             Self::TooMany => {
@@ -87,8 +89,8 @@ impl OutputLinks {
         Ok(())
     }
 
-    /// Adds the directories, and an output for each file that a link leads to. `locate` receives that file, and returns the
-    /// new location.
+    /// Adds the directories to `outputs`, and a further output for each file that is reached through a link. `locate`
+    /// receives the link's target file, and returns the location of the new output's content.
     pub(crate) fn expand<T: Send>(
         mut self,
         mut outputs: Outputs<T>,
@@ -126,7 +128,8 @@ struct Resolver<'a, T> {
 }
 
 impl<T: Send> Resolver<'_, T> {
-    /// Adds the target of `link` as `name`. The `outer` links lead to the directories that are being copied.
+    /// Adds the target of `link` to the outputs under the path `name`. `outer` has the links to the enclosing directories
+    /// that are being copied, and is used to detect loops.
     fn copy_target(&mut self, link: &Path, name: &Path, outer: &[&Path]) -> Result<(), ItemFailure> {
         if outer.contains(&link) || outer.len() == HOPS_MAX {
             return Err(LinkError::Loop.at(link));

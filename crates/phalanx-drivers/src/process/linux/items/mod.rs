@@ -1,8 +1,7 @@
 //! Runs batch items as programs.
 //!
-//! A batch has one slot for each of its items that run at once. A slot keeps its supervisor process, cgroups,
-//! directory and pooled process for the next item, because creating them costs ten times as much as a short
-//! program.
+//! Each running item of a batch occupies a *slot*. A slot keeps its supervisor process, cgroups, directory and pooled process
+//! for the next item, because creating them takes ten times as long as running a short program.
 
 mod activity;
 pub(super) mod artifacts;
@@ -59,7 +58,7 @@ use crate::output::Stream;
 use crate::process::class::{Exit, Limits, ProcessError, Run};
 use crate::secrets::SecretStore;
 
-/// A slot ends after one to two of these periods without an item.
+/// How long a slot may be idle. Slots are checked at the same interval, so an idle slot ends after one to two such periods.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The [`Launcher`] of the process class.
@@ -77,23 +76,26 @@ impl std::fmt::Debug for ProcessLauncher {
 
 struct Batch {
     template: Template,
-    /// The batch's Python environment, and the launcher whose policy has activated it.
+    /// The recipe of the batch's Python environment, and a launcher that runs programs in that environment. The launcher is
+    /// created on first use.
     python: Option<(Recipe, tokio::sync::OnceCell<ProcessLauncher>)>,
     idle: Mutex<Vec<IdleSlot>>,
-    /// Whether a pooled process that cannot be seen to wait for input has been tested by ending its input.
+    /// Whether `inspect` has tested a pooled process of this batch by closing its standard input. The test is needed only if
+    /// the worker cannot observe that the process waits for input after it has written a result.
     is_tested: AtomicBool,
-    /// Whether the shared files have changed, so that each item is checked alone.
+    /// Whether a deferred scan has found that the shared files have changed. From then on, they are scanned after every item.
     has_changed_share: AtomicBool,
-    /// The unreported warning about a pooled process that has ended. It is locked while such processes are checked.
+    /// A warning about a pooled process that has ended, until the warning is reported. The mutex is held while `end_slots`
+    /// checks the processes that it ends.
     doubt: Arc<tokio::sync::Mutex<Option<ItemWarning>>>,
 }
 
 struct IdleSlot {
     slot: Box<Slot>,
     since: Instant,
-    /// The devices of the last item, to which a pooled process is bound.
+    /// The devices of the slot's last item. A pooled process can only be reused for an item with the same devices.
     devices: Vec<(String, String)>,
-    /// The needs from which the slot has its limits.
+    /// The resource needs from which the slot's limits were derived.
     needs: Arc<Resources>,
 }
 
@@ -156,7 +158,7 @@ impl Batch {
         scan.await.inspect_err(|_| self.has_changed_share.store(true, Ordering::Relaxed))
     }
 
-    /// Keeps the files of a program that has failed, frees its slot, and returns its failure.
+    /// Saves the output files of a program that has failed, releases its slot, and returns the failure.
     async fn salvage(
         &self,
         mut slot: Box<Slot>,
@@ -188,7 +190,8 @@ impl Batch {
         let leftover = files::leftover(&slot.site, &self.template).await;
         if slot.is_opaque() && !self.is_tested.load(Ordering::Relaxed) {
             let warning = slot.confirm_by_exit().await;
-            // The line of an idle event loop may only be a summary.
+            // An extra line fails the item, unless the process was waiting in an event loop. Such a process may just have
+            // printed a summary when its input was closed, so the line only causes a warning.
             if slot.idle_activity != Some(Activity::Polling)
                 && warning.as_ref().is_some_and(|it| it.kind == WarningKind::ExtraLine)
             {
@@ -201,7 +204,7 @@ impl Batch {
         Ok(())
     }
 
-    /// Checks what a pooled process has done since its last result.
+    /// Returns a warning if a pooled process has written output or files since its last result, or is still busy.
     async fn check_process(&self, mut slot: Box<Slot>) -> Option<ItemWarning> {
         self.template.command.pool?;
         if slot.has_output() {
@@ -230,7 +233,7 @@ impl Batch {
 }
 
 impl ProcessLauncher {
-    /// Creates the launcher, and removes what the worker's previous process has left.
+    /// Creates the launcher, and removes the item directories that the worker's previous process has left behind.
     pub(super) fn new(policy: Policy) -> Self {
         if let Err(error) = site::clear_leftovers(&policy)
             && error.kind() != ErrorKind::NotFound
@@ -268,7 +271,7 @@ impl ProcessLauncher {
             doubt,
         });
         tokio::spawn(Batch::end_idle_slots(Arc::downgrade(&batch)));
-        // The slots with earlier uploads get no further item.
+        // If the batch's uploads have changed, end the idle slots, which still have the old files.
         if let Some(outdated) = batches.insert(run.batch, batch.clone()) {
             tokio::spawn(async move { outdated.end_slots(Duration::ZERO).await });
         }
@@ -282,7 +285,7 @@ impl ProcessLauncher {
         invocation: &Invocation,
         directory: &Path,
     ) -> Result<Permit, ProcessError> {
-        // The policy checks text. The program gets the original bytes.
+        // The policy works on strings, so it checks a lossy conversion. The program still gets the original bytes.
         let text = |bytes: &Vec<u8>| String::from_utf8_lossy(bytes).into_owned();
         let mut words = invocation.words.iter().map(text);
         let mut run = Run::new(words.next().unwrap_or_default()).arguments(words);
@@ -336,7 +339,7 @@ impl ProcessLauncher {
         if invocation.words.first().is_some_and(|program| program.starts_with(b"./")) {
             template.uploads(run).await?;
         }
-        // No file is created or fetched for an item that the policy refuses.
+        // Check the policy first, so that no file is created or fetched for an item that it refuses.
         let permit = self.permit(template, &invocation, Path::new("")).map_err(not_started)?;
         let directory = template.command.directory.as_ref();
         directory.iter().try_for_each(|it| self.policy.check_visible(it, &run.owner)).map_err(not_started)?;
@@ -390,7 +393,8 @@ impl ProcessLauncher {
         if let Err(failure @ ItemFailure { lacks_resources: true, cause: Cause::Storage, .. }) = &mut files
             && self.cache.yield_to(&template.files.lease).await
         {
-            // The item has filled the disk faster than the cache could make way.
+            // The item has filled the disk faster than the cache could evict files. The cache has now freed space, so another
+            // attempt may succeed.
             failure.cause = Cause::Shortage;
         }
         capture.finish(files, &*run.store).await
@@ -426,7 +430,9 @@ impl ProcessLauncher {
             if !is_reused && matches!(outcome, Ok(Outcome::Responded)) {
                 outcome = Box::pin(batch.inspect(&mut slot, &mut capture)).await.and(outcome);
             }
-            // Only a violation of the protocol aborts an exchange. The number in a frame protects other items.
+            // `Cause::Aborted` here means that the process has violated the protocol. With lines, the results of other items
+            // may then be mismatched too, so add a warning. Frames need no warning, because each carries a number that ties
+            // it to its item.
             if let (Pool::Lines, Err(ItemFailure { cause: Cause::Aborted, .. })) = (pool, &outcome) {
                 capture.warning = None;
                 capture.warn(WarningKind::ExtraLine, "");
@@ -435,7 +441,8 @@ impl ProcessLauncher {
             slot.is_spent |= !matches!(outcome, Ok(Outcome::Responded));
             let (output, failure) = match outcome {
                 Ok(Outcome::Exited { exit, .. }) if !exchange.is_complete => {
-                    // A process that exits between two items fails neither.
+                    // A reused process that has read nothing of this item has exited between two items. That is no failure,
+                    // so run the item in another process.
                     if is_reused && slot.unread() == exchange.sent as u64 {
                         earlier_warning = capture.warning.take();
                         continue;
@@ -482,7 +489,7 @@ impl ProcessLauncher {
     }
 }
 
-/// Replaces an item's outcome by a failure if its shared files have changed, so that it may have read wrong data.
+/// Scans the shared files, and fails the item if they have changed, because the item may have read wrong data.
 async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> Result<Outcome, ItemFailure> {
     let Some(share) = &slot.site.share else { return outcome };
     let checked = Box::pin(slot.site.scans.check_now(share, &slot.site.directory)).await;
@@ -490,7 +497,8 @@ async fn check_share(outcome: Result<Outcome, ItemFailure>, slot: &mut Slot) -> 
     outcome.and_then(|outcome| checked.map(|()| outcome))
 }
 
-/// Starts a slot with the template's uploads. A cgroup or isolation also limits its memory to the item's need.
+/// Starts a slot, and stages the template's uploads in it. With a cgroup or with isolation, the slot's memory is also limited
+/// to the amount that the item needs.
 async fn start_slot(
     policy: &Arc<Policy>,
     limits: Limits,
@@ -558,8 +566,8 @@ fn add_default_variables<'a>(
     environment.entry("HOME".to_owned()).or_insert_with(|| site.path.as_os_str().as_bytes().to_vec());
 }
 
-/// Blames the disk for a program's exit if it is full. Otherwise a worker that fails quickly would take, and fail,
-/// most items of a batch.
+/// Reports a program's failure as a lack of resources if the disk is full. Otherwise a worker with a full disk would fail
+/// each item quickly, and so take and fail most items of the batch.
 fn blame_disk(failure: ItemFailure, site: &Site) -> ItemFailure {
     if !site.is_disk_full() {
         return failure;
@@ -579,12 +587,12 @@ impl Launcher for ProcessLauncher {
     fn check(&self, template: &Bytes) -> Result<(), String> {
         let mut template = self.decode(template)?;
         if Recipe::take(&mut template.command).is_some() {
-            // The environment may install the program.
+            // The program cannot be checked yet, because it may be installed with the Python environment.
             return Ok(Environments::of(&self.policy).map(drop)?);
         }
         let mut program = template.command.words.iter().take(1).flat_map(|word| &word.0);
         if !program.all(|piece| matches!(piece, Piece::Text(_))) {
-            // Each item names its own program.
+            // The program's name has a placeholder, so it can only be checked for each item.
             return Ok(());
         }
         self.permit(&template, &template.sample(), Path::new("")).map(drop).map_err(|error| error.to_string())
