@@ -1,5 +1,7 @@
-//! Selects the node that a command connects to: a local agent through its socket, or any control node by
-//! address, with the secret or a login, or the cluster of `phalanx dev`.
+//! Selects the node that a command connects to.
+//!
+//! The node is a local agent, reached through its socket; a control node, reached by address with the cluster's secret or a
+//! login; or the cluster of `phalanx dev`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -86,7 +88,8 @@ impl Target {
         Self { accepts_worker: true, ..self.clone() }
     }
 
-    /// Returns the same target, but keeps a login from connecting to the control node `avoided` if there are others.
+    /// Returns a copy of this target that avoids the control node `avoided`. If the target has reached that node through a
+    /// login and without `--address`, the copy uses the addresses of the other control nodes. Otherwise it is unchanged.
     pub(crate) async fn avoiding(&self, avoided: &NodeId) -> Result<Self, Failure> {
         let status = self.connect().await?.status().await?;
         let mut target = self.clone();
@@ -133,7 +136,8 @@ impl Target {
         self.embedded.is_some()
     }
 
-    /// Returns a flag that selects a cluster, unless its value is only that of its environment variable.
+    /// Returns the first flag on the command line that selects a cluster. A flag whose value equals that of its environment
+    /// variable is ignored, because the value may have come from the environment.
     pub(crate) fn flag(&self) -> Option<&'static str> {
         let socket = std::env::var_os("PHALANX_SOCKET").map(PathBuf::from);
         let cluster = std::env::var("PHALANX_CLUSTER").ok();
@@ -223,13 +227,14 @@ impl Target {
         Ok(in_trace(self.connect().await?.bulk_calls().await?))
     }
 
-    /// Connects to the local agent. Uses a login if there is no agent, or if the agent cannot serve the command
-    /// and the login is for the agent's cluster.
+    /// Connects to the local agent, or falls back to a login. The login is used if there is no agent. It is also used if the
+    /// agent cannot serve the command, provided that the login is for the agent's cluster.
     async fn connect_agent_or_login(&self) -> Result<Client, Failure> {
         let cluster = self.access.cluster.as_deref();
         let is_selected = |name: &str| cluster.is_none_or(|cluster| cluster == name) && !has_socket(cluster);
         let logins = Logins::for_current_user().map(|logins| logins.clusters()).unwrap_or_default();
-        // A stopped node has no socket, but its commands must not go to another cluster with the same name.
+        // A stopped node has no socket, but is still selected if a login has its cluster's name. That login may be for
+        // another cluster with the same name, so it must not be used without the check in `fall_back`.
         let installed = running_nodes().find(|(name, _)| is_selected(name)).or_else(|| {
             let (name, node) = own_nodes().find(|(name, _)| is_selected(name) && logins.contains(name))?;
             Some((name, node.socket))
@@ -293,8 +298,9 @@ async fn connect_to_other_machine(socket: &Path) -> Result<Option<Client>, Failu
     connected.map(Some).map_err(|error| Failure::from(error).with_hint(&hint))
 }
 
-/// Connects with `login` in place of the agent at `socket`, if they provably belong to the same cluster. Otherwise
-/// returns `problem`, the reason why the agent cannot serve the command. `worker` is the agent, if it is running.
+/// Connects with `login` instead of the agent at `socket`, if both can be shown to belong to the same cluster. Otherwise
+/// fails with `problem`, the reason why the agent cannot serve the command. `worker` identifies the agent if it is a running
+/// worker.
 async fn fall_back(
     login: &Login,
     socket: &Path,
@@ -330,14 +336,16 @@ async fn is_same_cluster(
         if local.is_of_cluster(&Credential::from(login)) {
             return Ok(true);
         }
-        // After a rotation, a login has the newer key, but the cluster's ID still derives from the first one.
+        // After a rotation of the secret, the login has the new key and the local credential may have the original one. The
+        // cluster's ID is still derived from the original key, so compare the IDs.
         if let Part::Control(control) = client.status().await?.part
             && ClusterId::derive(login.cluster(), &local).is_ok_and(|id| id.to_string() == control.cluster_id)
         {
             return Ok(true);
         }
     }
-    // A worker does not report its key, but only a cluster with that key can host this very process.
+    // A worker does not report its key, but it can only join a cluster with that key. So check whether the login's cluster
+    // hosts this exact worker process, identified by its name and generation.
     let Some(Boot { node, generation }) = worker else { return Ok(false) };
     match client.node(node).await {
         Ok(details) => Ok(details.worker.is_some_and(|hosted| hosted.generation == generation)),
@@ -346,7 +354,8 @@ async fn is_same_cluster(
     }
 }
 
-/// Returns whether this user may not open a socket. In a private directory, the socket may not even exist.
+/// Returns whether this user lacks permission to open a socket. If the user cannot access the directory, this is true even if
+/// the socket does not exist.
 fn is_denied(socket: &Path) -> bool {
     rustix::fs::access(socket, rustix::fs::Access::WRITE_OK) == Err(rustix::io::Errno::ACCESS)
 }
@@ -369,7 +378,7 @@ fn selects_dev(cluster: Option<&str>) -> Result<bool, Failure> {
     }
 }
 
-/// Returns the clusters for which this user has a login, or may open an agent's socket.
+/// Returns the names of the clusters for which this user has a login, or has permission to open an agent's socket.
 pub(crate) fn other_clusters() -> BTreeSet<String> {
     let sockets = sockets(&default_socket(runtime_dir().as_deref(), "any").with_file_name(""));
     let agents =

@@ -1,8 +1,9 @@
-//! Adds the content of the paths in `depends` to a batch's cache keys, without sending it.
+//! Adds the hashes of the paths in `depends` to a batch's cache keys. The files themselves are not uploaded.
 //!
-//! Items read such a path later than it is hashed. If it changes in between, their results are cached under the old content,
-//! and must not be used when that content returns. So the keys also have a *generation*, which advances unless the path is
-//! known to have stayed untouched during every run.
+//! A path is hashed at submission, but items read it later. If the path changes in between, results of the new content are
+//! cached under the hash of the old content. Those results must not be used if the old content is restored. The keys
+//! therefore also include a *generation*, which increases after a run unless the path is known to have stayed unmodified
+//! during that run.
 
 use std::fs::{self, File};
 use std::io;
@@ -26,7 +27,7 @@ type Digest = [u8; 32];
 #[derive(Default, Serialize, Deserialize)]
 struct Usage {
     generation: u64,
-    /// The version of the path at the start of a run that was not seen to end.
+    /// The `version` of the path at the start of the latest run. Cleared when that run succeeds with the path unmodified.
     unconfirmed: Option<Digest>,
 }
 
@@ -35,15 +36,15 @@ struct Usage {
 pub struct Dependency {
     pub(super) path: PathBuf,
     exclusions: Vec<String>,
-    /// The real path of the output directory, which is skipped.
+    /// The canonical path of the output directory, whose files are not hashed.
     output: Option<PathBuf>,
     pub(super) content: Digest,
     pub(super) generation: u64,
-    /// The hash of the inodes and their change times.
+    /// The hash of the files' inode numbers and change times. It differs after a write, even if the content is the same.
     version: Digest,
 }
 
-/// Hashes the dependencies of a cached batch or step into its salt. Relative paths start at `directory`.
+/// Hashes the dependencies of a cached batch or step into its cache salt. Relative paths are resolved against `directory`.
 pub(super) fn attach(
     part: &mut Part,
     form: &BatchForm,
@@ -68,7 +69,7 @@ pub(super) fn attach(
 impl Dependency {
     fn read(path: &Path, exclusions: Vec<String>, out: Option<&Path>) -> Result<Self, String> {
         let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
-        // The first run creates the output directory only later.
+        // Before the first run, the output directory may not exist, and then cannot be canonicalized.
         let output = out.and_then(|out| out.canonicalize().or_else(|_| std::path::absolute(out)).ok());
         if output.is_some() && path.canonicalize().ok() == output {
             return Err(format!("{} is the output directory, which every run changes", path.display()));
@@ -84,7 +85,7 @@ impl Dependency {
         Ok(this)
     }
 
-    /// Combines the names and the hashes of all files.
+    /// Applies `hash` to the file. For a directory, combines the names and the hashes of all its files.
     fn digest(&self, hash: fn(&Path) -> io::Result<Digest>) -> Result<Digest, String> {
         let hash = |path: &Path| hash(path).map_err(|error| unreadable(path, &error));
         if !self.path.is_dir() {
@@ -97,7 +98,7 @@ impl Dependency {
             follows_links: true,
             output: self.output.clone(),
         };
-        // The only warning is about special files, which have no content.
+        // Ignore the warnings of the walk. They only concern special files, which have no content to hash.
         let mut digest = Hasher::new_derive_key("phalanx directory dependency");
         for name in Walk::new(self.path.clone(), selection, WarningSink::new(|_| ()))? {
             let name = name?;
@@ -124,7 +125,8 @@ impl Dependency {
         );
     }
 
-    /// Records that the batch has succeeded, or returns a warning if the path has been touched meanwhile.
+    /// Records that the path has stayed unmodified during a run that has succeeded. If the path was modified, returns a
+    /// warning instead.
     pub fn end_run(&self) -> Option<String> {
         if self.digest(hash_version) != Ok(self.version) {
             let path = self.path.display();

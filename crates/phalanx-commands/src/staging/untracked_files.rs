@@ -1,4 +1,5 @@
-//! Finds files that a cached command reads by their absolute paths, so that its cache key does not cover them.
+//! Finds the files that a cached command reads by absolute path. The cache key does not include the content of such
+//! *untracked* files, so a change to one goes unnoticed.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,20 +20,20 @@ const CHECKED_ITEMS: u64 = 100;
 /// The programs whose first operand is an expression, which often begins with a slash.
 const TEXT_FILTERS: [&str; 4] = ["awk", "gawk", "grep", "sed"];
 
-/// The directories of devices and of the installed programs, which no key covers.
+/// The directories of devices and installed programs. Cache keys never include their content, and they are not reported.
 const SYSTEM_DIRECTORIES: [&str; 7] = ["/bin", "/dev", "/proc", "/sbin", "/sys", "/usr/bin", "/usr/sbin"];
 
 /// The characters that separate a path from the rest of an argument or a script.
 const SEPARATORS: &str = " \t\n=,:;<>|&([`@";
 
-/// The statements of a batch's author about the paths that its items use.
+/// The declarations in a batch's definition about the paths that its items use.
 pub(super) struct Declarations {
-    /// The paths that the keys cover, or need not cover.
+    /// The paths whose content is part of the cache keys, and those that the user has declared as `untracked`.
     paths: Vec<PathBuf>,
     /// Whether the user tracks the files outside `paths` by changing the salt. That is assumed only without an edition.
     has_version: bool,
     has_edition: bool,
-    /// Whether this process can see the author's files.
+    /// Whether this process can access the file system of the user who submits the batch.
     has_access: bool,
 }
 
@@ -79,7 +80,7 @@ impl Declarations {
         existing.filter(is_untracked).map(str::to_owned)
     }
 
-    /// Returns the warning for items that arrive after the batch has started.
+    /// Checks items that are added after the batch has started, and returns a warning if their values have untracked paths.
     pub(super) fn check_items(&self, items: &[Item]) -> Option<String> {
         let values = items.iter().flat_map(|item| &item.values);
         let mut paths = BTreeSet::new();
@@ -91,8 +92,8 @@ impl Declarations {
         (!paths.is_empty()).then(|| describe(&paths))
     }
 
-    /// Returns the untracked paths in the arguments, the script, the parameters and the items of a part. Unless `reads_all` is
-    /// set, only its first items are checked.
+    /// Returns the untracked paths in the arguments, the script, the parameters and the items of a batch or step. Unless
+    /// `reads_all` is set, only the first page of items is checked.
     pub(super) async fn untracked_of(
         &self,
         part: &mut Part,
@@ -101,7 +102,7 @@ impl Declarations {
     ) -> Result<BTreeSet<String>, BatchError> {
         let mut paths = BTreeSet::new();
         for Word(pieces) in &part.command.words {
-            // A placeholder is treated like a variable of the shell.
+            // Replace each placeholder with a shell variable, so that a slash after it is not taken for an absolute path.
             let texts = pieces.iter().map(|it| if let Piece::Text(text) = it { &text[..] } else { b"$_" });
             paths.extend(self.untracked_in(&String::from_utf8_lossy(&Vec::from_iter(texts).concat())));
         }
@@ -158,8 +159,10 @@ fn path_candidates(text: &str) -> impl Iterator<Item = [&str; 2]> {
     })
 }
 
-/// Returns a warning if a batch is cached without a salt, and one of `words` or a value of the first items is a file's
-/// absolute path. Without access to the client's files, the text alone decides.
+/// Returns a warning if a cached batch without a salt refers to an undeclared file by absolute path.
+///
+/// The arguments in `words` and the values of the first `CHECKED_ITEMS` items are checked. If this process cannot access the
+/// client's files, any text that looks like the absolute path of a file counts.
 pub(super) async fn warning(
     spec: &Spec,
     words: &[Word],
@@ -174,7 +177,7 @@ pub(super) async fn warning(
         return Ok(None);
     }
 
-    // An addition may have the batch's columns in another order.
+    // Items that are added to an existing batch may have its columns in a different order.
     let position = |at: u32| {
         let name = spec.columns.get(at as usize);
         source.columns.iter().position(|column| Some(column) == name).unwrap_or(at as usize)
@@ -205,18 +208,18 @@ pub(super) async fn warning(
     Ok(Some(format!("the cache does not notice changes of {}: {remedy}", as_path(text).display())))
 }
 
-/// Returns the text of a word, or nothing if it has a placeholder.
+/// Returns the text of a word, or an empty slice if the word has a placeholder.
 fn literal(word: &Word) -> &[u8] {
     if let [Piece::Text(text)] = &word.0[..] { text } else { &[] }
 }
 
-/// Returns whether an argument is a shell's code, or the expression of a text filter.
+/// Returns whether the argument `words[at]` is a script after `-c`, or the expression of one of the `TEXT_FILTERS`.
 fn is_code(words: &[&[u8]], at: usize) -> bool {
     if words[at - 1] == b"-c" && words[at].iter().any(u8::is_ascii_whitespace) {
         return true;
     }
 
-    // The option `-f` takes a file with the expression.
+    // With the option `-f`, the expression is read from a file, so the first operand is a real path.
     let is_first_operand = words[1..at].iter().all(|word| word.starts_with(b"-") && !word.contains(&b'f'));
     is_first_operand && TEXT_FILTERS.iter().any(|name| as_path(words[0]).ends_with(name))
 }

@@ -33,21 +33,23 @@ use crate::target::Target;
 /// The interval between checks of the temporary directory's free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The number of those intervals without any progress after which a stalled run fails.
+/// The number of consecutive checks without progress after which a stalled run fails. Checks are `SPACE_INTERVAL` apart.
 const STALLED_CHECKS: u32 = 3;
 
-/// The same for a run that uses S3, which must outlast the restart of a server.
+/// Like `STALLED_CHECKS`, for a run that uses S3. The limit is higher, so that the run survives a restart of the S3 server.
 const STALLED_S3_CHECKS: u32 = 60;
 
-/// The time within which two signals count as one. `timeout` signals both its child and its process group.
+/// The time within which two signals count as one. The `timeout` program signals both its child and its process group, so one
+/// signal can arrive twice.
 const REPEAT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How long a run that is being killed may be blocked before it gives up its standard error.
+/// How long the main thread may stay blocked after the second signal before standard error is replaced with a broken pipe.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The options of `batch run` that affect a local run.
 pub(super) struct Options<'a> {
-    /// The flags that need a cluster that outlives the command, each with whether it is given.
+    /// The flags that need a cluster that outlives the command. Each entry has the flag's name, and whether the user passed
+    /// it.
     pub(super) lasting: &'a [(&'a str, bool)],
     /// The number of items to run at once, even if the machine has fewer cores.
     pub(super) parallelism: Option<u32>,
@@ -59,7 +61,7 @@ pub(super) struct Options<'a> {
 }
 
 impl Options<'_> {
-    /// Refuses the options that contradict the flag `mode`.
+    /// Fails if an option conflicts with `mode`, which is `--local`, `--ssh` or `--slurm`.
     fn check(&self, target: &Target, mode: &str) -> Result<(), Failure> {
         if let Some((flag, _)) = self.lasting.iter().find(|(_, is_given)| *is_given) {
             let dev = if mode == "--ssh" { "dev --ssh HOSTS" } else { "dev" };
@@ -89,7 +91,7 @@ impl HostArguments {
         self.slurm || self.ssh.is_given()
     }
 
-    /// Refuses a timeout that no worker of the allocation would accept.
+    /// With `--slurm`, fails if the timeout of a step exceeds the time that workers have left in the allocation.
     pub(super) async fn check_timeout(&self, form: &BatchForm) -> Result<(), Failure> {
         if self.slurm
             && let Ok(steps) = form.plan()
@@ -131,12 +133,14 @@ impl HostArguments {
 #[derive(Default)]
 pub(super) struct Local {
     cluster: Arc<Embedded>,
-    /// The machines that run the items, unless this process does.
+    /// The machines that run the items. Empty if this process runs them itself.
     hosts: Vec<Host>,
     workers: OnceCell<Workers>,
-    /// The marker of an in-place batch, which no cluster will delete after this one.
+    /// The hidden directory by which workers recognize the output directory of an in-place batch. This command must delete
+    /// it, because the cluster ends with the command.
     marker: OnceCell<Arc<Marker>>,
-    /// Whether the command follows its batch, and so handles the first signal itself.
+    /// Whether the command has begun to follow the batch's results. From then on, the command handles the first signal
+    /// itself.
     pub(super) is_attached: Cell<bool>,
 }
 
@@ -184,7 +188,7 @@ impl Local {
         let workers = self.workers.get_or_init(|| workers);
         workers.ready().await?;
         for part in parts {
-            // A slower host may be the only one that fits.
+            // No worker that has connected so far can run this part, but a host that is slower to start may be able to.
             if connection.batches.check(part.spec.clone()).await.is_err() {
                 workers.all_tried().await;
             }
@@ -192,7 +196,8 @@ impl Local {
         Ok(())
     }
 
-    /// Runs `following`, which reads the results of a batch. If all hosts are lost, it still gets the recorded ones.
+    /// Runs `following`, which reads the results of a batch. If all hosts are lost, cancels the batch, and lets `following`
+    /// read the results that were already recorded.
     pub(super) async fn follow(
         &self,
         connection: &Connection,
@@ -219,7 +224,8 @@ impl Local {
         command: impl Future<Output = Result<(), Failure>>,
     ) -> Result<(), Failure> {
         let interrupted = async {
-            // Until then the command may block on its input, and signals must keep their default action.
+            // Handle signals only once the cluster starts. Before that, the command may block on reading its input, so
+            // signals must keep their default action.
             self.cluster.starting.notified().await;
             let mut interrupts = Interrupts::listen()?;
             let main = Handle::current();
@@ -259,7 +265,8 @@ impl Local {
         let result = tokio::select! {
             biased;
             result = interrupted => result,
-            // The command's own message about a signal or a closed pipe describes a batch that lasts.
+            // After a signal or a closed pipe, the command's message assumes that the batch outlives the command. A local
+            // batch does not, so drop the message.
             result = command => result.map_err(|failure| match failure.exit() {
                 exit @ Exit::Program(_) => Failure::new(exit, ""),
                 _ => failure,
@@ -276,7 +283,10 @@ impl Local {
     }
 }
 
-/// Breaks the output at the second signal, because the `main` thread handles no signals while it waits for a reader.
+/// Replaces standard output with a broken pipe when the second signal arrives.
+///
+/// The `main` thread cannot handle signals while it is blocked in a write to a pipe that nobody reads. If the thread stays
+/// blocked, standard error is replaced too.
 async fn unblock_output(main: Handle) -> Result<(), Failure> {
     Interrupts::listen()?.next().await;
     sleep(REPEAT_INTERVAL).await;
@@ -284,7 +294,8 @@ async fn unblock_output(main: Handle) -> Result<(), Failure> {
     let (_, broken) = std::io::pipe()?;
     let _ = dup2_stdout(&broken);
     loop {
-        // The signal restarts a blocked write, which then fails. It also replaces the one that `main` has missed.
+        // Send the signal again. A blocked write then restarts on the broken pipe, and fails. `main` also gets another chance
+        // to see the signal that it missed while it was blocked.
         let _ = kill_process(getpid(), signal);
         let is_responsive = matches!(timeout(BLOCKED_TIMEOUT, main.spawn(async {})).await, Ok(Ok(())));
         sleep(REPEAT_INTERVAL).await;
@@ -294,7 +305,7 @@ async fn unblock_output(main: Handle) -> Result<(), Failure> {
     }
 }
 
-/// Returns after printing a warning, once the temporary directory has too little space for results.
+/// Waits until the temporary directory has too little space for results, and then prints a warning.
 async fn warn_when_full() {
     loop {
         sleep(SPACE_INTERVAL).await;
@@ -305,7 +316,8 @@ async fn warn_when_full() {
     }
 }
 
-/// Returns an error once a fault such as a full disk has halted a local run. A cluster would wait for its operator.
+/// Returns an error once a fault such as a full disk has stalled a local run. Never returns for a batch on an ordinary
+/// cluster, which waits for an operator to fix the fault.
 pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
     if !connection.is_local {
         return std::future::pending().await;
@@ -330,7 +342,8 @@ pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
     }
 }
 
-/// Returns an error once a run without a lasting cluster has been unable to use its buckets for a while.
+/// Returns an error once a run on an embedded cluster has been unable to use its S3 buckets for `STALLED_S3_CHECKS` checks.
+/// Never returns if the batch does not use S3.
 async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
     let mut checks = 0;
     let mut succeeded = 0;
@@ -359,7 +372,8 @@ fn fault(status: &Status) -> Option<String> {
     reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
 }
 
-/// Like [`Discard`], but a local run refers to its files instead of hashing them.
+/// A store that discards chunks, like [`Discard`]. In a local run, the store refers to input files where they are, so that
+/// they need not be hashed.
 pub(super) struct PlanningStore(pub(super) Option<Arc<LocalFiles>>);
 
 impl ChunkStore for PlanningStore {
