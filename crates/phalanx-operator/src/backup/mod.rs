@@ -30,13 +30,14 @@ use crate::forms::{ApiError, Code, TimeSpan};
 /// The number of backups that a save keeps by default.
 const KEEP: NonZeroUsize = NonZeroUsize::new(7).expect("7 is not zero");
 
-/// The default age at which a backup is overdue. A weekly one may be a day late.
+/// The default age at which the latest backup counts as overdue. Eight days allow a weekly backup to be one day late.
 const MAX_AGE: Duration = Duration::from_secs(8 * 24 * 60 * 60);
 
-/// A directory of backups, the same as that of `phalanx backup`.
+/// A directory of backups, in the format that `phalanx backup` uses.
 ///
-/// A backup has the cluster state, and the files of batches, schedules and artifacts. It is not encrypted, and lacks the
-/// cluster's secret. Saving and restoring need an admin's [`Client`] of a control node, and a tokio runtime.
+/// A backup contains the cluster state, and the files of batches, schedules and artifacts. It is not encrypted, and does not
+/// contain the cluster's secret. Saving and restoring need a tokio runtime, and a [`Client`] that is connected to a control
+/// node as an admin.
 ///
 /// # Examples
 ///
@@ -75,7 +76,7 @@ impl Messages {
     }
 }
 
-/// An error using [`Backups`]. Its message says what to do.
+/// An error from an operation of [`Backups`]. The message includes advice on what to do.
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct BackupError {
@@ -84,7 +85,8 @@ pub struct BackupError {
 }
 
 impl BackupError {
-    /// Returns the backup that was saved or restored all the same. It is incomplete, or a later step has failed.
+    /// Returns the backup if it was saved or restored despite the error. In that case, either the backup is incomplete, or a
+    /// step after the save or restore has failed.
     #[must_use]
     pub fn backup(&self) -> Option<&Backup> {
         self.backup.as_deref()
@@ -102,7 +104,8 @@ impl From<BackupError> for ApiError {
     }
 }
 
-/// Returns a backup that exists, unless a step after saving or restoring it has failed.
+/// Returns a backup that has been saved or restored. If `outcome`, the result of the later steps, is an error, returns that
+/// error with the backup attached.
 fn conclude(backup: Backup, outcome: Result<(), ApiError>) -> Result<Backup, BackupError> {
     match outcome {
         Ok(()) => Ok(backup),
@@ -111,7 +114,7 @@ fn conclude(backup: Backup, outcome: Result<(), ApiError>) -> Result<Backup, Bac
 }
 
 impl Backups {
-    /// Refers to a directory. The first save creates it.
+    /// Creates a handle for the backups in `directory`. The first save creates the directory.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self {
             directory: directory.into().into(),
@@ -130,8 +133,8 @@ impl Backups {
         Self { keep: count, ..self }
     }
 
-    /// Sets how long after a save `phalanx doctor` reports that the next one is overdue. The default is eight days. With
-    /// zero, it never does.
+    /// Sets how long after a save `phalanx doctor` reports that the next backup is overdue. The default is eight days. Zero
+    /// disables the report.
     pub fn max_age(self, max_age: Duration) -> Self {
         Self { max_age, ..self }
     }
@@ -152,7 +155,8 @@ impl Backups {
         Self { skips_damaged, ..self }
     }
 
-    /// Sets whether a restore declares the workers that are not connected gone, so that their tasks and items run again.
+    /// Sets whether a restore makes the cluster forget the workers that are not connected, so that their tasks and items run
+    /// again.
     pub fn forget_workers(self, forgets_workers: bool) -> Self {
         Self { forgets_workers, ..self }
     }
@@ -210,13 +214,13 @@ impl Backups {
             self.messages.send(pruned);
         }
 
-        let hint =
-            "the cluster has lost or cannot reach them; see `phalanx doctor`, and restore or remove each";
+        let hint = "the cluster has lost these files or cannot reach them; see `phalanx doctor`, and restore or remove \
+                    each listed batch, schedule or artifact";
         saved.check_complete().map_err(|error| error.with_hint(hint))
     }
 
-    /// Uploads the files of the backup with this `number`, or of the newest, and then replaces the cluster state. Repeat an
-    /// interrupted restore to continue it.
+    /// Restores the backup with this `number`, or the newest backup if `number` is `None`. Uploads the backup's files, and
+    /// then replaces the cluster state. To resume an interrupted restore, call this method again.
     ///
     /// # Errors
     /// Fails if the state was not restored, or the backup is [incomplete](BackupError::backup).
@@ -258,7 +262,7 @@ impl Backups {
         conclude(restored, outcome)
     }
 
-    /// Describes each backup, from the oldest. Blocks.
+    /// Describes each backup, oldest first. This method blocks the calling thread.
     ///
     /// # Errors
     /// Fails if the directory cannot be read. The inner error concerns one backup.
@@ -269,7 +273,8 @@ impl Backups {
         Ok(numbers.into_iter().map(|number| describe(number).map_err(BackupError::of)).collect())
     }
 
-    /// Checks every byte of the backup with this `number`, or of all. Blocks.
+    /// Checks every byte of the backup with this `number`, or of all backups if `number` is `None`. This method blocks the
+    /// calling thread.
     ///
     /// # Errors
     /// Fails if the directory cannot be read, or has no such backup.
@@ -279,7 +284,8 @@ impl Backups {
         Ok(maintenance::verify(&repository, &numbers, &self.messages))
     }
 
-    /// Removes all but the [kept](Self::keep) backups, and the files that those do not need. Blocks.
+    /// Removes all but the [kept](Self::keep) backups, and the files that no kept backup needs. This method blocks the
+    /// calling thread.
     ///
     /// # Errors
     /// Fails if the directory is in use, or a kept backup is damaged.
@@ -310,7 +316,8 @@ impl fmt::Debug for Backups {
     }
 }
 
-/// Runs a future that blocks on files at times. Its argument completes if the caller's future is dropped.
+/// Runs the future that `work` creates on a blocking thread, because that future does blocking file I/O. The receiver that is
+/// passed to `work` completes if the caller drops the returned future.
 async fn on_blocking_thread(
     work: impl FnOnce(oneshot::Receiver<()>) -> LocalBoxFuture<'static, Result<Backup, BackupError>>
     + Send

@@ -1,7 +1,9 @@
-//! Executes the orders of the plan for one kind of workers.
+//! The I/O driver of the provisioner for one kind of workers. `Plan` decides which machines to start, drain and stop, and
+//! this module executes its orders.
 //!
-//! Only one control node acts, which is chosen in the same way as a job's supervisor. Each machine is recorded in the
-//! cluster state from before its start until after its stop, so a failover forgets none.
+//! Only one control node starts and stops machines. That node is chosen in the same way as a job's supervisor. A machine is
+//! recorded in the cluster state before it is started, and its record is removed only after it has stopped, so no machine is
+//! forgotten in a failover.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -26,11 +28,12 @@ use crate::{Control, NodeId, NodeStatus, NodeSummary, Resources};
 /// Interval between surveys, in which the provisioner reads the state of the cluster's workers and jobs.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The interval and the maximum number of the extra surveys that look for a batch which was just admitted.
+/// After this node has admitted a batch that no connected worker can run, the provisioner makes extra surveys until it sees
+/// waiting work. These are the interval and the maximum number of those surveys.
 const EAGER_INTERVAL: Duration = Duration::from_millis(100);
 const EAGER_SURVEYS: u32 = 20;
 
-/// Interval between queries of the provider, while the same workers are absent.
+/// Interval between status queries to the provider, as long as the set of workers that are not connected stays the same.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The timeout for draining an idle worker. During the drain, the worker refuses tasks while its replicas
@@ -40,7 +43,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(2 * 60);
 /// Name of the cluster event that reports each start and stop of a machine.
 const EVENT: &str = "phalanx.provision";
 
-/// The problem of each kind, which together make the node's notice.
+/// The current problem of each kind of workers, if any. The problems are joined into the node's provisioning notice.
 pub(super) struct Problems {
     control: Control,
     by_kind: Mutex<Vec<Option<String>>>,
@@ -61,7 +64,7 @@ impl Problems {
     }
 }
 
-/// A worker, and why it must keep running if its drain has failed.
+/// A worker, and the outcome of its drain. An error has the reason why the worker must keep running.
 type Drained = (NodeId, Result<(), String>);
 
 struct Provisioner<'a> {
@@ -70,10 +73,10 @@ struct Provisioner<'a> {
     drainer: Arc<dyn Drainer>,
     traits: Traits,
     future: FutureWorkers,
-    /// The resources that the kind declares. They override those of the provider's offer.
+    /// The resources that the kind declares. They override those in the provider's *offer*, its description of a new worker.
     declared: Resources,
     max: usize,
-    /// The kind's position among all kinds, and their prefixes.
+    /// The index of this kind in `prefixes`, which has the name prefixes of all kinds.
     position: usize,
     prefixes: &'a [String],
     problems: &'a Problems,
@@ -84,19 +87,20 @@ struct Provisioner<'a> {
     offer_at: Option<Instant>,
     /// Why the last request for the offer has failed.
     offer_error: Option<ProvisionError>,
-    /// How the latest workers differ from the declared resources.
+    /// A description of a declared resource or label that the most recently seen workers of this kind lack.
     shortfall: Option<String>,
     eager_surveys: u32,
     plan: Plan,
     is_acting: bool,
-    /// The queue of the drains to run, of which each worker has at most one.
+    /// The queue of drains to run. Each worker has at most one drain at a time.
     drains: mpsc::UnboundedSender<BoxFuture<'static, Option<Drained>>>,
     draining: SortedMap<NodeId, AbortHandle>,
     /// The machines that are gone, and whose records are still to be removed.
     gone: BTreeSet<NodeId>,
 }
 
-/// Provisions the workers of the kind at `position` among those with these `prefixes`, until the future is dropped.
+/// Provisions the workers of one kind, until the future is dropped. `prefixes` has the name prefixes of all kinds, and
+/// `position` is the index of this kind among them.
 #[expect(clippy::disallowed_methods, reason = "the plan limits the number of drains")]
 pub(super) fn run<'a>(
     control: Control,
@@ -132,10 +136,10 @@ pub(super) fn run<'a>(
         draining: SortedMap::new(),
         gone: BTreeSet::new(),
     };
-    // All kinds are known before any of them makes its first survey.
+    // Register the kind now, so that all kinds are registered before any of them makes its first survey.
     provisioner.publish();
 
-    // The drains go on while the provisioner waits for its provider.
+    // Drains run concurrently with the main loop, so that they continue while the provisioner waits for its provider.
     let (finished, outcomes) = mpsc::unbounded_channel();
     let drains = stream::poll_fn(move |cx| requested.poll_recv(cx)).for_each_concurrent(None, move |drain| {
         let finished = finished.clone();
@@ -192,7 +196,7 @@ impl Provisioner<'_> {
         if self.position == 0 { "" } else { &self.future.prefix }
     }
 
-    /// Updates the node's notice, and what its batch service knows about future workers.
+    /// Updates the node's notice, and passes the current description of this kind's future workers to the batch service.
     fn publish(&mut self) {
         let problems = self.plan.problems().or(self.query_error.clone()).or(self.shortfall.clone());
         let problems = if self.is_acting { problems.or_else(|| self.orphan()) } else { None };
@@ -209,7 +213,8 @@ impl Provisioner<'_> {
         }
     }
 
-    /// Describes a machine of a further kind that was removed from the configuration, so that no provider can stop it.
+    /// Returns a warning if a recorded machine belongs to an additional kind that has been removed from the configuration. No
+    /// provider is left that could stop such a machine.
     fn orphan(&self) -> Option<String> {
         let further = format!("{}.", self.future.prefix);
         let is_orphan = |worker: &NodeId| {
@@ -224,7 +229,8 @@ impl Provisioner<'_> {
         ))
     }
 
-    /// Learns the size of a worker from the provider. Every control node needs it, because each admits batches.
+    /// Requests the size and the time limit of a worker from the provider, if a request is due. Every control node does this,
+    /// because each of them needs the information to admit batches.
     async fn learn_offer(&mut self) {
         if self.offer_at.is_none_or(|due| Instant::now() < due) {
             return;
@@ -248,7 +254,8 @@ impl Provisioner<'_> {
         self.publish();
     }
 
-    /// Adds the provider's status of the machines whose workers are not connected, if a query is due.
+    /// If a query is due, asks the provider for the status of the machines whose workers are not connected, and adds it to
+    /// `seen`.
     async fn query_provider(&mut self, seen: &mut Snapshot) {
         let absent: BTreeSet<_> =
             seen.recorded.iter().filter(|it| !seen.workers.contains_key(*it)).cloned().collect();
@@ -276,7 +283,8 @@ impl Provisioner<'_> {
         self.query_error = error;
     }
 
-    /// Records why further workers are delayed, so that every control node can explain a batch's wait.
+    /// Records in the cluster state why new workers are delayed, so that every control node can explain why a batch is
+    /// waiting.
     async fn record_delay(&mut self) {
         let delay = match &self.offer_error {
             Some(error) if self.future.is_size_pending => Some(WaitReason {
@@ -301,7 +309,8 @@ impl Provisioner<'_> {
     /// ready, be in the majority, and be the node chosen for this work.
     fn is_responsible(&self) -> bool {
         let work = NodeId::new(EVENT).expect("the name of the event is a valid name");
-        // A node that rejects the others' records because of its clock does not know the waiting jobs.
+        // A node whose clock is wrong may reject the records of the other nodes. It then does not know which jobs are
+        // waiting, and must not act.
         let is_in_sync = self.control.sync_state().borrow().is_whole;
         is_in_sync && self.control.owned(NodeId::clone).owns(&work)
     }
@@ -382,7 +391,8 @@ impl Provisioner<'_> {
         self.record_delay().await;
     }
 
-    /// Checks that some worker of this kind has the declared resources, if any is ready.
+    /// Compares the ready workers of this kind with its declared resources and labels. Sets `shortfall` if none of them has
+    /// all that is declared, and clears it if one does. Does nothing if no worker is ready.
     fn compare_sizes(&mut self, nodes: &[NodeSummary]) {
         let is_sample = |it: &&NodeSummary| {
             it.status == NodeStatus::Ready
@@ -405,12 +415,12 @@ impl Provisioner<'_> {
         let added = self.control.machines().add(worker, self.max, |other| future.includes(other)).await;
         match added {
             Ok(true) => self.run_start(worker).await,
-            // Another control node has just started a machine.
+            // The kind has reached its maximum, because another control node has just started a machine.
             Ok(false) => return self.plan.handle_removed(worker),
             Err(error) => {
                 tracing::warn!(%worker, %error, "cannot record a machine, so it was not started");
                 self.plan.handle_removed(worker);
-                // The write may have taken effect.
+                // The write may have taken effect despite the error, so the record has to be removed later.
                 self.gone.insert(worker.clone());
                 return;
             }
@@ -490,7 +500,7 @@ impl Provisioner<'_> {
             .all(|node| node.node != *worker || !node.status.runs_requests())
         {
             self.stop(worker).await;
-            // This removes the worker's credential, and lets its items run again at once.
+            // Forgetting the worker removes its credential, and lets its items run again immediately.
             if self.traits.is_temporary && self.plan.has_ended(worker) {
                 self.control.forget(worker).await;
             }

@@ -1,7 +1,7 @@
-//! The renewal of operators' logins, and the record of those that are in use and about to expire.
+//! Renews operators' logins, and tracks the logins that are still in use shortly before they expire.
 //!
-//! A renewal changes only the end of a certificate. Its key, its permissions and its time of issue stay, so every revocation
-//! that covers the old certificate covers the new one.
+//! A renewal changes only the expiry time of a certificate. The key, the permissions and the time of issue stay the same, so
+//! every revocation that applies to the old certificate also applies to the new one.
 
 use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Certificate, CertificateKind, SignedCertificate};
@@ -10,23 +10,23 @@ use super::record::{self, DAY_MS, Record, Renewal, Terms};
 use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates, PASSPORTS};
 use crate::shared::records::Write;
 
-/// A login counts as in use if it is presented within this time of its end.
+/// A login counts as in use if its certificate is presented within this time before it expires. This is called a *late use*.
 const LATE_MS: u64 = 14 * DAY_MS;
 
-/// How long before and after its end such a login is reported.
+/// How long before and after its expiry a login with a late use is reported as expiring.
 const REPORTED_MS: u64 = 7 * DAY_MS;
 
-/// The smallest extension that is worth a write.
+/// The minimum time by which a renewal extends a certificate. A smaller extension is not worth a write to the cluster state.
 const EXTENSION_MIN_MS: u64 = DAY_MS / 24;
 
 impl Record {
-    /// Returns the certificate of an operator who is not revoked.
+    /// Returns the record's certificate, if it is the login of an operator who has not been revoked.
     fn login(&self) -> Option<&Certificate> {
         let is_login = |it: &&Certificate| it.role == Role::Operator && it.kind == CertificateKind::Passport;
         if self.is_revoked { None } else { self.certificate.as_ref().filter(is_login) }
     }
 
-    /// Returns whether presenting this certificate now shows a use that the record lacks.
+    /// Returns whether presenting this certificate at `now` is a late use that has not been recorded yet.
     pub(super) fn is_late_use(&self, presented: &Certificate, now: u64) -> bool {
         self.login() == Some(presented)
             && self.terms.renewal != Renewal::Refused
@@ -43,7 +43,7 @@ impl Certificates {
         self.registry.record(name).is_some_and(|record| record.terms.renewal == Renewal::Allowed)
     }
 
-    /// Returns the certificate that an operator has presented, with a later end.
+    /// Renews the certificate that an operator has presented, and returns the certificate with its new expiry time.
     ///
     /// # Errors
     /// Fails if the certificate is no longer valid, the login may not renew itself, or the record cannot be written.
@@ -51,7 +51,7 @@ impl Certificates {
         let name = presented.name.as_str();
         let signer = self.signer_for(presented);
         let write = || {
-            // A link outlasts the expiry of its certificate, so its admission does not suffice.
+            // A connection stays open after its certificate expires, so validate the certificate again.
             let (former, revision) = self.current(name);
             let verdict = record::validate(former.as_ref(), presented, Some(self.registry.time().0));
             verdict.map_err(|reason| reason.into_error(presented))?;
@@ -110,8 +110,8 @@ impl Certificates {
         logins.filter(|login| login.until_unix_ms.abs_diff(now) < REPORTED_MS).collect()
     }
 
-    /// Records the late uses of logins, until the node stops. The node does this itself, because a client that cannot
-    /// renew its login sends no request for that.
+    /// Records the late uses of logins, until the node stops. The node detects them when a certificate is presented. It
+    /// cannot rely on renewal requests, because a client that cannot renew its login sends none.
     pub(crate) async fn record_late_uses(self) {
         loop {
             let presented = self.registry.next_late_use().await;

@@ -1,4 +1,4 @@
-//! Operations on the lifetime of logins.
+//! API operations that renew logins, limit their lifetime, and list those that are about to expire.
 
 use phalanx::OperatorRole::{Admin, Read};
 use phalanx::{Certificate, NodeId};
@@ -113,7 +113,7 @@ pub(crate) struct ExpiringLogin {
     pub(crate) name: String,
     pub(crate) until: String,
     pub(crate) has_expired: bool,
-    /// Whether the login may renew itself, although its client has not done that.
+    /// Whether the login is allowed to renew itself. If so, it is expiring because its client has not requested a renewal.
     pub(crate) renews: bool,
     pub(crate) invitation_command: String,
 }
