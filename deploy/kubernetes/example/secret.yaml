@@ -1,5 +1,5 @@
 # An example of the two Secrets. This file is not applied with the other manifests, and the agents reject its
-# placeholder values. `docs/guides/deployment.md` creates the real Secrets with `kubectl create secret`, which keeps
+# placeholder values. `docs/guides/kubernetes.md` creates the real Secrets with `kubectl create secret`, which keeps
 # them out of manifests.
 #
 # The cluster secret, for control nodes only: `phalanx secret generate`.
