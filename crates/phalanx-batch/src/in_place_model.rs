@@ -1,4 +1,8 @@
-//! The settings and the recorded progress of a batch that reads and writes its files on a shared file system.
+//! The settings and the recorded progress of an *in-place* batch, which reads and writes its files on a shared file
+//! system.
+//!
+//! The *marker* is a hidden directory, `.phalanx-run-*`, that the submitting client creates in the output directory. Its
+//! name is random, so a worker that sees it must share that file system with the client.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -10,27 +14,36 @@ use serde::{Deserialize, Serialize};
 
 const MARKER_PREFIX: &str = ".phalanx-run-";
 
-/// The file in the marker that lists the inputs below the output directory. A zero byte ends each absolute path.
+/// The name of a file in the marker directory. The file lists the batch's inputs that are inside the output directory, so
+/// that no result replaces them. Each entry is an absolute path, terminated by a zero byte.
 pub const PROTECTED_INPUTS: &str = "inputs";
 
-/// Makes workers read and write the batch's files on a shared file system. All steps of a pipeline have it.
+/// The field of a spec that makes workers read and write the batch's files on a shared file system. If a pipeline runs in
+/// place, each of its steps has this field.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InPlace {
-    /// The real path of the output directory.
+    /// The canonical path of the output directory.
     pub directory: Bytes,
     /// The random number in the name of the [marker](Self::marker_path).
     pub marker: u64,
     /// The submitter's umask.
     pub umask: u32,
-    /// The file system's time at the submission, in Unix seconds. A schedule has none, because its inputs may be replaced.
+    /// The time of the submission by the shared file system's clock, in Unix seconds.
+    ///
+    /// If an input file differs from the submitted one, a worker uses this time to distinguish a later edit, which is
+    /// allowed, from an unrelated file at the same path. `None` turns that check off. A schedule has `None`, because its
+    /// input files may be replaced between runs.
     pub submitted_at: Option<i64>,
-    /// A directory with input files of this batch or step.
+    /// A directory that contains input files of this batch or step. A worker checks that it sees this directory.
     pub input_directory: Option<Bytes>,
-    /// The submitter's current directory, if it is in the output directory.
+    /// The submitter's current directory, if that is the output directory or is inside it. The search for files that are
+    /// not results skips this directory.
     pub current_directory: Option<Bytes>,
-    /// Whether outputs are named by their hashes alone, because the batch is cached or has steps.
+    /// Whether the hidden copy of an output is named by its hash alone, instead of getting a partly random name. This is
+    /// set if the batch is cached or has several steps.
     pub is_hashed: bool,
-    /// Whether the cluster stores the outputs too, because a control node must split them into lines.
+    /// Whether the outputs are also stored in the cluster as chunks. This is set if a later step takes each line of the
+    /// outputs as an item, because a control node must then read them.
     pub stores_chunks: bool,
 }
 
@@ -46,7 +59,8 @@ impl InPlace {
         OsStr::from_bytes(&self.directory).as_ref()
     }
 
-    /// Returns the hidden directory that the submitter has created. A worker that sees it shares the file system.
+    /// Returns the path of the marker, the hidden directory that the submitter has created in the output directory. A
+    /// worker that sees the marker shares the file system with the submitter.
     #[must_use]
     pub fn marker_path(&self) -> PathBuf {
         self.path().join(format!("{MARKER_PREFIX}{:016x}", self.marker))
@@ -71,29 +85,30 @@ impl Extension for ChangedInput {
     const IS_CRITICAL: bool = false;
 }
 
-/// The numbers of saved files.
+/// Statistics on the result files that were saved to an output directory.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SavedTotals {
-    /// The files that are now in the directory.
+    /// The number of result files that are now in the directory.
     pub files: u64,
-    /// Their size.
+    /// The total size of those files.
     pub bytes: u64,
-    /// The files among them that were already there.
+    /// The number of result files that were already there with the same content.
     pub unchanged: u64,
-    /// The different files that were moved to `.replaced`.
+    /// The number of existing files that a result with other content has replaced. In a directory, the old files were
+    /// moved to `.replaced`.
     pub replaced: u64,
-    /// The replaced files that were unchanged results of earlier runs.
+    /// The number of replaced files that were results of earlier runs, and had not been edited since.
     pub superseded: u64,
-    /// The results of earlier runs that this one does not have, and that were moved to `.replaced` too.
+    /// The number of results of earlier runs that this run has not produced. These were also moved to `.replaced`.
     pub obsolete: u64,
 }
 
 /// Files in an output directory that deserve the user's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFiles {
-    /// Their number, up to [`COUNTED_MAX`](Self::COUNTED_MAX).
+    /// The number of such files, up to [`COUNTED_MAX`](Self::COUNTED_MAX).
     pub count: u64,
-    /// The path of the first one.
+    /// The path of the first such file.
     pub example: Bytes,
 }
 
@@ -102,12 +117,12 @@ impl OtherFiles {
     pub const COUNTED_MAX: u64 = 10_000;
 }
 
-/// The contents of an output directory at the end of an in-place batch. A field of the totals of each step.
+/// A summary of the output directory at the end of an in-place batch. It is stored as a field in the totals of each step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryReport {
-    /// The batch's files.
+    /// Statistics on the batch's result files.
     pub totals: SavedTotals,
-    /// The remaining files.
+    /// The files in the directory that are neither hidden nor results of this run.
     pub others: Option<OtherFiles>,
     /// The results that were deleted or resized after they had been saved.
     pub changed: Option<OtherFiles>,
@@ -118,10 +133,11 @@ impl Extension for DirectoryReport {
     const IS_CRITICAL: bool = false;
 }
 
-/// The outputs of a batch or step that can never get their names, or another permanent fault of its directory.
+/// The permanent failures to save the results of a batch or step. Each is an output that can never be saved under its
+/// final name, or another permanent problem with the output directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Unsaved {
     pub(crate) count: u64,
-    /// The message about the first one.
+    /// The error message of the first failure.
     pub(crate) first: String,
 }

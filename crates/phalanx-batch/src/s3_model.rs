@@ -9,20 +9,20 @@ use serde::{Deserialize, Serialize};
 
 const SCHEME: &str = "s3://";
 
-/// The limit that S3 sets on a key.
+/// The maximum length of an object key in S3.
 pub(crate) const KEY_BYTES_MAX: usize = 1_024;
 
-/// A bucket, and the prefix that plays the role of a directory in it.
+/// An `s3://` URL: a bucket, and a key prefix that is treated as a directory in that bucket.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct S3Url {
     pub(crate) bucket: String,
-    /// Ends with a slash unless it is empty, so that `raw` does not select `raw-old`.
+    /// The key prefix. It ends with a slash unless it is empty, so that the URL `s3://b/raw` does not match `raw-old/a`.
     pub(crate) prefix: String,
 }
 
 impl S3Url {
-    /// Returns whether a path is meant as such a URL.
+    /// Returns whether `path` starts with `s3://`. The rest of the URL is not validated.
     pub fn is_url(path: impl AsRef<std::ffi::OsStr>) -> bool {
         path.as_ref().as_encoded_bytes().starts_with(SCHEME.as_bytes())
     }
@@ -32,7 +32,7 @@ impl S3Url {
         self.bucket == bucket && key.starts_with(&self.prefix)
     }
 
-    /// Returns whether this prefix is the directory `name` of `parent`, or is below that.
+    /// Returns whether this URL is the subdirectory `name` of `parent`, or is below that subdirectory.
     #[must_use]
     pub fn is_in_directory(&self, parent: &Self, name: &str) -> bool {
         let directory = Self { prefix: format!("{}{name}/", parent.prefix), ..parent.clone() };
@@ -48,7 +48,7 @@ impl S3Url {
 impl FromStr for S3Url {
     type Err = &'static str;
 
-    /// No error quotes the text, which may contain a password.
+    /// Parses a URL. The error messages never quote `text`, because it may contain a password.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let rest = text.strip_prefix(SCHEME).ok_or("expected a URL such as s3://bucket/prefix")?;
         let (bucket, path) = rest.split_once('/').unwrap_or((rest, ""));
@@ -97,20 +97,22 @@ impl From<S3Url> for String {
 pub struct S3Input {
     /// The prefix that is listed.
     pub url: S3Url,
-    /// The [patterns](crate::internal::Patterns) of the paths to take. Without any, all are taken.
+    /// The [patterns](crate::internal::Patterns) of the paths to include. If the list is empty, all paths are included.
     pub include: Vec<String>,
     /// The patterns of the paths to skip.
     pub exclude: Vec<String>,
     /// Whether each input file gets the modification time of its object.
     pub keeps_times: bool,
-    /// Whether the batch is the template of a schedule, whose objects may arrive before the first tick.
+    /// Whether the batch is the template of a schedule. If so, an empty listing at the submission is only a warning,
+    /// because objects may arrive before the first run.
     pub is_scheduled: bool,
 }
 
-/// Makes workers transfer the batch's files from or to S3. All steps of a pipeline have it.
+/// The field of a spec that makes workers transfer the batch's files from or to S3. If a pipeline uses S3, each of its
+/// steps has this field.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct S3Files {
-    /// The secret with the keys and the endpoint. No item gets it.
+    /// The secret that contains the S3 credentials and the endpoint. It is not passed to the items.
     pub keys: SecretRef,
     /// The source of this batch's or step's items.
     pub input: Option<S3Input>,

@@ -23,7 +23,8 @@ use crate::in_place_model::ChangedInput;
 use crate::model::Spec;
 use crate::output::{as_path, blocking};
 
-/// Describes an input file at its absolute `path`. `position` is that of the value which names it.
+/// Returns the `Origin` of the input file at the absolute `path`. `position` is the position, among the item's values, of
+/// the value that names the file.
 #[must_use]
 pub fn origin_of(position: u32, path: &Path, metadata: &Metadata) -> Origin {
     Origin {
@@ -34,7 +35,8 @@ pub fn origin_of(position: u32, path: &Path, metadata: &Metadata) -> Origin {
     }
 }
 
-/// Fails if this worker lacks the batch's input directory. An empty one is probably a mount point. Blocks.
+/// Checks that this worker sees the batch's input directory. An empty directory fails the check, because it is probably a
+/// mount point with nothing mounted on it. Performs blocking I/O.
 pub(crate) fn check_inputs(store: &SharedStore) -> Result<(), String> {
     let Some(directory) = store.settings.input_directory.as_deref().map(as_path) else { return Ok(()) };
     let problem = match store.as_user().and_then(|_guard| fs::read_dir(directory).map(|mut it| it.next())) {
@@ -47,7 +49,8 @@ pub(crate) fn check_inputs(store: &SharedStore) -> Result<(), String> {
     ))
 }
 
-/// Returns an input file as it is now. Opening it makes NFS revalidate its attributes.
+/// Returns the current size and times of an input file. The file is opened first, because that makes an NFS client
+/// revalidate its cached attributes.
 fn inspect(origin: &Origin) -> io::Result<Origin> {
     use rustix::fs::{Mode, OFlags};
 
@@ -56,7 +59,8 @@ fn inspect(origin: &Origin) -> io::Result<Origin> {
     Ok(origin_of(origin.position, path, &file.metadata()?))
 }
 
-/// Checks that the worker still sees the shared file system, and has the submitter's input files. Blocks.
+/// Checks that the worker still sees the shared file system, and that the input files are the ones that were submitted.
+/// Performs blocking I/O.
 fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFailure> {
     let _guard =
         store.as_user().map_err(|error| ItemFailure::new(Cause::NotStarted, &store.explain(&error)))?;
@@ -71,7 +75,9 @@ fn check_origins(store: &SharedStore, origins: &[Origin]) -> Result<(), ItemFail
             ItemFailure::new(Cause::NotStarted, &format!("cannot read {path:?}: {error}"))
         })?;
 
-        // The user may correct a file. One that differs, although it has not changed since, is another file.
+        // The user may edit an input file after the submission, so a different size or modification time is not an error
+        // in itself. But if the file's ctime is earlier than the submission, no such edit has happened, and this worker
+        // must be seeing a different file at the same path.
         let [(modified, _), (changed, _)] = current.times;
         let differs = (current.len, modified) != (submitted.len, submitted.times[0].0);
         if differs && store.settings.submitted_at.is_some_and(|submission| changed < submission) {
@@ -91,7 +97,7 @@ fn storage_failure(store: &SharedStore, error: &io::Error) -> ItemFailure {
     ItemFailure::new(Cause::Storage, &store.explain(error))
 }
 
-/// Runs an attempt with `launch`. The files of a success are durable in the store when this returns.
+/// Runs an attempt by calling `launch`. If the attempt succeeds, its files are durable in the store when this returns.
 pub(crate) async fn run_attempt(
     store: Arc<SharedStore>,
     spec: Arc<Spec>,
@@ -131,7 +137,8 @@ pub(crate) async fn run_attempt(
     Some(end)
 }
 
-/// Makes the files of a success durable in the store, and notes whether its inputs have changed.
+/// Makes the files of a successful attempt durable in the store. If the batch is cached and an input file has changed
+/// since the submission, also marks the result with `ChangedInput`.
 async fn finish(
     outputs: &Files,
     spec: &Spec,
@@ -139,7 +146,8 @@ async fn finish(
     chunks: &dyn ChunkStore,
     end: &mut ItemEnd,
 ) -> io::Result<()> {
-    // The publisher reads no chunks.
+    // The session that saves the results cannot read chunks. So an output that was stored as chunks needs a copy in the
+    // store.
     if spec.passes_on_output() && end.files.is_empty() {
         outputs.download(&end.output, chunks).await?;
     }
@@ -172,13 +180,14 @@ async fn finish(
 /// The store as one attempt uses it.
 struct Files {
     store: Arc<SharedStore>,
-    /// False for the view through which the attempt reads, and stores its standard streams.
+    /// Whether `keep` adds files to the store. This is false for the instance through which the attempt reads its inputs
+    /// and stores its standard streams, so those streams are stored as chunks.
     keeps_outputs: bool,
     has_added: AtomicBool,
 }
 
 impl Files {
-    /// Adds a copy of content that has chunks.
+    /// Copies `content` from its chunks into a file in the store. Does nothing if the content is inline.
     async fn download(&self, content: &Content, chunks: &dyn ChunkStore) -> io::Result<()> {
         let Some(target) = content.file_id() else { return Ok(()) };
         let store = self.store.clone();

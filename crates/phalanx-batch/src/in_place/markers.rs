@@ -1,6 +1,9 @@
-//! Distinguishes a marker that was deleted from one whose file system is not mounted.
+//! Determines whether a missing marker was deleted, or is on a file system that this worker has not mounted.
 //!
-//! Device and inode numbers mean nothing on another machine, so only a worker that has seen a marker can know that it is gone.
+//! A batch's *marker* is the hidden directory that the submitting client creates in the output directory. The client
+//! cannot identify its file system to a worker, because device and inode numbers differ between machines. So each worker
+//! remembers the device on which it has seen a marker. If the marker is missing later, and its nearest existing ancestor
+//! is on that same device, the marker was deleted.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
@@ -14,18 +17,19 @@ const REMEMBERED_MAX: usize = 1_024;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum MarkerState {
     Present,
-    /// The marker was deleted or moved: its file system is still mounted.
+    /// The marker was deleted or moved. The file system on which this worker saw it is still mounted.
     Deleted,
-    /// The marker is not at its path, but may exist on a file system that this worker lacks.
+    /// The marker is not at its path, but may exist on a file system that this worker has not mounted.
     Unseen,
 }
 
-/// The markers that a worker has seen, with their devices. The most recent one is last.
+/// The path of each marker directory that this worker has seen, and the device ID of the file system that it was on. The
+/// most recently seen marker is last.
 #[derive(Clone, Default)]
 pub(super) struct SeenMarkers(Arc<Mutex<VecDeque<(PathBuf, u64)>>>);
 
 impl SeenMarkers {
-    /// Looks for the marker at `path`. Blocks.
+    /// Returns the state of the marker at `path`, and remembers the marker if it is present. Performs blocking I/O.
     pub(super) fn inspect(&self, path: &Path) -> io::Result<MarkerState> {
         match path.symlink_metadata() {
             Ok(metadata) if metadata.is_dir() => {

@@ -1,8 +1,14 @@
-//! A worker's part in a batch that reads and writes its files on a shared file system.
+//! The worker's side of an *in-place* batch, which reads and writes its files on a shared file system.
 //!
-//! An [`attempt`] leaves its outputs in a hidden [`store`] below the output directory, and reports handles. Once a result is
-//! recorded, a control node sends it to one worker's [`session`], which gives the files their names. So the files of a
-//! losing attempt never appear. Any worker can repeat a session from the start.
+//! - The *marker* is a hidden directory that the submitting client creates in the output directory.
+//! - The *store* is a directory inside the marker, which holds outputs under internal names.
+//! - A *handle* identifies a file in the store. A result contains handles instead of the hashes of chunks.
+//! - A *session* runs on one worker, and gives files from the store their final names in the output directory.
+//!
+//! An [`attempt`] leaves its outputs in the [`store`], and reports their handles. A control node sends a result to the
+//! [`session`] only after the result is recorded. If an item runs twice, the files of the attempt that was not recorded
+//! therefore never appear in the output directory. After a failure, any worker can run a new session, which starts again
+//! with the first result.
 
 mod attempt;
 mod markers;
@@ -27,7 +33,7 @@ use self::session::SessionHandle;
 pub(crate) use self::store::SharedStore;
 use crate::in_place_model::InPlace;
 
-/// The sessions of one worker, by their batch or pipeline.
+/// The sessions that run on one worker, keyed by the ID of their batch or pipeline.
 pub(crate) struct Sessions {
     sessions: SortedMap<BatchId, SessionHandle>,
     entropy: Arc<dyn Entropy>,
@@ -35,12 +41,13 @@ pub(crate) struct Sessions {
     spawn: Arc<dyn Spawn>,
 }
 
-/// The sender of the encoded `Result<Response, Problem>`.
+/// The channel for the reply to one call, which is an encoded `Result<Response, Problem>`.
 struct Reply(oneshot::Sender<Bytes>);
 
 impl Reply {
     fn send(self, response: &Result<Response, Problem>) {
-        // A caller that has given up starts a new session.
+        // Sending fails only if the caller has stopped waiting. That is harmless, because the caller then starts a new
+        // session.
         let _ = self.0.send(fields::encode(response).unwrap_or_default().into());
     }
 }
@@ -60,7 +67,8 @@ impl Sessions {
         SharedStore::open(settings, group, launcher, self.entropy.clone(), self.markers.clone())
     }
 
-    /// Starts to serve a control node's call. `launcher` belongs to the batch's class.
+    /// Starts to serve a control node's call. `launcher` is the launcher for the batch's class, or `None` if this worker
+    /// does not run that class.
     pub(crate) fn serve(
         &mut self,
         call: Call,

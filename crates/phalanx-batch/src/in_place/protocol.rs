@@ -1,4 +1,4 @@
-//! The calls with which a control node has a worker change the output directory of an in-place batch.
+//! The requests that a control node sends to a worker in order to change the output directory of an in-place batch.
 
 use bytes::Bytes;
 use phalanx_jobs::items::{BatchId, Content};
@@ -9,7 +9,7 @@ use crate::in_place_model::{DirectoryReport, InPlace, Unsaved};
 use crate::options::TrackedOutput;
 use crate::output::{Destination, Output};
 
-/// A request about one batch or pipeline. Returns a `Result<Response, Problem>`.
+/// A request about one batch or pipeline. The worker replies with a `Result<Response, Problem>`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Call {
     pub(crate) group: BatchId,
@@ -20,15 +20,17 @@ pub(crate) struct Call {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// Starts a session, and fences the earlier ones on all workers.
+    /// Starts a session. This fences the batch's earlier sessions on all workers, so that they can save no further file.
     Open {
         session: u64,
         output: Option<TrackedOutput>,
     },
     Session(u64, SessionRequest),
-    /// Verifies the files of cached results at these paths in the output directory, and adds them to the store.
+    /// Checks that the files of cached results are still at these paths in the output directory, with the given content.
+    /// Adds each intact file to the store.
     Adopt(Vec<(Bytes, Content)>),
-    /// Deletes the store. The runs of a schedule share their marker.
+    /// Deletes the store, and also the marker directory if `removes_marker` is set. A run of a schedule must keep the
+    /// marker, because all runs of the schedule share it.
     Clean {
         removes_marker: bool,
     },
@@ -36,29 +38,30 @@ pub(crate) enum Request {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SessionRequest {
-    /// Gives the outputs of one batch or step their names. An empty list keeps the session open.
+    /// Saves outputs of one batch or step under their final names. A request without outputs serves as a keep-alive.
     Save { batch: BatchId, destination: Destination, outputs: Vec<SavedOutput> },
     /// Makes the saved files durable.
     Sync,
-    /// Like `Sync`, and ends the session. After a success, first moves obsolete results aside.
+    /// Like `Sync`, but also ends the session. If the batch has succeeded and all its outputs were saved, the session
+    /// first moves the results that only earlier runs produced to `.replaced`.
     Finish { has_succeeded: bool },
 }
 
-/// An output, after the index of its item.
+/// The index of an item, and one of its outputs.
 pub(crate) type SavedOutput = (u64, Output);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Done,
     Synced(Synced),
-    /// Whether each file was intact.
+    /// For each file of an `Adopt` request, whether it was intact and is now in the store.
     Adopted(Vec<bool>),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Synced {
     pub(crate) unsaved: Vec<(BatchId, Unsaved)>,
-    /// Set at the end of the session.
+    /// The summary of the output directory. Only the response to `Finish` has one.
     pub(crate) report: Option<DirectoryReport>,
 }
 

@@ -1,6 +1,7 @@
-//! Gives recorded outputs their names in the output directory, by the same rules as a client that downloads them.
+//! A *session* saves the outputs of recorded results under their final names in the output directory. It follows the same
+//! rules as a client that downloads the outputs.
 //!
-//! A session has a thread of its own, because it blocks on the file system, and runs as the items' user.
+//! Each session has a dedicated thread, because it performs blocking I/O and runs as the items' Unix user.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -29,7 +30,7 @@ use crate::output::{
 /// How long a session waits for a request, before it assumes that its control node is gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The directory in the store that has the scratch directory of the current session.
+/// The name of the store's subdirectory that contains the current session's scratch directory.
 const SCRATCH: &str = "sessions";
 
 pub(super) const ENDED: &str = "the worker's session has ended";
@@ -47,7 +48,7 @@ impl SessionHandle {
         open_store: impl FnOnce() -> Result<SharedStore, String> + Send + 'static,
         reply: Reply,
     ) -> Self {
-        // The control node waits for each response.
+        // A capacity of one is enough, because the control node waits for each response before it sends the next request.
         let (requests, queue) = mpsc::channel(1);
         let run = move || {
             let start = || {
@@ -85,7 +86,8 @@ impl SessionHandle {
     }
 }
 
-/// The chunk store of a session, which needs none.
+/// A chunk store whose operations always fail. Saving an output requires a chunk store as an argument, but a session
+/// reads its files from the batch's store directory.
 struct NoChunks;
 
 impl ChunkStore for NoChunks {
@@ -104,11 +106,14 @@ struct Session {
     /// Whether an earlier session may have saved files.
     is_repetition: bool,
     results: Directory,
-    /// The directory of the steps that are neither results nor temporary, once one has a file.
+    /// The directory for the files of intermediate steps that are not marked as temporary. It is opened when the first
+    /// such step is saved.
     earlier_steps: Option<Directory>,
     unsaved: SortedMap<BatchId, Unsaved>,
-    /// The last item, whose files may continue in the next request, and their time.
+    /// The batch and the index of the item that was saved last. The next request may contain more files of that item.
     last_item: Option<(BatchId, u64)>,
+    /// The reference time from which the modification times of saved files are computed. All files of one item must use
+    /// the same reference time, so it is kept if a request continues `last_item`.
     time: SaveTime,
 }
 
@@ -129,8 +134,8 @@ impl Session {
         let prepare = || {
             create_private(&store.path)?;
             create_private(&sessions)?;
-            // An earlier session can rename no further file once its scratch directory is gone. NFS may keep that directory
-            // while one of its files is open.
+            // Fence the earlier sessions: a session can rename no further file once its scratch directory is gone. Errors
+            // are ignored, because NFS may refuse to delete a directory while one of its files is open.
             for entry in fs::read_dir(&sessions)? {
                 let _ = remove_tree(&entry?.path());
             }
@@ -172,7 +177,8 @@ impl Session {
                 }
             };
 
-            // The open directories stay writable after they were moved, and can be synced after they were deleted.
+            // A request can succeed although the output directory is gone: an open directory stays writable after it was
+            // moved, and can be synced after it was deleted. So check that the marker is still at its path.
             let response = self.store.check_marker().and(response.map_err(Problem::from));
 
             let has_failed = response.is_err();
@@ -215,7 +221,8 @@ impl Session {
         Ok(())
     }
 
-    /// Saves an output. The inner error is permanent, whereas a new session may overcome the outer one.
+    /// Saves one output. The inner error means that this output can never be saved. The outer error ends the session, and
+    /// a new session may succeed.
     async fn save_one(
         &self,
         destination: &Destination,
@@ -274,7 +281,8 @@ impl Session {
         let others = self.results.other_files(self.store.settings.current_directory.as_deref().map(as_path));
         let mut totals = self.results.totals.get();
         if self.is_repetition {
-            // The files that an earlier session has saved would count as files that existed before the batch.
+            // This session has found the files that an earlier session saved, and has counted them as unchanged. Reset
+            // the count, because it would wrongly suggest that those files existed before the batch ran.
             totals.unchanged = 0;
         }
         Ok(Synced {

@@ -1,4 +1,5 @@
-//! The hidden directory in which the outputs of an in-place batch wait for their names, and for later steps.
+//! The *store*: a hidden directory that holds the outputs of an in-place batch. A session gives these files their final
+//! names in the output directory, and the later steps of a pipeline read them as inputs.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind};
@@ -21,14 +22,14 @@ use crate::output::{
     HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, edited_output, hash_of,
 };
 
-/// The store of one batch or pipeline. All methods block.
+/// The store of one batch or pipeline. Its methods perform blocking I/O.
 pub(crate) struct SharedStore {
     pub(super) settings: InPlace,
     pub(super) path: PathBuf,
     pub(super) entropy: Arc<dyn Entropy>,
     markers: SeenMarkers,
     user: Option<UnixUser>,
-    /// Whether the names of the store and the marker are known to be durable.
+    /// Whether the directory entries of the store and of the marker have been synced.
     is_durable: AtomicBool,
 }
 
@@ -51,9 +52,10 @@ pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
 }
 
 impl SharedStore {
-    /// Fails with the reason why this worker cannot use the batch's output directory.
+    /// Opens the store, or returns the reason why this worker cannot use the batch's output directory.
     ///
-    /// A marker that is known to be deleted is no such reason. The worker accepts the batch in order to fail it.
+    /// This succeeds if the marker is known to be deleted. The worker then accepts the batch, so that its items fail with
+    /// that reason instead of waiting for another worker.
     pub(super) fn open(
         settings: InPlace,
         group: BatchId,
@@ -66,7 +68,8 @@ impl SharedStore {
         let store = Self { settings, path, entropy, markers, user, is_durable: false.into() };
         let _guard = store.as_user().map_err(|error| store.explain(&error))?;
 
-        // The policy applies to the real path, and a link may lead somewhere else on this machine.
+        // The worker's rules on output directories apply to the canonical path. Check that path too, because a symbolic
+        // link may resolve differently on this machine than on the submitter's.
         if let Ok(real) = store.settings.path().canonicalize() {
             launcher.check_output_directory(&real)?;
         }
@@ -91,7 +94,7 @@ impl SharedStore {
         format!("the worker cannot write to {:?}: {error}", self.settings.path())
     }
 
-    /// Checks that the worker sees the submitter's directory, and can write to it.
+    /// Checks that the worker sees the marker directory that the submitter has created, and can write to it.
     pub(super) fn check_marker(&self) -> Result<(), Problem> {
         let marker = self.settings.marker_path();
         let reason = match self.markers.inspect(&marker) {
@@ -109,7 +112,7 @@ impl SharedStore {
         Err(reason.into())
     }
 
-    /// Checks that the worker can still write to the store, and creates it if necessary.
+    /// Checks that the worker can still write to the store. Creates the store if it does not exist.
     pub(super) fn check(&self) -> Result<(), Problem> {
         if check_writable(&self.path).is_ok() {
             return Ok(());
@@ -120,7 +123,8 @@ impl SharedStore {
         Ok(self.check_owner(&self.path)?)
     }
 
-    /// Checks that no worker with another user ID has created the private directory `store`.
+    /// Fails if the directory `store` denies write access. Only its owner can access a store, so this means that a worker
+    /// with another user ID has created it.
     fn check_owner(&self, store: &Path) -> Result<(), String> {
         match check_writable(store) {
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Err(format!(
@@ -141,7 +145,8 @@ impl SharedStore {
         std::array::from_fn(|at| words[at / 8][at % 8])
     }
 
-    /// Creates a file under a new random name, and the store if necessary.
+    /// Creates a file with a random name in the store, from `range` of `file` followed by `tail`. Creates the store if it
+    /// does not exist.
     pub(super) fn create(
         &self,
         file: Option<&File>,
@@ -156,11 +161,12 @@ impl SharedStore {
             }
             created => created,
         };
-        // A partial file must not keep a full disk full.
+        // After an error, delete the partial file. The disk may be full, and the file would keep it full.
         created.map(|file| (id, file)).inspect_err(|_| _ = fs::remove_file(self.path_of(id)))
     }
 
-    /// Renames a synced file to the ID of its content. An equal file stays, because it may be in use.
+    /// Renames the synced file `from` to `to`, the ID of its content. If `to` already exists, it has the same content and
+    /// may be in use, so it is kept and `from` is deleted.
     pub(super) fn rename(&self, from: FileId, to: FileId) -> io::Result<()> {
         let [from, to] = [from, to].map(|id| self.path_of(id));
         match fs::hard_link(&from, &to) {
@@ -169,7 +175,7 @@ impl SharedStore {
         }
     }
 
-    /// Adds an output, and returns its handle. It is durable after the next [`sync`](Self::sync).
+    /// Adds an output to the store, and returns its handle. The file is durable after the next [`sync`](Self::sync).
     pub(super) fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Content> {
         let len = range.end.saturating_sub(range.start) + tail.len() as u64;
         let (id, file) = self.create(file, range, tail)?;
@@ -177,14 +183,16 @@ impl SharedStore {
 
         let mut name = hash_of(&File::open(self.path_of(id))?, len)?;
         if !self.settings.is_hashed {
-            // Equal outputs get separate files, which can each be linked.
+            // End the name with random bytes, so that outputs with equal content get separate files. Each of them can
+            // then be hard-linked into the output directory.
             name[HASH_BYTES..].copy_from_slice(&id[HASH_BYTES..]);
         }
         self.rename(id, name)?;
         Ok(Content::in_place(len, name))
     }
 
-    /// Makes the names of the added files durable.
+    /// Syncs the store directory, which makes the entries of the added files durable. The first successful call also
+    /// syncs the marker and the output directory.
     pub(super) fn sync(&self) -> io::Result<()> {
         let levels = if self.is_durable.load(Ordering::Relaxed) { 1 } else { 3 };
         for directory in self.path.ancestors().take(levels) {
@@ -198,23 +206,24 @@ impl SharedStore {
         Ok(())
     }
 
-    /// Returns the file with `content`.
+    /// Returns the file in the store that `content` refers to. Fails if the file is missing or has another size.
     pub(super) fn get(&self, content: &Content) -> io::Result<WholeFile> {
         let id = content.file_id().ok_or(ErrorKind::NotFound)?;
         let file = WholeFile::shared(self.path_of(id), id)?;
         if file.size() == content.size() { Ok(file) } else { Err(edited_output()) }
     }
 
-    /// Copies a file into the empty `target`.
+    /// Copies a file from the store into the empty file `target`, and verifies the hash of the copy.
     pub(super) fn copy_to(&self, content: &Content, target: &File) -> io::Result<()> {
         self.get(content)?.copy_to(target)?;
 
-        // The file has a second name in the output directory, under which the user may have edited it.
+        // The file may have a hard link in the output directory, through which the user may have edited it.
         let id = content.file_id().ok_or(ErrorKind::NotFound)?;
         check_hash(target, id)
     }
 
-    /// Returns the chunk of a file at `offset`. The last one is returned only if the whole file is unchanged.
+    /// Returns the chunk of a file at `offset`. Reading the last chunk also verifies the whole file, and fails if the
+    /// file has changed.
     pub(super) fn read(&self, content: &Content, offset: u64) -> io::Result<Vec<u8>> {
         let file = self.get(content)?;
         let chunk = file.read(offset)?;
@@ -224,7 +233,10 @@ impl SharedStore {
         Ok(chunk)
     }
 
-    /// Adds the files at these paths in the output directory. Returns for each whether it has the given content.
+    /// Adds existing files from the output directory to the store, so that cached results can refer to them.
+    ///
+    /// Each entry of `files` is a path relative to the output directory, and the content that is expected there. Returns
+    /// for each entry whether the file has that content and is now in the store.
     pub(super) fn adopt(&self, files: &[(Bytes, Content)]) -> Result<Vec<bool>, String> {
         let _guard = self.as_user().map_err(|error| self.explain(&error))?;
         let adopted =

@@ -1,10 +1,12 @@
-//! Gives one thread of a worker that runs as root the file permissions of its items.
+//! Switches one thread to the Unix user that runs the items. A worker that runs as root uses this to access files with
+//! the permissions of that user.
 
 use std::io;
 
 use phalanx_jobs::items::UnixUser;
 
-/// Restores the thread's own user when it is dropped. Threads that are started meanwhile keep the items' user.
+/// A guard that restores the thread's original user when it is dropped. A thread that is spawned while the guard exists
+/// inherits the items' user, and keeps that user afterwards.
 pub(super) struct UserGuard {
     #[cfg_attr(not(target_os = "linux"), expect(dead_code, reason = "only Linux changes the user"))]
     own: Option<UnixUser>,
@@ -39,7 +41,8 @@ impl Drop for UserGuard {
     }
 }
 
-/// Changes only the effective ID, so that the user cannot signal the thread, and the thread can change back.
+/// Changes only the thread's effective user ID. The real and saved IDs stay the same, so `user` cannot send signals to
+/// the thread, and the thread can switch back.
 #[cfg(target_os = "linux")]
 fn set_user(user: &UnixUser) -> io::Result<()> {
     Ok(rustix::thread::set_thread_res_uid(None, rustix::thread::Uid::from_raw(user.user), None)?)

@@ -13,13 +13,15 @@ use crate::engine::protocol::{self, RunnerClass, encode, shortened};
 use crate::model::Spec;
 use crate::s3::{Call, Request, Response};
 
-/// The time limit of a call. The worker limits each of its own requests, and a lost worker fails a call sooner.
+/// The timeout of a call to a worker. It can be long, because the worker applies its own timeout to each S3 request, and
+/// a call to a worker that is lost fails without waiting for this timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// The number of workers that may turn out not to allow the endpoint, before the search gives up.
+/// A worker refuses a request if it does not allow the S3 endpoint. `call_any` then tries another worker, and gives up
+/// after this many refusals.
 const REFUSALS_MAX: usize = 256;
 
-/// The means to have workers send requests with the keys of one batch.
+/// A handle for sending S3 requests through workers, with the credentials of one batch.
 #[derive(Clone)]
 pub(super) struct Buckets {
     pub(super) service: ControlService,
@@ -32,8 +34,10 @@ pub(super) fn invalid_response() -> S3Error {
 }
 
 impl Buckets {
-    /// Sends a request to the first worker that allows the endpoint, and returns that worker with its response. A worker
-    /// that fails is added to those to `avoid`.
+    /// Sends a request to one worker after another until one allows the endpoint. Returns that worker and its response.
+    ///
+    /// If a request fails for another reason, this adds the worker to `avoid` and returns the error. The workers in
+    /// `avoid` are skipped. If no other worker is left, `avoid` is cleared and they are tried too.
     pub(super) async fn call_any(
         &self,
         specs: &[&Spec],
@@ -67,7 +71,7 @@ impl Buckets {
         Err(refusal.unwrap_or_else(invalid_response))
     }
 
-    /// Sends a request to a worker that has succeeded before.
+    /// Sends a request to a worker that an earlier `call_any` has returned.
     pub(super) async fn call(
         &self,
         worker: &NodeId,
@@ -77,7 +81,8 @@ impl Buckets {
         self.send(worker, bucket, request, false).await
     }
 
-    /// Sends a request once. The vault is read each time, because temporary keys are replaced during a run.
+    /// Sends a request without retrying it. The credentials are read from the vault for each request, because temporary
+    /// credentials may be replaced while the batch runs.
     async fn send(
         &self,
         worker: &NodeId,

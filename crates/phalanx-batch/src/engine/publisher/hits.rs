@@ -1,4 +1,5 @@
-//! Checks the cached results of an in-place batch, whose only copies are the files in the output directory.
+//! Verifies the cache hits of an in-place batch. The cache has no copy of such a batch's files, so a hit is usable only
+//! if its files are still intact in the output directory.
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -15,7 +16,7 @@ use crate::model::encoded_len;
 use crate::output::{Destination, STEPS};
 use crate::reuse::Found;
 
-/// Turns each hit into a miss unless its files are at their paths, and have their hashes.
+/// Turns a cache hit in `found` into a miss unless each of its files is at the expected path and has the expected hash.
 pub(in crate::engine) async fn verify_hits(
     catalog: &Catalog,
     files: &Files,
@@ -66,13 +67,13 @@ pub(in crate::engine) async fn verify_hits(
     Ok(())
 }
 
-/// The files for the next call, and the items that have failed the check.
+/// The state of a verification: the files to send to the worker in the next call, and the items that have become misses.
 struct Check<'a> {
     service: &'a ControlService,
     group: &'a Group,
     worker: Option<Worker>,
     files: Vec<(Bytes, Content)>,
-    /// The index of each file's item.
+    /// For each entry of `files`, the index of the item that the file belongs to.
     items: Vec<u64>,
     bytes: usize,
     misses: SortedSet<u64>,

@@ -1,4 +1,5 @@
-//! Checks the buckets of a batch, and turns the objects of its input into items, before any item runs.
+//! Prepares a batch that uses S3, before any item runs: checks access to its buckets, and creates an item for each input
+//! object.
 
 use std::time::Duration;
 
@@ -22,10 +23,12 @@ use crate::s3_model::{S3Input, S3Url};
 /// How long a submission waits for the check of its buckets.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The limit on the memory of a listing, which must be sorted. With paths of 40 bytes, it holds two million objects.
+/// The maximum amount of memory for the objects of one listing. All of them are held in memory at once, because they have
+/// to be sorted. With paths of 40 bytes, the limit allows two million objects.
 const LISTING_BYTES_MAX: usize = 256 << 20;
 
-/// Checks the buckets of a batch or step that is being submitted. Returns a warning if the outcome is unknown.
+/// Checks the buckets of a batch or step that is being submitted. Returns a warning if the check cannot be completed now,
+/// or if the input of a schedule has no objects yet.
 pub(in crate::engine) async fn check_buckets(
     service: ControlService,
     vault: Vault,
@@ -59,14 +62,15 @@ pub(in crate::engine) async fn check_buckets(
         |reason: &str| Ok(Some(format!("the buckets are checked when the batch starts, because {reason}")));
     match timeout(CHECK_TIMEOUT, check).await {
         Ok(Ok(warning)) => Ok(warning),
-        Ok(Err(S3Error::Unavailable(reason))) => postponed(&format!("that fails now: {reason}")),
+        Ok(Err(S3Error::Unavailable(reason))) => postponed(&format!("the check fails now: {reason}")),
         Ok(Err(S3Error::NotAllowed(reason))) => Err(BatchError::new(BatchErrorKind::Unschedulable, reason)),
         Ok(Err(error)) => Err(BatchError::invalid(error)),
         Err(_) => postponed("S3 has not responded in time"),
     }
 }
 
-/// Checks and lists the buckets of a group, and then starts or fails it. An error is temporary.
+/// Checks the buckets of a group and lists its inputs. Then lets the group start, or fails it if a problem is permanent.
+/// Returns an error only for a temporary problem, after which the caller should try again.
 pub(super) async fn prepare(
     catalog: &Catalog,
     buckets: &Buckets,
@@ -85,7 +89,7 @@ pub(super) async fn prepare(
 
 fn no_objects(S3Input { url, include, exclude, .. }: &S3Input, output: Option<&S3Url>) -> String {
     let reason = if include.is_empty() && exclude.is_empty() {
-        format!("there is no object below {url}, which is a prefix: select single objects with --include")
+        format!("there is no object below {url} (the URL is a prefix; select single objects with --include)")
     } else {
         format!("no object below {url} matches the patterns, which are relative to that prefix")
     };
@@ -98,13 +102,14 @@ fn no_objects(S3Input { url, include, exclude, .. }: &S3Input, output: Option<&S
 
 struct Lister<'a> {
     buckets: &'a Buckets,
-    /// The batches whose workers may be asked.
+    /// The specs that select a worker for the requests. The worker must be able to run the items of one of them.
     specs: &'a [&'a Spec],
     avoid: &'a mut Vec<NodeId>,
 }
 
 impl Lister<'_> {
-    /// Returns false if a member has changed meanwhile.
+    /// Checks that the output prefix is writable, and records the items of each batch in the group whose input has not
+    /// been listed yet. Returns false if one of those batches has changed since `group` was read.
     async fn list_group(&mut self, catalog: &Catalog, group: &Group) -> Result<bool, S3Error> {
         let output = group.first().header.spec.s3().and_then(|files| files.output);
         if let Some(url) = &output {
@@ -133,7 +138,8 @@ impl Lister<'_> {
         self.buckets.call_any(self.specs, self.avoid, &url.bucket, request).await.map(drop)
     }
 
-    /// Returns the worker that lists a prefix, the first objects, and the token of the next page.
+    /// Requests the first page of the listing of `url`. Returns the worker that has served the request, the page's
+    /// objects, and the continuation token if there are more pages.
     async fn first_page(
         &mut self,
         url: &S3Url,
@@ -145,7 +151,7 @@ impl Lister<'_> {
         }
     }
 
-    /// Returns the selected objects, in the order in which the files of a directory are listed.
+    /// Returns the selected objects, sorted in the same order as the files of a local input directory.
     async fn list(&mut self, input: &S3Input, output: Option<&S3Url>) -> Result<Vec<ListedFile>, S3Error> {
         let url = &input.url;
         let selection = Selection::new(input, output)?;
@@ -191,11 +197,12 @@ fn item_of(ListedFile { path, handle, modified }: ListedFile, keeps_times: bool)
     item
 }
 
-/// The rules that select objects. They take a key that cannot be a file name, whose item then fails with that reason.
+/// The rules that decide which objects become items. An object is selected even if its key is not a valid file name, such
+/// as `a//b`. Its item then fails with that reason.
 struct Selection<'a> {
     include: Patterns,
     exclude: Patterns,
-    /// The path of the results, if they are below the inputs.
+    /// The output prefix relative to the input prefix, if it is nested in the input prefix.
     output: Option<&'a str>,
 }
 
@@ -210,7 +217,7 @@ impl<'a> Selection<'a> {
     }
 
     fn takes(&self, ListedFile { path, handle, .. }: &ListedFile) -> bool {
-        // Consoles create such an object for an empty directory.
+        // The web consoles of S3 services represent an empty directory as an empty object whose key ends with a slash.
         let is_directory = (path.is_empty() || path.ends_with('/')) && handle.size() == 0;
         let is_result = self.output.is_some_and(|output| path.starts_with(output))
             || path.split('/').any(|name| is_reserved_name(name.as_ref()));

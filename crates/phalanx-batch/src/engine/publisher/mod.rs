@@ -1,8 +1,15 @@
-//! Has workers save the recorded files of batches on a shared file system or in S3, and list their inputs in S3.
+//! The *publisher* saves the result files of batches to a shared file system or to S3, and lists the inputs that are in
+//! S3. It runs on control nodes, and delegates all access to directories and buckets to workers.
 //!
-//! The control node that owns the name of a batch or pipeline sends its results to one worker, and records a
-//! [`Publication`](crate::entry::Publication) once their files are durable. Only then does the batch end. There is no cursor:
-//! after any failure, a new session starts with the first result, and finds the earlier files in place.
+//! A *group* is a single batch, or all steps of a pipeline. The control node that owns a group's name sends the group's
+//! results to one worker, in a *session*. Once the files are durable, the node records a
+//! [`Publication`](crate::entry::Publication). Only then does the batch end.
+//!
+//! A session's progress is not recorded. After any failure, a new session starts with the first result, and skips the
+//! files that are already saved.
+//!
+//! The *hidden files* of an in-place batch are those in its `.phalanx-run-*` directory, where attempts leave their
+//! outputs.
 
 mod buckets;
 mod hits;
@@ -51,7 +58,8 @@ pub(super) fn start(cx: &ControlContext, catalog: Catalog, files: Files, vault: 
 impl Publisher {
     async fn run(self, mut owned: Owned<String>) {
         let mut entries = self.catalog.entries();
-        // The batches and pipelines that may have hidden files, and those that this node publishes.
+        // `known` has the groups that may have hidden files, which must be deleted if the group is removed. `runs` has
+        // the groups that this node is publishing.
         let mut known = SortedMap::<BatchId, Group>::new();
         let mut runs = SortedMap::<BatchId, AbortHandle>::new();
         let mut work = FuturesUnordered::<BoxFuture<'static, ()>>::new();
@@ -107,7 +115,8 @@ impl Publisher {
         }
     }
 
-    /// Deletes the hidden files of a batch or pipeline if it was removed, and a worker sees them.
+    /// Confirms that a batch or pipeline was removed, and then asks a worker to delete its hidden files. The files remain
+    /// if no worker sees them.
     async fn clean_removed(self, group: Group) {
         let is_absent =
             || self.catalog.group(group.id).is_err_and(|error| error.kind() == BatchErrorKind::NotFound);

@@ -22,13 +22,15 @@ use crate::s3_model::{KEY_BYTES_MAX, S3Url};
 /// The number of files that are uploaded at once.
 const FILES_IN_FLIGHT: usize = 16;
 
-/// The number of chunks that fit into one call.
+/// The number of chunks that fit into one call to the worker.
 const CHUNKS_PER_CALL: usize = 3;
 
-/// The counterpart of a worker's session in a directory. After a failure, a new one finds the earlier objects in place.
+/// A session that saves results to a bucket. It serves the same requests as a worker's session for an output directory,
+/// but runs on the control node. After a failure, a new session skips the objects that are already uploaded.
 pub(super) struct Uploads {
     sender: Sender,
-    /// The prefixes of the inputs that a result could replace.
+    /// The input prefixes below which no result may be written, because it could replace an input. An input prefix is
+    /// omitted if the output prefix is nested in it, because its listing skips the output prefix.
     inputs: Vec<S3Url>,
     claims: Claims,
     unsaved: SortedMap<BatchId, Unsaved>,
@@ -44,7 +46,7 @@ struct Sender {
 }
 
 impl Uploads {
-    /// Finds a worker that can write to `url`.
+    /// Starts a session with a worker that can write to `url`.
     pub(super) async fn open(
         buckets: Buckets,
         files: Files,
@@ -70,7 +72,8 @@ impl Uploads {
         &self.sender.worker
     }
 
-    /// Serves a request as the session of a directory would. An object is durable once it is written.
+    /// Serves a session request. `Sync` and `Finish` only report the outcome, because an object is durable as soon as it
+    /// is written.
     pub(super) async fn serve(
         &mut self,
         group: &Group,
@@ -100,7 +103,7 @@ impl Uploads {
         let mut problems = Vec::new();
         let mut files = Vec::new();
         for (index, output) in outputs {
-            // A bucket has no directories.
+            // Skip empty directories, which a bucket cannot represent.
             let Output::File { file, .. } = output else { continue };
 
             let path = destination.path_of(&file.path);
@@ -138,7 +141,8 @@ impl Uploads {
         Ok(())
     }
 
-    /// Returns the key for a file of the item with this number, or why the file cannot have one.
+    /// Reserves `path` for a file of the item with the number `item`. Returns the file's object key, or the reason why
+    /// the file cannot be saved.
     fn claim(&mut self, item: u64, path: &[u8]) -> Result<String, String> {
         check_path(path).map_err(|error| error.to_string())?;
         let path = str::from_utf8(path).map_err(|_| "the name is not UTF-8, which S3 requires")?;
@@ -156,8 +160,11 @@ impl Uploads {
     }
 }
 
-/// The paths that results have, by their hashes. As in a directory, a file's path cannot be the parent of another, because
-/// some servers then omit the other from their listings.
+/// The paths of the results so far and of their parent directories, keyed by the hash of the path. This detects
+/// collisions between results.
+///
+/// As in a file system, one path cannot be both a file and a directory. If both `a` and `a/b` exist, some S3 servers omit
+/// `a/b` from their listings.
 #[derive(Default)]
 struct Claims(SortedMap<[u8; 16], Claim>);
 
@@ -217,7 +224,7 @@ impl Sender {
     }
 }
 
-/// Returns the bytes for one call. They are empty at the end of the file.
+/// Returns the next part of a file, up to the size that fits into one call. The result is empty at the end of the file.
 async fn next_bytes(chunks: &mut BoxStream<'_, Result<Bytes, ContentError>>) -> Result<Bytes, ContentError> {
     let mut bytes = BytesMut::new();
     for _ in 0..CHUNKS_PER_CALL {

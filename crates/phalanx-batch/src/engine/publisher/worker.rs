@@ -14,19 +14,20 @@ use crate::in_place::{Call, Problem, Request, Response};
 use crate::in_place_model::InPlace;
 use crate::model::Spec;
 
-/// The time limit of a call that reads no file. A sync or a deletion may take long, and a lost worker fails a call sooner.
+/// The base timeout of a call, to which the time for reading the call's files is added. It is long, because a sync or a
+/// deletion can be slow. A call to a worker that is lost fails without waiting for this timeout.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The slowest rate at which a worker is expected to compare or copy files.
 const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
 
-/// The number of workers that try to delete the hidden files.
+/// The maximum number of workers that are asked, one after another, to delete a group's hidden files.
 const CLEANUP_TRIES: usize = 3;
 
-/// The size at which a call takes no further file.
+/// The encoded size at which a call's list of files is full. Further files go into the next call.
 pub(super) const CALL_BYTES: usize = 256 << 10;
 
-/// Returns a worker that could run the items of one of `specs`, and that spec. It is none of those to `avoid`.
+/// Returns a worker that could run the items of one of `specs`, together with that spec. Skips the workers in `avoid`.
 pub(super) async fn find<'a>(
     service: &ControlService,
     specs: &[&'a Spec],
@@ -54,7 +55,7 @@ pub(super) struct Worker {
 }
 
 impl Worker {
-    /// Returns a worker that could run items of the group, other than those to `avoid`.
+    /// Returns a worker that could run items of the group. Skips the workers in `avoid`.
     pub(super) async fn find(
         service: &ControlService,
         group: &Group,
@@ -65,7 +66,8 @@ impl Worker {
         Ok(Self { name, service: service.clone(), group: group.id, class: spec.class.clone(), settings })
     }
 
-    /// Sends a request once. `file_bytes` is the size of the files that it names.
+    /// Sends a request without retrying it. `file_bytes` is the total size of the files in the request, and extends the
+    /// timeout.
     pub(super) async fn call(&self, request: Request, file_bytes: u64) -> Result<Response, Problem> {
         let call =
             Call { group: self.group, class: self.class.clone(), settings: self.settings.clone(), request };
@@ -84,7 +86,10 @@ impl Worker {
     }
 }
 
-/// Deletes the hidden files of a group, as far as a worker can. No worker sees a marker that is already gone.
+/// Asks a worker to delete the hidden files of a group. Tries the worker `known` first, if there is one.
+///
+/// This is best effort. It returns silently if no worker sees the group's marker directory, because that directory may
+/// have been deleted already.
 pub(super) async fn clean(service: &ControlService, group: &Group, mut known: Option<Worker>) {
     if group.first().header.spec.in_place().is_none() {
         return;
