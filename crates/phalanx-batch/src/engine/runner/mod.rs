@@ -413,8 +413,11 @@ impl<R> Runner<R> {
         }
     }
 
-    /// Starts the items that fit into the free resources, and replies to the exchanges that are due. Call this after every
-    /// input, and whenever resources have been released. Returns the deadline for the next call.
+    /// Starts the items that fit into the free resources. Also replies to each open request from a scheduler that should
+    /// not be held any longer, because there are changes to report or its timer has expired.
+    ///
+    /// Call this after passing events to the runner, and whenever resources have been released. Returns the deadline for
+    /// the next call.
     pub(super) fn advance(&mut self, now: Instant, is_waiting: impl Fn(BatchId) -> bool) -> Option<Instant> {
         self.charge(now);
         if self.next_tick.take_if(|tick| *tick <= now).is_some() {

@@ -1,13 +1,15 @@
-//! Tracks the items that are cancelled only if they have not started.
+//! Tracks the requests to cancel items on the condition that they have not started.
 //!
-//! An item is certain not to start only while it is in the pool, and every worker that held it has returned it
-//! unstarted. A queued item is therefore withdrawn from its worker first.
+//! The scheduler can be sure that an item will not start only while the item is in the scheduler's pool, and every worker
+//! that held it has returned it unstarted. An item that is queued on a worker is therefore *withdrawn* first: the
+//! scheduler asks the worker to return it. The withdrawal is *pending* until the item is cancelled, or the withdrawal is
+//! given up.
 
 use crate::engine::ranges::{Ranges, single};
 
 /// The pending withdrawals. An item that may have started is never among them.
 pub(super) struct Withdrawals {
-    /// The items that are cancelled if their workers return them unstarted.
+    /// The items that are being withdrawn. Each is cancelled if its worker returns it unstarted.
     pending: Ranges,
     /// The items without a result that may have started. Only a kill can cancel them.
     maybe_started: Ranges,
@@ -25,7 +27,8 @@ impl Withdrawals {
         &self.pending
     }
 
-    /// Withdraws those of `items` that have not started. Returns the ones that were not pending before.
+    /// Begins to withdraw each of `items`, unless it may have started. Returns the items whose withdrawal this call has
+    /// begun, which excludes those that were already being withdrawn.
     pub(super) fn begin(&mut self, items: &Ranges) -> Ranges {
         let new = items.difference(&self.maybe_started).difference(&self.pending);
         self.pending.extend(new.iter());
@@ -52,7 +55,8 @@ impl Withdrawals {
     pub(super) fn forget_finished(&mut self, done: &Ranges) {
         self.abandon(done);
 
-        // The set can have a range for each running item, so a pass for each report would be quadratic.
+        // `maybe_started` can have one range for each running item, so pruning it after every report would take quadratic
+        // time. Prune it only when its size has doubled.
         if self.maybe_started.len() > self.pruned_len.saturating_mul(2) {
             self.maybe_started = self.maybe_started.difference(done);
             self.pruned_len = self.maybe_started.len();

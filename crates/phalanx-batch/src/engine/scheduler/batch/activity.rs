@@ -17,10 +17,10 @@ use crate::entry::Phase;
 use crate::model::{Activity, WaitReason};
 use crate::options::{AtQuota, AwaitedWorkers, Held};
 
-/// The limit on the workers that one reason names, and on the reasons that workers give.
+/// The maximum number of workers that one wait reason names, and the maximum number of wait reasons about workers.
 const NAMES_MAX: usize = 5;
 
-/// The limit on [`AwaitedWorkers`].
+/// The maximum number of workers in [`AwaitedWorkers`].
 const AWAITED_MAX: usize = 64;
 
 fn stalled(text: String) -> WaitReason {
@@ -31,7 +31,7 @@ fn normal(text: String) -> WaitReason {
     WaitReason { text, is_stalled: false }
 }
 
-/// The workers that run some items of a batch.
+/// The workers on which the items in a requested range are queued or running.
 #[derive(Default, Serialize, Deserialize)]
 pub(in crate::engine) struct Placement {
     pub(in crate::engine) workers: Vec<WorkerPlacement>,
@@ -43,13 +43,16 @@ pub(in crate::engine) struct Placement {
 pub(in crate::engine) struct WorkerPlacement {
     pub(in crate::engine) worker: NodeId,
     pub(in crate::engine) is_unreachable: bool,
-    /// The items that ran at the last report, and all that may run by now.
+    /// The items that were running when the worker last reported.
     pub(in crate::engine) running: Ranges,
+    /// The items that may be running by now: all that are granted to the worker, or that it reported as queued or
+    /// running.
     pub(in crate::engine) active: Ranges,
 }
 
 impl Batch {
-    /// Returns the items that workers have reported as running, and whose results are not durable yet.
+    /// Returns the items that count as running. These are the items without a result that a worker has reported as
+    /// running, and the items whose result is not durable yet.
     pub(in crate::engine::scheduler) fn running(&self) -> Ranges {
         let running: Ranges = self.workers.all().flat_map(|worker| worker.reported.running.iter()).collect();
         let mut running = running.difference(&self.journal.live.done);
@@ -98,14 +101,14 @@ impl Batch {
             && self.wants_quota(now)
         {
             waiting.insert(0, share.wait_reason(&self.header.owner, self.consumption().need));
-            // The markers always fit.
+            // Setting these two fields cannot fail, because they carry no data.
             _ = fields.set(&AtQuota);
             if share.allowance.excess.is_some() {
                 _ = fields.set(&Held);
             }
         }
         if let Some(left) = self.run_times.estimate(now, &self.workers, &self.pool) {
-            // One number always fits.
+            // Setting the field cannot fail, because it holds only one number.
             _ = fields.set(&left);
         }
 
@@ -152,7 +155,7 @@ impl Batch {
             && self.due_retries(now).next().is_some()
             && self.workers.any_in(WorkerState::Idle)
         {
-            "Retries wait for busy workers, because items have failed or not succeeded on the others"
+            "Retries wait for busy workers, because items have failed or not yet succeeded on the idle ones"
                 .to_owned()
         } else {
             "The workers' resources are in use, or they run their maximum of items".to_owned()
@@ -183,7 +186,7 @@ impl Batch {
 
         let (delayed, backing_off) = self.pool.not_due(now);
         if delayed > 0 {
-            reasons.push(normal(format!("Delayed items wait for their time: {delayed}.")));
+            reasons.push(normal(format!("Delayed items are not due yet ({delayed} in total).")));
         }
         if self.journal.live.retries.len() >= RETRIES_MAX && !self.pool.fresh().is_empty() {
             reasons.push(stalled(format!(
@@ -192,14 +195,14 @@ impl Batch {
         }
         if backing_off > 0 {
             reasons.push(normal(format!(
-                "Failed items wait for the end of their retry backoff: {backing_off}."
+                "Failed items wait for the end of their retry backoff ({backing_off} in total)."
             )));
         }
         let is_waiting =
             |index: &u64| !self.workers.all().any(|worker| worker.reported.running.contains(*index));
         if let Some(index) = self.retries.raised().find(is_waiting) {
             reasons.push(normal(format!(
-                "Items wait to run again with more memory, such as item {}.",
+                "Some items, such as item {}, wait to run again with more memory.",
                 index + 1
             )));
         }

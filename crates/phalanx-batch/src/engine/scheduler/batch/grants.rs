@@ -1,7 +1,11 @@
-//! Moves items from the pool to workers.
+//! Grants items from the scheduler's pool to workers.
 //!
-//! Workers pull their work. An order announces that items wait, the worker's report requests as many as it has resources
-//! for, and the next order carries them with a signed ticket.
+//! An *order* is the scheduler's message to a worker about one batch, and a *report* is the worker's message back. An
+//! *exchange* is one request to a worker, which carries orders, together with its reply.
+//!
+//! Workers pull their work in three steps. First, an order announces that items are waiting. The worker's report then
+//! requests as many items as the worker has resources for. The next order carries those items, with a signed ticket that
+//! permits the worker to run them.
 
 use std::ops::Range;
 
@@ -17,31 +21,34 @@ use crate::engine::scheduler::tickets::sign;
 use crate::engine::scheduler::workers::{Enlistment, Worker, WorkerState};
 use crate::model::Items;
 
-/// The limit on the retries that are considered for one grant.
+/// The maximum number of due retries that the scheduler examines when it chooses an item for a worker.
 const CONSIDERED_RETRIES_MAX: usize = 256;
 
-/// The number of items that await a retry at which no fresh item is granted, unless it is postponed. This bounds the
-/// scheduler's memory.
+/// While this many items await a retry, the scheduler grants no fresh items, except those that were postponed after
+/// repeated interruptions. This bounds the scheduler's memory.
 pub(super) const RETRIES_MAX: usize = 1_000_000;
 
 /// Consecutive items that a worker is about to get.
 struct Grant {
     first: u64,
     items: Items,
-    /// Whether the item tests a worker on which others have failed.
+    /// Whether the grant is a single item that tests a worker on which earlier items have failed.
     is_trial: bool,
 }
 
 impl Batch {
-    /// Serves the workers that any change may concern.
+    /// Calls `serve` for each worker that a change in the batch's state may affect.
     pub(in crate::engine::scheduler) fn dispatch(&mut self, now: Instant) {
-        // A worker that has left an item to a later one is served twice, because it may take the next item.
+        // A deferred worker has left an item for another worker, which may have the item's input cached. That other
+        // worker may take the item during this loop. So serve each deferred worker a second time at the end, when it may
+        // get the next item.
         let requesting = self.workers.names_in(WorkerState::Requesting).chain(self.locality.deferred());
         for name in Vec::from_iter(requesting.cloned()) {
             self.serve(now, &name);
         }
 
-        // Idle workers must learn that items wait, and reserving ones that none does.
+        // If items can be granted, the idle workers must learn that. Otherwise, the workers that reserve resources for
+        // this batch must learn that they can stop.
         let concerned = match self.grant_limit() > 0 && self.has_ready_items(now) {
             true => self.workers.names_in(WorkerState::Idle).cloned().collect(),
             false => self.reservations.drain(),
@@ -59,7 +66,8 @@ impl Batch {
         }
     }
 
-    /// Grants the items that a worker has requested, and sets whether its order announces further ones.
+    /// Grants a worker the items that it has requested, as far as possible. Then updates the worker's state, and decides
+    /// whether the next message to the worker announces that more items are waiting.
     pub(super) fn serve(&mut self, now: Instant, name: &NodeId) {
         let mut is_changed = false;
         while let Some(grant) = self.next_grant(now, name) {
@@ -97,7 +105,8 @@ impl Batch {
             return None;
         }
 
-        // Two items that may crash their worker must not share one, because both would fail.
+        // An item that has been on lost workers too often fails with the next loss, and may be the cause of those losses.
+        // Do not put two such items on one worker, because a crash caused by one of them would fail both.
         let tally = &self.journal.live;
         let has_suspect_item = || {
             let mut retried = worker.held.iter().flat_map(|held| tally.retries.range(held));
@@ -134,7 +143,7 @@ impl Batch {
         interruptions.next_postponed(worker.held.len(), is_ready).map(single)
     }
 
-    /// Returns the part of the offer that a worker can get now.
+    /// Returns the next items to grant to a worker, or `None` if the worker can get none now.
     fn next_grant(&mut self, now: Instant, name: &NodeId) -> Option<Grant> {
         let spec = &self.header.spec;
         let worker = self.workers.get(name)?;
@@ -152,7 +161,8 @@ impl Batch {
         let waiting = WaitingItems { spec, pool: &self.pool, pages: &self.pages, journal: &self.journal };
         let Range { start, mut end } = self.locality.choose(now, name, offer, &waiting, &mut self.workers)?;
 
-        // The items must be within the checkpoint's window, and must have missed the cache.
+        // Grant only items that the recorded checkpoint allows. In a cached batch, also grant only items that have
+        // already been looked up in the cache without a hit.
         end = end.min(start.saturating_add(wanted.min(self.grant_limit()))).min(self.journal.limit);
         if let Some(reuse) = &self.reuse {
             end = end.min(reuse.frontier);
@@ -169,7 +179,7 @@ impl Batch {
         Some(Grant { first: start, items, is_trial })
     }
 
-    /// Makes a worker hold the items of a grant, and adds them to its next order.
+    /// Assigns the items of a grant to a worker, and queues them for the next message to that worker.
     fn issue(&mut self, now: Instant, name: &NodeId, Grant { first, items, is_trial }: Grant) {
         let Some(worker) = self.workers.get_mut(name) else { return };
         let tally = &self.journal.live;
@@ -197,7 +207,9 @@ impl Batch {
         worker.outbox.push(ticket, items, memory);
     }
 
-    /// Returns a worker's order for the exchange `sequence`.
+    /// Builds the message that the scheduler sends to the worker `name` about this batch, including the worker's unsent
+    /// grants. `sequence` is the sequence number of the request that will carry the message. Returns `None` if the batch
+    /// has no record of the worker.
     pub(in crate::engine::scheduler) fn order(&mut self, name: &NodeId, sequence: u64) -> Option<Order> {
         let is_active = self.is_active();
         let worker = self.workers.get_mut(name)?;
@@ -251,7 +263,8 @@ impl Batch {
             return 0;
         }
         match self.header.spec.max_running {
-            // An awaited worker may run any number of items.
+            // A worker that has not reported since the takeover may be running any number of items, so the limit may
+            // already be reached.
             Some(_) if self.workers.any_in(WorkerState::Awaited) => 0,
             Some(max) => u64::from(max).saturating_sub(self.pool.held_count()),
             None => u64::MAX,
@@ -299,7 +312,7 @@ impl Batch {
         self.grant_limit_without_quota() > 0 && self.has_ready_items(now)
     }
 
-    /// Returns whether the passing of time alone may allow a grant.
+    /// Returns whether a grant may become possible without any event, only because time passes.
     pub(in crate::engine::scheduler) fn has_timers(&self) -> bool {
         let has_waiting = self.quota.as_ref().is_some_and(|share| share.keeps_quota_free())
             || self.workers.any_in(WorkerState::Idle)

@@ -14,27 +14,30 @@ pub(super) use self::worker::{Eligibility, Enlistment, Worker, WorkerState};
 use super::journal::Roll;
 use crate::model::Spec;
 
-/// The record of each worker. A batch may have thousands, so the table indexes the facts that each report needs.
+/// The scheduler's records of a batch's workers. A batch may have thousands of workers, so this type also keeps indexes,
+/// which avoid a scan of all records for each report.
 #[derive(Default)]
 pub(super) struct Workers {
     records: SortedMap<NodeId, Worker>,
     by_state: SortedMap<WorkerState, BTreeSet<NodeId>>,
     /// The workers whose items succeed or still run, as of their last report.
     healthy: BTreeSet<NodeId>,
-    /// The workers that run items which they do not hold, as of their last report.
+    /// The workers whose last report lists queued or running items that are not assigned to them.
     duplicating: BTreeSet<NodeId>,
-    /// The workers with tickets that cannot be verified until a page is loaded.
+    /// The workers with tickets that cannot be verified until the page with the tickets' items is loaded.
     unverified: BTreeSet<NodeId>,
-    /// The unfit workers that no result has named yet.
+    /// The workers that have turned out to be unable to run the items, and have not yet been named in the log of a
+    /// successful item.
     unannounced: BTreeSet<NodeId>,
-    /// The workers whose orders have changed.
+    /// The workers to which the scheduler must send a new order, because its content has changed.
     touched: Vec<NodeId>,
     /// Whether a list of the cluster's workers has arrived since the batch was added.
     pub(super) has_list: bool,
 }
 
 impl Workers {
-    /// Starts with the workers that a checkpoint lists, all of which are awaited.
+    /// Creates a record for each worker that a checkpoint lists. These workers start in the state `Awaited`, because they
+    /// may hold grants of an earlier scheduler.
     pub(super) fn new(roll: &Roll, spec: &Spec) -> Self {
         let mut workers = Self::default();
         for (name, was_eligible) in roll {
@@ -131,7 +134,7 @@ impl Workers {
         self.by_state.get(&state).is_some_and(|names| !names.is_empty())
     }
 
-    /// Returns whether some item may run on two workers, because one of them was taken for lost.
+    /// Returns whether some item may be running on two workers, because one of them was declared lost and has returned.
     pub(super) fn has_duplicates(&self) -> bool {
         !self.duplicating.is_empty()
     }
@@ -140,7 +143,8 @@ impl Workers {
         self.unverified.iter().cloned().collect()
     }
 
-    /// Sets whether a connected worker is eligible, and adds an eligible one. Returns whether the [roll](Self::roll) has changed.
+    /// Sets whether a connected worker is eligible for the batch, and creates a record for an eligible worker that has
+    /// none. Returns whether the [list of workers for the next checkpoint](Self::roll) has changed.
     pub(super) fn set_eligible(&mut self, name: &NodeId, is_eligible: bool) -> bool {
         if is_eligible && !self.records.contains_key(name) {
             self.insert(name, Worker { has_demand: true, ..Worker::default() });
@@ -162,7 +166,9 @@ impl Workers {
         present.map(|(name, worker)| (name.clone(), worker.is_eligible())).collect()
     }
 
-    /// Allows grants to the workers that a recorded checkpoint lists.
+    /// Lets the workers in `recorded` receive items. `recorded` is the list of workers in the last durable checkpoint. A
+    /// worker gets no items until it is on that list, because the next scheduler waits only for the reports of the listed
+    /// workers.
     pub(super) fn enlist(&mut self, recorded: &Roll) {
         for (name, worker) in &mut self.records {
             if worker.enlistment == Enlistment::Pending && recorded.contains_key(name) {
@@ -192,7 +198,7 @@ impl Workers {
         self.touch_where(|_| true);
     }
 
-    /// Sends the spec to all workers again.
+    /// Makes the next order to each worker include the spec again.
     pub(super) fn resend_spec(&mut self) {
         self.records.values_mut().for_each(|worker| worker.needs_spec = true);
         self.touch_all();

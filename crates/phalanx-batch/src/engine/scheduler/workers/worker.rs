@@ -1,4 +1,8 @@
-//! The scheduler's record of one worker's part in a batch.
+//! The scheduler's record of one worker's state in a batch.
+//!
+//! The scheduler sends the worker *orders*, which *grant* it items, and the worker sends back *reports*. A worker *holds*
+//! the items that are currently assigned to it. Each grant has a signed *ticket*. A ticket is *void* if it is forged, or
+//! if its items were discarded or need no further result.
 
 use std::ops::Range;
 
@@ -18,21 +22,22 @@ use crate::engine::scheduler::tickets::Tickets;
 use crate::entry::Header;
 use crate::model::Spec;
 
-/// The event that a worker's next grant waits for.
+/// The state of a worker, which says what must happen before the worker can get its next items.
 ///
-/// A worker leaves `Awaited` with its first verified report. After that, `Batch::serve` sets the state each time that it has
-/// considered the worker. A lost worker has no state, because its record is removed.
+/// A worker leaves `Awaited` with its first verified report. After that, each call of `Batch::serve` for the worker sets
+/// the state. A lost worker has no state, because its record is removed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::engine::scheduler) enum WorkerState {
     /// The worker may hold grants of an earlier scheduler, and has not reported yet.
     Awaited,
-    /// Items wait for the worker, which requests some once it has free resources.
+    /// Items are available for the worker. The worker requests some of them once it has free resources.
     #[default]
     Invited,
-    /// The worker has requested items that cannot be granted yet, for example because their page is being loaded. Under a
-    /// quota, every worker that has reported also waits here for the batch's turn.
+    /// The worker has requested items that cannot be granted yet, for example because their page is being loaded. If the
+    /// batch's owner has a quota, every worker that has reported also stays in this state until it is this batch's turn
+    /// to use the quota.
     Requesting,
-    /// The batch has no item for the worker. It is invited when that changes.
+    /// The batch has no item for the worker. The worker becomes `Invited` when an item is available.
     Idle,
     /// The worker was not [usable](Worker::is_usable). Its next report may change that.
     Unusable,
@@ -48,7 +53,8 @@ pub(in crate::engine::scheduler) enum Eligibility {
     Unknown,
 }
 
-/// Whether the next scheduler would wait for a worker's report. Only an enlisted worker gets grants.
+/// Whether a recorded checkpoint lists a worker, so that the next scheduler would wait for the worker's report. Only a
+/// listed (*enlisted*) worker gets items.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::engine::scheduler) enum Enlistment {
     /// The worker has joined or returned, and waits for a checkpoint that lists it.
@@ -62,7 +68,7 @@ pub(in crate::engine::scheduler) enum Enlistment {
 /// The contents of a worker's last report.
 #[derive(Default)]
 pub(in crate::engine::scheduler) struct Reported {
-    /// The run of the worker that has reported, if any.
+    /// The generation of the worker process that sent the report, or `None` if the worker has not reported yet.
     pub(in crate::engine::scheduler) generation: Option<Generation>,
     pub(in crate::engine::scheduler) refusal: Option<String>,
     /// The items that are queued or running.
@@ -70,17 +76,22 @@ pub(in crate::engine::scheduler) struct Reported {
     pub(in crate::engine::scheduler) running: Ranges,
     /// When each running item was first reported.
     pub(in crate::engine::scheduler) running_since: SortedMap<u64, Instant>,
-    /// The items of void tickets. Orders stop items by index, so the worker gets no grant while it has any.
+    /// The queued or running items whose tickets are void, which the worker must stop. The worker gets no new items while
+    /// it has any of these. An order identifies the items to stop only by index, so it could also stop a new item with
+    /// the same index.
     pub(in crate::engine::scheduler) discarded: Ranges,
-    /// Whether the worker has held back results.
+    /// Whether the worker has results that it has left out of the report.
     pub(in crate::engine::scheduler) has_unsent: bool,
-    /// Whether the worker knew of waiting items, so that its request reflects its resources.
+    /// Whether the worker knew that items were waiting when it sent the report. Only then does the number of items that
+    /// it requested show how many it has resources for.
     pub(in crate::engine::scheduler) has_seen_demand: bool,
     /// The worker's [`MemoryCapacity`].
     memory: Option<u64>,
     pub(in crate::engine::scheduler) outdated: OutdatedNeeds,
     pub(in crate::engine::scheduler) condition: Option<Condition>,
-    /// The time of the report on both clocks, if the batch has permits.
+    /// The time on the worker's clock at which it made the report, and the time on the scheduler's clock at which the
+    /// report arrived. This is set only for a batch with `kill-when-lost`. The scheduler uses the pair to convert a time
+    /// to the worker's clock when it extends the period for which the worker may run items.
     pub(in crate::engine::scheduler) clock: Option<(RunnerClock, Instant)>,
     pub(in crate::engine::scheduler) cached: Cached,
     pub(in crate::engine::scheduler) has_earlier_work: bool,
@@ -92,7 +103,8 @@ pub(in crate::engine::scheduler) struct Worker {
     pub(super) state: WorkerState,
     pub(in crate::engine::scheduler) eligibility: Eligibility,
     pub(in crate::engine::scheduler) enlistment: Enlistment,
-    /// Whether the last exchange with the worker has failed. It keeps its items until it is lost.
+    /// Whether the last request to the worker has failed. An unreachable worker keeps its items until it is declared
+    /// lost.
     pub(in crate::engine::scheduler) is_unreachable: bool,
     pub(in crate::engine::scheduler) reported: Reported,
 
@@ -103,13 +115,16 @@ pub(in crate::engine::scheduler) struct Worker {
     pub(in crate::engine::scheduler) wanted: u64,
     /// Whether the worker's order announces waiting items.
     pub(in crate::engine::scheduler) has_demand: bool,
-    /// Whether the worker's eligibility or the owner's quota has changed since it confirmed an order.
+    /// Whether the next order must include the spec, because the worker's eligibility or the owner's quota has changed
+    /// since the worker last confirmed an order.
     pub(super) needs_spec: bool,
-    /// Until when the worker is offered nothing, so that it gives its free slot to an earlier step.
+    /// The time until which this step offers the worker no items, so that the worker uses its free slot for an earlier
+    /// step of the pipeline.
     pub(in crate::engine::scheduler) yields_until: Option<Instant>,
 
-    /// The serial numbers of the worker's last result that has arrived, and of the last one that is durable.
+    /// The serial number of the last result that the scheduler has received from the worker.
     pub(in crate::engine::scheduler) received: u64,
+    /// The serial number of the worker's last result that is durable.
     pub(in crate::engine::scheduler) recorded: u64,
     pub(in crate::engine::scheduler) outcomes: Outcomes,
     pub(in crate::engine::scheduler) faults: Faults,
@@ -152,8 +167,9 @@ impl Worker {
         self.outcomes.streak.is_none() && (self.outcomes.successes > 0 || !self.reported.running.is_empty())
     }
 
-    /// Returns the most memory that the worker may have for an item. A worker that has yet to report may have any
-    /// amount, and one that is unreachable counts until it is lost.
+    /// Returns an upper bound on the memory that the worker can give an item, or 0 if it cannot run items. A reachable
+    /// worker that has not reported its memory yet may have any amount. An unreachable worker counts with the amount that
+    /// it last reported, until it is declared lost.
     pub(in crate::engine::scheduler) fn memory_bound(&self) -> u64 {
         if self.eligibility == Eligibility::Ineligible || !self.accepts_items() || self.unfitness.is_some() {
             return 0;
@@ -167,7 +183,8 @@ impl Worker {
         finished.iter().chain(self.reported.discarded.iter()).take(QUEUED_MAX).collect()
     }
 
-    /// Returns the held items within `bounds`, each with its start. An item that was never reported has just started.
+    /// Returns the start time of each item within `bounds` that the worker holds. An item that the worker has not
+    /// reported as running counts as starting at `now`.
     pub(in crate::engine::scheduler) fn starts(
         &self,
         now: Instant,
@@ -177,8 +194,10 @@ impl Worker {
         self.held.within(bounds).flatten().map(start).collect()
     }
 
-    /// Returns the spec and the owner, if the worker may lack them. The added fields are omitted for a worker that
-    /// gets no items. Such a worker may be unable to decode them, but must still report its running attempts.
+    /// Returns the batch's spec and owner for the next order, or `None` if the worker is known to have them.
+    ///
+    /// For an ineligible worker, the spec's extension fields are omitted. Such a worker may be unable to decode those
+    /// fields, but must still report the attempts that it is running.
     pub(in crate::engine::scheduler) fn introduction(
         &self,
         Header { spec, owner, .. }: &Header,
@@ -201,7 +220,7 @@ impl Worker {
             self.needs_spec = false;
         }
 
-        // The worker made its request before the grants in flight arrived.
+        // The worker computed its request before it received the grants that are still in flight, so subtract those.
         self.outbox.forget_up_to(report.applied);
         let in_flight: u64 =
             self.outbox.in_flight().map(|ticket| ticket.indexes.end - ticket.indexes.start).sum();
@@ -224,7 +243,7 @@ impl Worker {
     }
 
     /// Stores the queued and running items of a report. Returns the other items that the worker still has: those whose
-    /// results it has held back, and those whose cancelled attempts have yet to exit.
+    /// results it has left out of the report, and those whose cancelled attempts have not exited yet.
     pub(in crate::engine::scheduler) fn read_holdings(
         &mut self,
         now: Instant,
