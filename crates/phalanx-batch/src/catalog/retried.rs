@@ -1,7 +1,8 @@
-//! Retries single failed items. A retry *reopens* an item: the item counts as unfinished again.
+//! Retries individual failed items. A retry *reopens* an item: the item counts as unfinished again.
 //!
-//! Such a retry starts a round like any other, and lists its items in the batch's settings. The field is critical,
-//! because a control node of 0.1.13 would take every failure for reopened.
+//! Like any other retry, a retry of individual items starts a new round. It also lists the reopened items in a field of
+//! the batch's settings. That field is marked as critical, because a control node of 0.1.13 would otherwise ignore it,
+//! and treat every failed item as reopened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +19,21 @@ use crate::entry::{Phase, Retried};
 use crate::error::BatchError;
 
 impl Stored {
-    /// Returns the list to which the next round adds, unless that round reopens all failures.
+    /// Returns the list of the items that were reopened individually since the last retry of all failures. The next retry
+    /// of individual items adds to this list.
     pub(super) fn retried(&self) -> Retried {
         let header = &self.entry.header;
         header.retried.clone().unwrap_or(Retried { base: header.round, items: BTreeMap::new() })
     }
 
-    /// Checks that a new round would run only the items that it reopens.
+    /// Checks that the batch's items can be retried individually. A retry makes a finished batch active again. If the
+    /// batch was cancelled or aborted, that could also run items that the user has not selected.
     pub(crate) fn check_single_items(&self) -> Result<(), BatchError> {
         let Self { entry, settings, .. } = self;
         let has_other_work =
             entry.unfinished() > 0 || (settings.is_open && settings.phase == Phase::Cancelled);
         if entry.state().is_finished() && has_other_work {
-            return Err(self.refusal("was cancelled or aborted, so no single item can run"));
+            return Err(self.refusal("was cancelled or aborted, so items cannot be retried individually"));
         }
         Ok(())
     }
@@ -44,7 +47,7 @@ impl Stored {
 }
 
 impl Catalog {
-    /// Reopens those of `indexes` that have not been reopened since `round`.
+    /// Reopens the items at `indexes`. Skips each item that has already been reopened in a round later than `round`.
     pub(crate) async fn retry_items(
         &self,
         id: BatchId,
@@ -76,7 +79,8 @@ impl Catalog {
         Ok((Some(self.begin_round(id, &stored, &fields)?), ()))
     }
 
-    /// Returns the transaction that starts a round for the items which `fields` list, and resumes the later steps.
+    /// Returns a transaction that starts a new round for the items that are listed in `fields`. In a pipeline, the
+    /// transaction also resumes the steps that depend on this batch.
     pub(super) fn begin_round(
         &self,
         id: BatchId,
@@ -92,7 +96,8 @@ impl Catalog {
         group.keep_downstream(id);
         for (step, stored) in group.members.iter().filter(|(step, _)| *step != id) {
             let mut settings = stored.settings.with_halt(None);
-            // A step that has made nothing yet waits for the repeated results, and lists its inputs again.
+            // If a step runs `after` this batch and none of its items has succeeded yet, make it wait for the retried
+            // items. The step lists its inputs again when that wait ends.
             let awaits =
                 stored.root.spec.step.iter().any(|it| it.after.iter().any(|name| it.id_of(name) == id));
             settings.gate.is_waiting |= awaits && stored.entry.succeeded() == 0;
@@ -101,7 +106,8 @@ impl Catalog {
         Ok(transaction)
     }
 
-    /// Returns the batch's list with the `wanted` items in the next round. Fails unless each has a recorded failure.
+    /// Returns the batch's list of reopened items, with the `wanted` items added for the next round. Fails unless each
+    /// wanted item has a recorded failure.
     async fn with_failures(
         &self,
         id: BatchId,

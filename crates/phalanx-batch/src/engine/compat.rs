@@ -9,7 +9,9 @@ use super::protocol::has_runner;
 use crate::feature::Feature;
 use crate::model::Spec;
 
-/// Returns whether the cluster has workers for a class, and all of them are known to read trees.
+/// Returns whether the cluster has workers for `class`, and all of them support *trees*, the file format that lists a
+/// batch's uploads. Returns false if any node has not responded or any worker is not connected, because its release is
+/// then unknown.
 pub(super) async fn all_read_trees(service: &ControlService, class: &ClassId) -> bool {
     let list = service.node_list().await;
     let oldest = list.nodes.iter().filter(|node| node.classes.contains(class)).map(|node| node.release).min();
@@ -19,14 +21,15 @@ pub(super) async fn all_read_trees(service: &ControlService, class: &ClassId) ->
         && service.workers().await.iter().all(|worker| worker.status != NodeStatus::NotConnected)
 }
 
-/// Returns a warning if some of the `workers` get no items, or would run a command without checking its result.
+/// Returns a warning if some of the `workers` are too old to get the batch's items, or would run its command without
+/// checking the results.
 pub(super) fn old_worker_warnings(spec: &Spec, workers: &[&ListedNode]) -> Vec<String> {
     let runners = || workers.iter().filter(|worker| has_runner(&worker.classes));
     for worker in runners() {
         if let Some(feature) = spec.features().find(|feature| !feature.is_in(worker.release)) {
             let name = &worker.node;
             return vec![format!(
-                "workers that are too old for {feature} get no items, such as {name}; upgrade them"
+                "some workers, such as {name}, are too old for {feature} and get no items; upgrade them"
             )];
         }
     }
@@ -42,8 +45,8 @@ pub(super) fn old_worker_warnings(spec: &Spec, workers: &[&ListedNode]) -> Vec<S
     let names =
         if spec.input_root().is_some() { ", or to name {out} after a file that is not copied" } else { "" };
     vec![format!(
-        "workers that are too old to notice truncated or missing results{names}{links}: {}, such as {}; upgrade \
-         them, or avoid them with --strict",
+        "some workers ({} in total, such as {}) are too old to notice truncated or missing results{names}{links}; \
+         upgrade them, or avoid them with --strict",
         old.count() + 1,
         first.node
     )]

@@ -1,8 +1,10 @@
-//! Commits the additions that wait for the same batch together.
+//! Combines concurrent additions to the same batch into one commit. An *addition* is a request to append items to a
+//! batch.
 //!
-//! Every addition is conditional on the batch's number of items, so control nodes that add to one queue would keep failing
-//! each other's transactions. They pass their additions to the node of the queue's scheduler instead, and commit them
-//! themselves only if that node does not answer. The idempotency keys make it safe to do both.
+//! Each commit is conditional on the batch's current number of items. If several control nodes added to one queue, their
+//! transactions would keep conflicting. So each node forwards its additions to the node that runs the queue's scheduler,
+//! and commits them itself only if that node does not answer. An addition may then be attempted by both nodes, which is
+//! safe because of its idempotency key.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,11 +26,12 @@ use crate::catalog::{Added, Catalog, NewItems};
 use crate::error::BatchError;
 use crate::model::{PAGE_BYTES_MAX, encoded_len};
 
-/// The number of items at which a commit takes no further addition.
+/// The maximum number of items in a commit that combines several additions.
 const GROUP_ITEMS_MAX: u64 = 2_048;
 
-/// After a commit with this many additions, the next burst gets some time to gather. Otherwise its first addition would have
-/// a commit of its own, for which the others must wait.
+/// The number of additions in one commit that indicates a burst. After such a commit, the next commit task waits for
+/// `GATHER_TIME` before it starts, so that more additions can arrive. Otherwise the first addition of the next burst
+/// would be committed alone, and the others would have to wait for that commit.
 const CROWD_MIN: usize = 4;
 const GATHER_TIME: Duration = Duration::from_micros(500);
 
@@ -39,12 +42,13 @@ pub(super) type Outcome = Result<Added, BatchError>;
 
 struct Waiting {
     addition: NewItems,
-    /// Whether another node has passed the addition on, so that it must be committed here.
+    /// Whether another node has forwarded the addition to this one. If so, it must not be forwarded again.
     is_forwarded: bool,
     reply: oneshot::Sender<Outcome>,
 }
 
-/// A handle to a control node's waiting additions. Cheap to clone.
+/// A handle for appending items to batches. It queues the requests on this control node until they are committed. Cheap
+/// to clone.
 #[derive(Clone)]
 pub(crate) struct Intake(Arc<Inner>);
 
@@ -53,9 +57,10 @@ struct Inner {
     catalog: Catalog,
     service: ControlService,
     spawn: Arc<dyn Spawn>,
-    /// Whether the last commit had many additions.
+    /// Whether the last commit had at least `CROWD_MIN` additions.
     was_crowded: AtomicBool,
-    /// The queue of each batch for which a task commits additions. Each addition has a caller that waits.
+    /// The additions that wait to be committed, by batch. A batch has an entry exactly while a task is committing its
+    /// additions. The queues need no limit of their own, because each addition has a caller that waits for it.
     queues: Mutex<SortedMap<BatchId, VecDeque<Waiting>>>,
 }
 
@@ -76,9 +81,10 @@ impl Intake {
         self.enqueue(id, addition, false).await
     }
 
-    /// Appends the additions of another control node.
+    /// Commits the additions that another control node has forwarded to this one.
     pub(super) async fn add_forwarded(&self, id: BatchId, additions: Vec<NewItems>) -> Vec<Outcome> {
-        // The other node may know a later state, such as a retry that has reopened the queue.
+        // This node's replica may be behind the sender's. For example, it may lack a retry that has reopened the queue.
+        // So catch up before refusing the additions.
         if !self.0.catalog.get(id).is_ok_and(|stored| stored.entry.check_accepts_items().is_ok())
             && let Err(error) = self.0.catalog.catch_up().await
         {
@@ -106,7 +112,8 @@ impl Intake {
         outcome.await.unwrap_or_else(|_| Err(BatchError::unavailable("the control node has stopped")))
     }
 
-    /// Takes the first additions that fit into one page. Removes the batch's queue if it is empty.
+    /// Removes and returns the batch's oldest additions, as many as fit into one page and at least one. If there is none,
+    /// removes the batch's queue and returns `None`.
     fn next_group(&self, id: BatchId) -> Option<Vec<Waiting>> {
         let mut queues = self.queues();
         let queue = queues.get_mut(&id)?;
@@ -149,17 +156,19 @@ impl Intake {
                     .unwrap_or_else(|error| vec![Err(error); replies.len()]),
             };
             for (reply, outcome) in replies.into_iter().zip(outcomes) {
-                // A caller that has given up repeats its request.
+                // Sending fails only if the caller has stopped waiting. Such a caller repeats its request.
                 let _ = reply.send(outcome);
             }
         }
     }
 
-    /// Has the node of the batch's scheduler commit additions. Returns `None` if this node must do it.
+    /// Forwards additions to the node that runs the batch's scheduler, and returns their outcomes. Returns `None` if this
+    /// node must commit them itself.
     async fn forward(&self, id: BatchId, additions: &[NewItems]) -> Option<Vec<Outcome>> {
         let stored = self.0.catalog.get(id).ok()?;
         let (_, scheduler) = stored.entry.claim.clone()?;
-        // A batch with a lease has a single client.
+        // A batch with a lease needs no forwarding, because it has a single client, whose additions conflict with no
+        // others.
         if scheduler == self.0.me
             || stored.entry.header.spec.lease.is_some()
             || !additions[0].can_share_page()

@@ -1,7 +1,11 @@
-//! Chooses the control node that coordinates the storage, and sends it the other nodes' concerns.
+//! Chooses the control node that coordinates the audit of stored files, and reports possible problems to it.
 //!
-//! The *coordinator* is the live control node with the first name, among those that are new enough and have a working
-//! replica of the cluster state. Two coordinators at once only repeat each other's work.
+//! The *coordinator* is the live control node whose name sorts first, among those that are new enough and have a working
+//! replica of the cluster state. It is harmless if two nodes act as coordinator at once: they only repeat each other's
+//! work.
+//!
+//! A *concern* is a possible problem with the chunks of one batch or other holder, such as too few copies. A node reports
+//! its concerns so that the holder is examined before its next scrub.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,8 +26,9 @@ use super::server::NoReply;
 use super::transfer::encode;
 use crate::storage_model::FileFindings;
 
-/// The minimum interval between two messages with concerns, and the time limit of each.
+/// How long a node waits after reporting possible storage problems before it sends its next report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+/// The timeout of a `Report` or `Probe` call.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 builtin_class! {
@@ -33,17 +38,18 @@ builtin_class! {
 
 #[derive(Serialize, Deserialize)]
 pub(super) enum Call {
-    /// Returns nothing.
+    /// Reports the holders whose chunks may have a problem, so that the receiver can examine them. The response is empty.
     Report(Concerns),
-    /// Returns whether the node can coordinate.
+    /// Asks whether the receiver is able to act as the coordinator. The response is a `bool`.
     Probe,
-    /// Returns an `Option<Findings>`, which only the coordinator fills.
+    /// Requests the audit's findings. The response is an `Option<Findings>`, which is `None` unless the receiver is the
+    /// coordinator.
     Findings,
 }
 
 pub(super) type Findings = FileFindings<phalanx_jobs::items::BatchId>;
 
-/// The live control nodes, including this one. Cheap to clone.
+/// A handle for calling the live control nodes, including this one. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Peers {
     pub(super) replicas: Arc<Replicas>,
@@ -67,7 +73,8 @@ impl Peers {
         Box::pin(async move { node.request::<AuditClass>(request).await.map_err(NoReply::from) })
     }
 
-    /// Returns whether no node with an earlier name can coordinate.
+    /// Returns whether every live node whose name sorts before this node's is unable to act as the coordinator. A node
+    /// that does not respond is assumed to be able to.
     pub(super) async fn is_coordinator(&self) -> bool {
         for node in self.nodes().into_iter().filter(|node| *node < self.replicas.me) {
             match self.call(node, &Call::Probe, REPORT_TIMEOUT).await {
@@ -79,7 +86,7 @@ impl Peers {
         true
     }
 
-    /// Returns the coordinator's findings, unless it does not respond.
+    /// Returns the coordinator's findings, or `None` if no coordinator responds.
     pub(super) async fn findings(&self) -> Option<Findings> {
         let calls = self.nodes().into_iter().map(|node| self.call(node, &Call::Findings, REQUEST_TIMEOUT));
         let mut calls = FuturesUnordered::from_iter(calls);
@@ -91,7 +98,8 @@ impl Peers {
         None
     }
 
-    /// Sends this node's concerns to all live nodes, because the nodes may disagree on the coordinator.
+    /// Reports the possible storage problems that this node notices. Each report goes to all live control nodes, because
+    /// the nodes may disagree on which of them is the coordinator.
     pub(super) async fn forward_concerns(self) {
         let unsent = &self.replicas.local.signals.unsent;
         let mut changes = unsent.subscribe();
