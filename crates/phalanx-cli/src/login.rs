@@ -1,4 +1,7 @@
 //! Stores the user's logins: one file per cluster, readable only by its owner.
+//!
+//! A login can have two *side files*, in directories next to that of the logins. Its bookmark holds what the login has
+//! learned about the cluster. Its trust file exists if the user trusts the cluster's workers.
 
 use std::env;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -27,7 +30,7 @@ use crate::exit::{Exit, Failure};
 const DIRECTORY_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
 
-/// The directories of the logins' side files.
+/// The names of the directories that hold the logins' side files.
 const BOOKMARKS: &str = "bookmarks";
 const TRUST: &str = "trusted-workers";
 
@@ -35,7 +38,8 @@ const TRUST: &str = "trusted-workers";
 /// UTF-16.
 const FILE_BYTES_MAX: u64 = 64 << 10;
 
-/// A login of 30 days is renewed once fewer days than these are left, and so at most once a day.
+/// A login is renewed once its certificate has fewer than this many days left. A renewal makes the certificate valid for 30
+/// days, so a login is renewed at most once a day.
 const RENEWAL_DAYS: u64 = 29;
 
 /// How long a renewal may delay a command.
@@ -77,7 +81,8 @@ impl Logins {
         Ok(cluster)
     }
 
-    /// Returns the file that exists if Python may unpickle any result that it reads with this login.
+    /// Returns the path of the login's trust file. If that file exists, Python may unpickle any result that it reads with
+    /// this login.
     pub(crate) fn trust_file(&self, login: &Login) -> PathBuf {
         side_file(&self.0, TRUST, login)
     }
@@ -95,7 +100,8 @@ impl Logins {
         change().map_err(|error| Failure::failed(format!("cannot change {}: {error}", path.display())))
     }
 
-    /// Returns whether the login `name` trusts its workers, and has the same cluster key as `invitation`.
+    /// Returns whether the login from `invitation` inherits the trust in workers from the login that is stored as `name`.
+    /// It does if the stored login has that trust, and both have the same cluster key.
     pub(crate) fn passes_trust_to(&self, name: &str, invitation: &Login) -> bool {
         let stored = read_text(&self.0.join(name)).ok().and_then(|text| text.parse::<Login>().ok());
         stored.is_some_and(|it| {
@@ -146,8 +152,8 @@ impl Logins {
         Ok(Some(login))
     }
 
-    /// Checks that the login from `invitation` may replace the one stored as `name`. Unless both have the same
-    /// cluster key, keeps a hidden copy of the stored one.
+    /// Checks that the login from `invitation` may replace the one stored as `name`. If the replacement is allowed although
+    /// the stored login has another cluster key or is damaged, keeps a hidden copy of the stored login.
     pub(crate) async fn check_replacement(&self, name: &str, invitation: &Login) -> Result<(), Failure> {
         let path = self.0.join(name);
         if !path.is_file() {
@@ -192,16 +198,18 @@ impl Logins {
         Ok(PendingLogin { file: create(&temporary)?, temporary, path: self.0.join(cluster) })
     }
 
-    /// Returns the name under which a login with the key of this one is stored.
+    /// Returns the name of the stored login that has the same public key as `login`.
     fn name_of(&self, login: &Login) -> Option<String> {
         let has_key = |stored: Login| stored.passport().key == login.passport().key;
         self.clusters().into_iter().find(|name| self.read(name).ok().flatten().is_some_and(has_key))
     }
 }
 
-/// Returns whether `stored` has another key than `invitation` only because its cluster has a new secret.
+/// For two logins with different cluster keys, returns whether `invitation` is for the same cluster as `stored`, and that
+/// cluster has changed its secret since.
 async fn is_superseded(stored: &Login, invitation: &Login) -> Result<bool, Failure> {
-    // A cluster forgets a retired key, but then the login's own addresses reject it too.
+    // It is the same cluster if the nodes in the invitation still know the stored login's key. A cluster forgets a key once
+    // it is retired, but in that case the nodes at the stored login's own addresses do not know the key either.
     Ok(knows_key(stored, invitation.addresses()).await?
         || matches!(knows_key(stored, stored.addresses()).await, Ok(false)))
 }
@@ -215,7 +223,7 @@ async fn knows_key(login: &Login, addresses: &[Address]) -> Result<bool, Failure
             Err(error) if is_unknown_key(&error) => return Ok(false),
             Err(error) => error.into(),
         };
-        // The login is revoked or has expired.
+        // A denial means that the node knows the key, but the login is revoked or has expired.
         if failure.exit() == Exit::Denied {
             return Ok(true);
         }
@@ -267,12 +275,13 @@ pub(crate) async fn connect(login: &Login, addresses: &[Address]) -> Result<Clie
     }
 }
 
-/// Returns a login's file in another directory. It is named for the public key, so a new login starts without one.
+/// Returns the path of a login's side file in `directory`. The file is named after the login's public key, so a new login
+/// starts without side files.
 fn side_file(logins: &Path, directory: &str, login: &Login) -> PathBuf {
     logins.with_file_name(directory).join(phalanx_base::hex::encode(&login.passport().key[..8]))
 }
 
-/// Deletes the side files of the login in the file `path`. One that is left behind does no harm.
+/// Deletes the side files of the login in the file `path`. Errors are ignored, because a leftover side file does no harm.
 fn remove_side_files(path: &Path) {
     if let (Some(logins), Ok(Ok(login))) = (path.parent(), read_text(path).map(|text| text.parse())) {
         for directory in [BOOKMARKS, TRUST] {
@@ -281,7 +290,8 @@ fn remove_side_files(path: &Path) {
     }
 }
 
-/// A store for a single value: the anchor of a login, and the addresses that it has learned.
+/// A store for a single value, the bookmark of a login. The bookmark has the addresses that the login has learned, and its
+/// anchor: the point in the cluster's history that the login remembers.
 struct BookmarkFile(PathBuf);
 
 impl Store for BookmarkFile {
@@ -324,7 +334,7 @@ impl PendingLogin {
         Ok(path)
     }
 
-    /// Like [`save`](Self::save), for a login with the same key, which keeps its side files.
+    /// Like [`save`](Self::save), but keeps the side files. Use it for a login that has the same key as the stored one.
     fn replace(mut self, login: &Login) -> io::Result<()> {
         let text = Zeroizing::new(login.expose() + "\n");
         self.file.write_all(text.as_bytes())?;
@@ -356,7 +366,8 @@ pub(crate) fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     saved_text(&bytes).map(|text| Zeroizing::new(text.into_owned())).map_err(io::Error::other)
 }
 
-/// Renews the stored login if it may renew itself. Otherwise warns if it expires soon. The command goes on either way.
+/// Renews the stored login if a renewal is due and allowed. If the login is not renewed and expires soon, prints a warning.
+/// A failed renewal does not fail the command.
 async fn keep_alive(client: Client, login: &Login) -> Result<Client, Failure> {
     static CHECKED: AtomicBool = AtomicBool::new(false);
     let certificate = login.passport();
@@ -393,7 +404,7 @@ async fn renew(cx: &Context, login: &Login) -> Result<bool, Failure> {
         return Ok(false);
     }
 
-    // The cluster takes a renewal as stored, so it is requested only if the file can be written.
+    // The cluster assumes that the client stores a renewed certificate, so request one only if the file can be written.
     let logins = Logins::for_current_user()?;
     let Some(name) = logins.name_of(login) else { return Ok(false) };
     let unwritable = |error| Failure::failed(format!("cannot write to {}: {error}", logins.0.display()));

@@ -40,16 +40,16 @@ Example: phalanx backup save /mnt/backups --keep 14")]
     Save {
         #[command(flatten)]
         common: Common,
-        /// Then remove all but this many backups; the newest complete one always stays
+        /// After saving, remove all but this many backups; the newest complete one always stays
         #[arg(long, value_name = "COUNT", default_value = "7")]
         keep: NonZeroUsize,
-        /// Let `phalanx doctor` report if no backup follows within this time, or never with 0s
+        /// Make `phalanx doctor` report the next backup as overdue after this time; 0s disables the report
         #[arg(long, value_name = "DURATION", default_value = "8d")]
         max_age: TimeSpan,
         /// Verify the files that the directory already has, and replace damaged ones
         #[arg(long)]
         recheck: bool,
-        /// Save even if the cluster was created again, and has no batch of the newest backup
+        /// Save even if the cluster was recreated and has none of the newest backup's batches
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -144,7 +144,7 @@ impl Common {
             signal = interrupts.next() => signal,
         };
 
-        // The save still has to release its hold on the cluster's files.
+        // Interrupt the save, but wait for it to return, because it still has to release its hold on the cluster's files.
         drop(interrupt);
         match saving.await {
             Err(error) if error.backup().is_none() => {
@@ -154,7 +154,7 @@ impl Common {
         }
     }
 
-    /// Prints the backup that was saved or restored, also if the command fails after that.
+    /// Prints the backup that was saved or restored, even if a later step failed, and then returns any error.
     fn report(&self, verb: &str, outcome: Result<Backup, BackupError>) -> Result<(), Failure> {
         if let Some(backup) = outcome.as_ref().map_or_else(BackupError::backup, Some) {
             self.format.print(backup, |backup| print(&format!("{verb} {backup}\n")))?;

@@ -18,7 +18,7 @@ use crate::login::{Logins, connect, read_text};
 use crate::output::{Format, FormatArguments, Table, print, print_table};
 use crate::target::Target;
 
-/// The length from which an argument that names no file is taken for an invitation.
+/// An argument that is not a readable file is treated as the text of an invitation only if it is longer than this.
 const FILE_NAME_BYTES_MAX: usize = 128;
 
 #[derive(Debug, Args)]
@@ -30,7 +30,8 @@ pub(crate) struct Login {
     /// Invitation or its file, or - to read from standard input
     #[arg(required_unless_present = "trust_workers")]
     file: Option<LocalPath>,
-    /// Let Python read results of any type, by which a worker could run code here; without FILE, change your login
+    /// Let Python read results of any type, which lets workers run code here. Without FILE, change this setting of your
+    /// login
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     trust_workers: Option<bool>,
     /// Address of a control node [default: the addresses in the invitation]
@@ -48,7 +49,7 @@ impl Login {
         let Some(file) = &self.file else { return self.change_trust() };
         let (from, text) = match (read_text(file), file.to_str()) {
             (Ok(text), _) => (file.display().to_string(), text),
-            // No error may quote an invitation.
+            // The argument is the invitation itself. It is secret, so errors must not quote it.
             (Err(_), Some(text)) if text.starts_with("phalanx-") && text.len() > FILE_NAME_BYTES_MAX => {
                 ("the argument".to_owned(), text.to_owned().into())
             }
@@ -103,7 +104,8 @@ impl Login {
         let mut client = connect(&invitation, &[]).await?;
         let login = client.enrol(&invitation).await?;
         let path = prepared.save(&login)?;
-        // A connection stores the cluster's history and addresses. If this one fails, the next command does that.
+        // Connect once with the new login, to store the cluster's history anchor and its addresses. If this connection
+        // fails, the next command stores them.
         drop(connect(&login, &[]).await);
         let certificate = login.passport();
         let until = time(certificate.until_unix_ms);
@@ -208,12 +210,13 @@ impl ListCertificates {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A new login renews itself unless its invitation had --lifetime. One from version 0.1.14 or earlier needs this command.
+A new login renews itself unless its invitation had --lifetime. A login from version 0.1.14 or earlier does so only \
+after this command.
 Example: phalanx renew archivist")]
 pub(crate) struct Renew {
     /// Name of the login
     name: NodeId,
-    /// Let the login end with its current certificate
+    /// Never renew the login, so that it expires with its current certificate
     #[arg(long)]
     never: bool,
     #[command(flatten)]
@@ -225,8 +228,11 @@ pub(crate) struct Renew {
 impl Renew {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let login = self.target.invoke(SetRenewal { name: Text(self.name), never: self.never }).await?;
-        let outcome =
-            if login.renews { "renews itself whenever it is used" } else { "ends with its certificate" };
+        let outcome = if login.renews {
+            "renews itself whenever it is used"
+        } else {
+            "does not renew itself, and expires with its current certificate"
+        };
         errln!("the login {} {outcome}", login.name);
         self.format.done(&login)
     }

@@ -140,7 +140,8 @@ pub struct BatchForm {
     pub missed: Option<String>,
     /// In a schedule: the policy for a tick during an earlier run: skip (the default), wait, replace or allow.
     pub overlap: Option<String>,
-    /// In a schedule: how many succeeded runs keep their batch, and how many others. Defaults to 3.
+    /// In a schedule: how many successful runs keep their batch. The same number of unsuccessful runs keep theirs too.
+    /// Defaults to 3.
     pub keep: Option<u32>,
     /// Only check that the batch is valid and that a worker could run it.
     pub dry_run: bool,

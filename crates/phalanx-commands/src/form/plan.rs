@@ -11,28 +11,32 @@ use super::error::FormError;
 use super::keys::BatchForm;
 use crate::text::likely_meant;
 
-/// Keys, and whether each is set.
+/// The names of some keys of a form, each with whether the key is set.
 type Keys<const N: usize> = [(&'static str, bool); N];
 
 fn first_set(keys: impl IntoIterator<Item = (&'static str, bool)>) -> Option<&'static str> {
     keys.into_iter().find(|(_, is_set)| *is_set).map(|(key, _)| key)
 }
 
+/// Fails with `problem` for the first of the `keys` that is set.
 fn refuse(keys: impl IntoIterator<Item = (&'static str, bool)>, problem: &str) -> Result<(), FormError> {
     first_set(keys).map_or(Ok(()), |key| Err(FormError::new(key, problem)))
 }
 
 impl BatchForm {
-    /// Returns the batch under an empty name, or the steps of the pipeline with the settings that they inherit.
-    /// Each step follows those that it depends on, and its `each` also stands for `each_item`, `each_line` and the first
-    /// of `join`.
+    /// Validates the form, and returns its steps with their names. A batch without steps is returned as one step with an
+    /// empty name.
+    ///
+    /// The steps of a pipeline include the settings that they inherit, and each comes after the steps that it depends on.
+    /// In a returned step, `each` names the step that supplies the items, even if the form used `each_item` or `each_line`.
+    /// With `join`, it names the first of the joined steps.
     ///
     /// # Errors
-    /// Fails for an unknown step, and for keys that conflict or are in the wrong place. `plan_pipeline` refuses
-    /// cycles.
+    /// Fails for an unknown step, and for keys that conflict or are in the wrong place. Cycles are not detected here, but
+    /// by `plan_pipeline`.
     pub fn plan(&self) -> Result<Vec<(String, Self)>, FormError> {
         self.check_edition()?;
-        refuse(self.upstream().map(|(key, _)| (key, true)), "only a step can name steps")?;
+        refuse(self.upstream().map(|(key, _)| (key, true)), "only a step can refer to other steps")?;
         refuse([("temporary", self.temporary)], "only a step of a pipeline has this setting")?;
         if self.every.is_none() {
             refuse(self.schedule_keys(), "only a schedule has this setting: give `every` too")?;
@@ -157,7 +161,8 @@ impl BatchForm {
         if let Some((first, _)) = sources.next() {
             refuse(sources, &format!("the items already come from `{first}`: use only one source"))?;
         }
-        // Without any source the command runs once, which an empty list must not cause.
+        // A batch without a source of items runs its command once. Refuse an empty list, so that it does not have that
+        // effect.
         refuse([("items", self.items.is_some() && !self.has_source() && !self.open)], "the list is empty")?;
         let local = &self.local;
         refuse(
@@ -234,7 +239,8 @@ impl BatchForm {
             _ if self.join.iter().enumerate().any(is_repeated) => {
                 "name each step only once in `join` and `after`".to_owned()
             }
-            // Otherwise a name may be a position, and unrelated items would match.
+            // A join matches items by name. Without an edition, an item's name may be its position, so unrelated items
+            // would match.
             _ if !self.has_edition() => format!("needs `edition = {EDITION}` at the top of the file"),
             _ => return Ok(()),
         };
@@ -264,7 +270,7 @@ impl BatchForm {
         let names_step = |path: &PathBuf| path.to_str().is_some_and(|it| self.steps.contains_key(it));
         refuse(
             [("depends", self.steps[name].local.depends.iter().any(names_step))],
-            "takes paths: use `after` to wait for a step, or write ./NAME for a file of that name",
+            "names a step instead of a path: use `after` to wait for the step, or write ./NAME for a file",
         )?;
 
         let Some((key, unknown)) = step.upstream().find(|(_, name)| !self.steps.contains_key(*name)) else {
@@ -281,7 +287,7 @@ impl BatchForm {
     }
 }
 
-/// Sorts steps so that each follows its dependencies, as far as there is no cycle.
+/// Sorts steps so that each comes after its dependencies. Steps that are in a cycle, or depend on one, come last.
 fn in_order(mut left: BTreeMap<String, BatchForm>) -> Vec<(String, BatchForm)> {
     let mut ordered = Vec::new();
     loop {

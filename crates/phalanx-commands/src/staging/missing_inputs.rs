@@ -10,10 +10,11 @@ use super::part::Part;
 use super::uploads::as_path;
 use crate::form::BatchForm;
 
-/// The variables that a shell or the worker sets.
+/// The environment variables that a shell or the worker sets, so that items do not need to inherit them.
 const PROVIDED: [&str; 7] = ["_", "HOSTNAME", "OLDPWD", "PWD", "SHELL", "SHLVL", "TMPDIR"];
 
-/// Returns the warnings for a batch or step. `top` is the batch or the whole pipeline, and `step` is its plan.
+/// Returns the warnings for one batch or step. `top` is the form of the whole batch or pipeline. `step` is the form of the
+/// batch or step to check, as `BatchForm::plan` returns it, and `part` is the batch that was prepared from `step`.
 pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part) -> Vec<String> {
     let Part { spec, command, uploads, .. } = part;
     let is_isolated = !spec.inheritance().other_variables && command.image.is_none();
@@ -34,7 +35,8 @@ pub(super) fn warnings(top: &BatchForm, step: &BatchForm, part: &Part) -> Vec<St
     for (path, text) in uploads.scripts(command) {
         if let Some(name) = hidden.into_iter().flatten().filter(is_unset).find(|name| text.contains(name)) {
             warnings.push(format!(
-                "{path} uses {name}, which an item gets only if its command mentions it: add --env USES={name}"
+                "{path} uses {name}, but items do not get this environment variable, because neither the command nor \
+                 an --env value contains its name: add --env USES={name}"
             ));
         }
         let is_lost = |name: &&str| step.params.contains_key(*name) && !command.mentions(name);
@@ -79,7 +81,8 @@ fn free_variables(code: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Returns the program or its first argument, if that is a file below the current directory that is not uploaded.
+/// Returns the command's program or its first argument, if that is the relative path of a local file that the batch does
+/// not upload.
 fn unsent_script(Part { command, uploads, .. }: &Part, has_edition: bool) -> Option<&Path> {
     command.words.iter().take(2).filter(|_| command.directory.is_none()).find_map(|word| {
         let [Piece::Text(text)] = &word.0[..] else { return None };

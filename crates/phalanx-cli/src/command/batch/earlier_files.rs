@@ -15,12 +15,14 @@ use crate::output::plural;
 pub(super) struct Saving {
     /// Whether all results of a finished batch were read.
     pub(super) is_finished: bool,
-    /// Whether the run is cached, and so is meant to be repeated.
+    /// Whether the run uses the result cache. Such a run is meant to be repeated, so replacing files is expected.
     pub(super) is_cached: bool,
+    /// Whether the batch is strict, which adds warnings about changed results and about other files in the directory.
     pub(super) is_strict: bool,
 }
 
-/// Prints the notes about the earlier files in the `directory` at `path`, and returns the warnings.
+/// Reports on the files that `directory`, which is at `path`, had before this run. Prints the informational messages, and
+/// returns the warnings for the caller to handle.
 pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<String> {
     let others = if saving.is_finished { other_files(directory) } else { None };
     let changed = if saving.is_strict { directory.changed_results() } else { None };
@@ -32,7 +34,8 @@ pub(super) fn report(directory: &Directory, path: &Path, saving: Saving) -> Vec<
     )
 }
 
-/// Like [`report`], for a directory with these `contents`. `is_tracked` says whether it has a manifest.
+/// Like [`report`], for a directory with these `contents`. `is_tracked` is whether the directory has a manifest, which
+/// lists the results that were saved there.
 pub(super) fn report_contents(
     contents: &DirectoryReport,
     is_tracked: bool,
@@ -49,7 +52,9 @@ pub(super) fn report_contents(
     if let count @ 1.. = replaced - superseded {
         let text = format!("results replaced {}, now in {kept}", plural(count, "different file"));
         if is_tracked {
-            warnings.push(format!("{text}: check for changes of your own there"));
+            warnings.push(format!(
+                "{text}: if you had created or edited a replaced file, recover it from that directory"
+            ));
         } else if saving.is_cached {
             errln!("{text}");
         } else {

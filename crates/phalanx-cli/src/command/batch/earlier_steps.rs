@@ -1,4 +1,7 @@
-//! The files of a pipeline's earlier steps, which a run without a lasting cluster keeps in `DIR/.steps`.
+//! Saves the files of a pipeline's *earlier steps*: the intermediate steps whose files are not among the pipeline's
+//! results.
+//!
+//! If a run's cluster ends with the command, those files would be lost, so the run keeps them in `DIR/.steps`.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +19,7 @@ pub(super) fn path(out: &Path) -> PathBuf {
     out.join(STEPS)
 }
 
-/// Creates that directory, and returns its path.
+/// Creates the directory of the earlier steps below `out`, and returns its path.
 pub(super) fn create(out: &Path) -> Result<PathBuf, Failure> {
     let path = path(out);
     match std::fs::create_dir_all(path.join(STEPS_MARKER)) {
@@ -27,13 +30,15 @@ pub(super) fn create(out: &Path) -> Result<PathBuf, Failure> {
     }
 }
 
-/// Returns the steps that are neither results nor temporary.
+/// Returns the earlier steps whose files are kept. These are the steps that a download of the pipeline's results omits,
+/// except those with `temporary = true`.
 pub(super) fn select(parts: &[Part]) -> impl Iterator<Item = &Part> {
     let is_earlier = |spec: &Spec| !spec.is_saved(parts.iter().map(|other| &other.spec));
     parts.iter().filter(move |part| is_earlier(&part.spec) && !part.spec.is_temporary())
 }
 
-/// Names the steps whose files a run without an output directory discards.
+/// For a run without an output directory, prints a message for each step that writes files and is not temporary, because
+/// those files are discarded.
 pub(super) fn report_discarded(parts: &[Part]) {
     let writers = parts.iter().filter(|part| part.command.writes_files() && !part.spec.is_temporary());
     for step in writers.flat_map(|part| &part.spec.step) {
@@ -44,7 +49,8 @@ pub(super) fn report_discarded(parts: &[Part]) {
     }
 }
 
-/// Reports what was saved. Replaced files are no warning here, because they are not the run's results.
+/// Reports which files of earlier steps were saved. Replacing a file causes no warning here, because these files are not
+/// the run's results.
 pub(super) fn report_saved(directory: &Directory, out: &Path) {
     let SavedTotals { files, bytes, replaced, .. } = directory.totals.get();
     let show = |path: PathBuf| quote(path.as_os_str().as_encoded_bytes());

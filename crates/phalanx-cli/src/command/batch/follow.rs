@@ -1,4 +1,7 @@
-//! Reads the results of a batch or a pipeline in the order of their recording, prints them and saves their files.
+//! Reads the results of a batch or a pipeline in the order in which they were recorded, prints them and saves their files.
+//!
+//! A step of a pipeline is *final* if no other step depends on it. A result is *final* if its item will not be attempted
+//! again.
 
 use std::future::pending;
 use std::io::ErrorKind;
@@ -35,20 +38,23 @@ pub(super) struct Reader<'a> {
     pub(super) connection: &'a Connection,
     pub(super) id: BatchId,
     pub(super) filter: Filter,
-    /// The results to print of the steps that are not final, if any.
+    /// Selects the results to print from the steps that are not final. `None` skips those steps, unless their files are
+    /// saved.
     pub(super) upstream: Option<Filter>,
-    /// The name of the step, if this reader is part of a pipeline's.
+    /// The name of the step, if this reader reads one step on behalf of the reader of a pipeline.
     pub(super) step: Option<String>,
     /// The index below which results may have expired.
     pub(super) intact_from: u64,
     pub(super) keeps_order: bool,
     pub(super) printer: Option<Printer>,
-    /// The reader of running items, if their output is printed too.
+    /// The reader of the output of running items, if that output is printed before the items end.
     pub(super) live: Option<LiveReader<'a>>,
     pub(super) directory: Option<&'a Directory>,
-    /// The saver into `directory`, once the reading has begun.
+    /// Saves the results' files in `directory`. `open` creates it, so it is `None` until then, and if there is no
+    /// directory.
     pub(super) saver: Option<Saver<'a>>,
-    /// The directory for the files of the steps that are neither results nor temporary, if those are saved too.
+    /// The directory for the files of intermediate steps, if those are saved too. It is used for the steps that are not
+    /// temporary, and whose files are not among the pipeline's results.
     pub(super) earlier_steps: Option<&'a Directory>,
     /// Whether this reader saves a step that is not final. It then reads all results, but prints only the failures.
     pub(super) is_earlier_step: bool,
@@ -83,7 +89,7 @@ impl<'a> Reader<'a> {
     pub(super) async fn follow(&mut self) -> Result<Status, Failure> {
         let Self { connection, id, progress, .. } = *self;
         let watch = async {
-            // The reader meets and reports the same errors.
+            // Errors are ignored here, because `read` encounters the same ones and reports them.
             let _ = progress.watch(connection, id).await;
             pending().await
         };
@@ -92,7 +98,8 @@ impl<'a> Reader<'a> {
             let Some(directory) = self.directory.take_if(|_| self.keeps_order) else {
                 return self.read(&status, true).await;
             };
-            // Files do not wait for their turn, so that an interruption loses none.
+            // Results are printed in the order of their items, so a result may have to wait for earlier ones. A second
+            // reader saves the files without that wait, so that an interruption loses none of them.
             let mut saver = Self {
                 directory: Some(directory),
                 earlier_steps: self.earlier_steps.take(),
@@ -100,7 +107,8 @@ impl<'a> Reader<'a> {
             };
             let (saved, printed) = try_join(saver.read(&status, true), self.read(&status, true)).await?;
             self.errors += saver.errors;
-            // After a retry, one reader may have ended before the other.
+            // If the failed items were retried meanwhile, one reader may have ended before the retry. Return the status of
+            // the earlier round, which both readers have completed.
             Ok(if saved.round < printed.round { saved } else { printed })
         };
         tokio::select! {
@@ -110,7 +118,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Reads at least the results that `status` counts. If `follows` is set, reads until the end.
+    /// Reads at least the results that existed when `status` was taken. If `follows` is set, continues until the batch is
+    /// finished.
     pub(super) async fn read(&mut self, status: &Status, follows: bool) -> Result<Status, Failure> {
         let batches = &self.connection.batches;
         if status.steps.is_empty() {
@@ -134,7 +143,8 @@ impl<'a> Reader<'a> {
         Ok(last)
     }
 
-    /// Prepares to read a batch or step. Starts at a queue's first retained result, with a warning.
+    /// Prepares to read a batch or step. If some results of a queue have expired, prints a warning, and starts at the first
+    /// result that is retained.
     async fn open(&mut self, status: &Status) -> Result<ResultReader, Failure> {
         if !matches!(self.filter, Filter::Item(_)) {
             self.intact_from = status.totals.expired().intact_from;
@@ -190,7 +200,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Lets the items of a local run continue, which wait while their reader is far behind.
+    /// Signals that this reader has caught up. A local run holds items back while too many results are unread, so this lets
+    /// them continue.
     fn note_caught_up(&self, is_end: bool) {
         let Some(files) = &self.connection.local_files else { return };
         for purpose in
@@ -200,7 +211,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Frees the space that a result of a local run takes.
+    /// In a local run, records that a final result has been printed or saved, so that its space can be freed.
     fn release(connection: &Connection, id: BatchId, purpose: Use, result: &ItemResult) {
         if let Some(files) = connection.local_files.as_ref().filter(|_| result.is_final) {
             files.claims.release(id, purpose, result.index);
@@ -210,7 +221,8 @@ impl<'a> Reader<'a> {
     async fn next_page(&mut self, cursor: &mut ResultReader) -> Result<Option<ResultPage>, BatchError> {
         let Some(live) = &mut self.live else { return cursor.next().await };
 
-        // Live output is polled between the pages, and needs the attempts that were retried too.
+        // Live output is polled between pages, so wait for a page only until the next poll is due. Also request the
+        // attempts that were retried, because a part of their output may have been printed.
         let wait = cursor.wait;
         cursor.wait = wait.min(live.wait());
         if self.filter == Filter::Final {
@@ -227,7 +239,8 @@ impl<'a> Reader<'a> {
         page
     }
 
-    /// Prints the output of the running items, or only of the one whose `turn` it is. `last` is the final status.
+    /// Prints the output of the running items. If results are printed in order, `turn` is the index of the next item, and
+    /// only its output is printed. `last` is the final status of the batch, once it is known.
     async fn print_live(&mut self, turn: Option<u64>, last: Option<&Status>) -> Result<(), Failure> {
         let Some((live, printer)) = self.live.as_mut().zip(self.printer.as_mut()) else { return Ok(()) };
         let only = if let Filter::Item(index) = self.filter { Some(index) } else { turn };
@@ -242,7 +255,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Saves the files of some results. About `rest` times as many follow.
+    /// Saves the files of `results`. `rest` estimates how many results are still to come, as a multiple of these. The
+    /// progress display uses it to estimate the total size.
     async fn save(&mut self, results: &[ItemResult], rest: f64) -> Result<(), Failure> {
         let Some(saver) = &self.saver else { return Ok(()) };
         let files = saver.files(results).await?;
@@ -296,7 +310,7 @@ impl<'a> Reader<'a> {
             );
             stream::iter(short)
                 .for_each_concurrent(None, |content| async move {
-                    // Printing tries again, and reports the error.
+                    // Ignore a failed download here. Printing the result repeats the download, and reports the error.
                     if let Ok(bytes) = content.read(chunks).await {
                         *content = Content::Inline(bytes);
                     }
@@ -356,7 +370,7 @@ impl ResultSink for Reader<'_> {
                 self.note_caught_up(page.is_end);
             }
 
-            // A failed attempt that is retried is printed only if a part of it already was.
+            // Print a failed attempt that is retried only if a part of its output has already been printed live.
             if let Some(live) = &self.live
                 && self.filter == Filter::Final
             {
@@ -365,7 +379,8 @@ impl ResultSink for Reader<'_> {
                 self.print(&mut printed).await?;
             }
 
-            // The buffer drops results that are far ahead of their turn, and has them read again later.
+            // The reorder buffer drops results that are too far ahead of the next item to print. `again` is then the cursor
+            // from which they must be read again.
             let (mut results, again) = match &mut order {
                 Some(order) => order.push(page.cursor, page.results, cursor.is_done()),
                 None => (page.results, None),

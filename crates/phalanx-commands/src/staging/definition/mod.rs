@@ -36,12 +36,14 @@ pub struct Definition {
     pub form: BatchForm,
     /// The directory to which the paths in the form are relative.
     pub directory: PathBuf,
-    /// Whether the command starts its own workers, which isolate cached items as a local run does.
+    /// Whether the CLI command starts its own workers. As in a local run, the cached items on such workers inherit neither
+    /// the current directory nor most environment variables.
     pub has_hosts: bool,
-    /// Whether the batch may start before a pipe has delivered all its items. They are then in [`Part::stream`].
+    /// Whether the batch may start before a pipe has delivered all its items. The remaining items are then read from
+    /// [`Part::stream`].
     pub accepts_stream: bool,
     pub warnings: WarningSink,
-    /// The real path of the batch file, and the parameters that override its own.
+    /// The canonical path of the batch file, and the parameters that override those in the file.
     file: Option<(PathBuf, BTreeMap<String, String>)>,
     origin: Origin,
 }
@@ -49,9 +51,9 @@ pub struct Definition {
 /// The permission to read the files of this machine, and to run uv. A server never has it.
 #[derive(Clone, Copy)]
 pub struct LocalAccess<'a> {
-    /// The output directory, which no source reads.
+    /// The output directory. It is skipped when a directory is searched for items, so that results do not become inputs.
     pub out: Option<&'a Path>,
-    /// The store through which uploads are hashed.
+    /// The chunk store to which uploads are written while they are hashed.
     pub store: &'a dyn ChunkStore,
 }
 
@@ -69,11 +71,13 @@ enum Origin {
     File(BatchFile),
     /// The form is the body of an HTTP request.
     Request,
-    /// The command and the source of items, which the form then lacks.
+    /// The form comes from command-line flags. The fields are the command and the source of items, which are not in the
+    /// form.
     Flags(Vec<OsString>, Box<SourceOptions>),
 }
 
-/// Returns whether one of the texts refers to a column by a name that cannot be a position.
+/// Returns whether one of the texts has a placeholder with the name of a column. A name that could also be the number of a
+/// column does not count.
 fn names_column<'a>(texts: impl Iterator<Item = &'a [u8]>, columns: &[String]) -> bool {
     const ENDS: [&str; 5] = ["", ".", "/", "//", "/."];
     let is_name =
@@ -176,7 +180,7 @@ impl Definition {
         inputs.flat_map(|each| self.directory.join(each).canonicalize()).collect()
     }
 
-    /// Returns the usage error, with the line of the file or the name of the flag.
+    /// Converts an error of the form into a usage error that points to the line of the batch file, or names the flag.
     pub fn locate(&self, error: &FormError) -> BatchError {
         match (&self.origin, &*error.key) {
             (Origin::File(file), _) => file.locate(error),
@@ -227,14 +231,15 @@ impl Definition {
         if let Some(text) = self.form.edition_note(&specs, self.runs_here(access)) {
             self.warnings.note(&text);
         }
-        // A batch whose cluster ends with the command cannot be shown later.
+        // Store the definition with the batch, so that it can be printed later. That is pointless if the batch's cluster
+        // ends with this command.
         if !self.runs_here(access) {
             self.attach_text(&mut parts);
         }
         Ok(parts)
     }
 
-    /// Returns whether the command runs the items itself, or on workers that it starts.
+    /// Returns whether the CLI command runs the items itself, or on workers that it starts.
     fn runs_here(&self, access: Option<LocalAccess<'_>>) -> bool {
         self.has_hosts || access.is_some_and(|access| access.store.whole_files().is_some())
     }
@@ -257,7 +262,8 @@ impl Definition {
         Ok(parts)
     }
 
-    /// Plans a batch or step. `upstream` is the step that it takes its items from, with whether that step's items are files.
+    /// Plans a batch or step. If a step takes its items from another step, `upstream` has that step's spec, and whether its
+    /// items are files.
     async fn part(
         &self,
         form: &BatchForm,
@@ -388,7 +394,8 @@ impl Definition {
 
     /// Returns the position of the first `:::` of a command line, or else its length.
     fn start_of_lists(&self, words: &[OsString]) -> Result<usize, FormError> {
-        // The HTTP API was released without lists, so it passes their separators on as arguments.
+        // The HTTP API was released without support for `:::` lists. For compatibility, it passes such separators to the
+        // program as ordinary arguments.
         if let Origin::Request = self.origin {
             return Ok(words.len());
         }
@@ -419,11 +426,13 @@ impl Definition {
             ignores_file.then(|| format!("the {key} does not use {input}, the file's path on the worker")),
             words.iter().find_map(|word| spelling_warning(word, values)),
             if script_warning.is_none() { form.unread_item_warning(values) } else { None },
-            never_retries.then(|| "failed items do not run again: add --retries to --retry-delay".to_owned()),
+            never_retries
+                .then(|| "--retry-delay is set, but failed items are not retried: add --retries".to_owned()),
         ];
         for text in texts.iter().flatten() {
             match self.origin {
-                // The HTTP API was released without these checks, and a strict request may be correct despite them.
+                // The HTTP API was released without these checks, and a request that trips one may still be correct. So
+                // they remain warnings even for a strict request.
                 Origin::Request => warnings.report(text),
                 _ => warnings.input(text).map_err(|error| FormError::new(key, error))?,
             }
@@ -432,7 +441,8 @@ impl Definition {
         Ok(())
     }
 
-    /// Reports that a table's first row is taken as its header, unless the command shows that by naming a column.
+    /// Reports that a table's first row is treated as its header, and so is not run. Reports nothing if the batch refers to
+    /// a column by name, because its author then expects a header.
     fn check_header(
         &self,
         form: &BatchForm,
@@ -464,7 +474,8 @@ impl Definition {
         source.check_header(&warnings)
     }
 
-    /// Opens the source of a batch or step, and names its values with `columns`.
+    /// Opens the source of items of a batch or step. If the form sets `columns`, those become the names of each item's
+    /// values.
     fn source(
         &self,
         form: &BatchForm,
@@ -474,7 +485,7 @@ impl Definition {
     ) -> Result<Source, FormError> {
         let key = form.source_key();
         let is_given = arguments.is_given() || !lists.is_empty();
-        // Only a batch that is typed and runs once takes its items from standard input by default.
+        // Standard input is the default source of items only for a batch that is defined by flags, and is not a schedule.
         let reads_input = matches!(self.origin, Origin::Flags(..)) && form.every.is_none();
         let source = match key {
             Some(_) if !lists.is_empty() => Err(invalid("::: in the command is a second source of items")),
