@@ -76,7 +76,9 @@ impl S3Bucket {
         Ok(Download { object, body: body.boxed() })
     }
 
-    /// Sends a part of an upload that does not exist. A server checks the permission first.
+    /// Checks the permission to write below `prefix`, without writing anything. The check sends a part of a multipart
+    /// upload that does not exist. A server checks the permission first, so an error about the upload itself means that
+    /// writing is allowed.
     async fn probe(&self, prefix: &str) -> Result<(), Failure> {
         let key = format!("{prefix}phalanx-check");
         let query = [("partNumber", "1"), ("uploadId", "none")];
@@ -87,7 +89,8 @@ impl S3Bucket {
             return Err(failure);
         }
 
-        // Some servers reject the upload before they look for the bucket. Keys that may only write cannot list.
+        // Some servers reject the upload before they check that the bucket exists, so list the bucket too. Accept the
+        // status 403, because write-only access keys cannot list.
         match self.page(&key, None).await {
             Err(failure) if failure.status != Some(StatusCode::FORBIDDEN) => Err(failure),
             _ => Ok(()),
@@ -127,7 +130,7 @@ fn unquoted(etag: &str) -> String {
     etag.trim_matches('"').to_owned()
 }
 
-/// Reads one version of an object, with as many requests as it takes.
+/// Reads one version of an object. If the download is interrupted, resumes it with a range request.
 struct Reader {
     client: Arc<Client>,
     object: Object,
@@ -174,7 +177,7 @@ impl Reader {
         let response =
             self.client.send_once(&Request { headers: &headers, ..Request::new(Method::GET, key) }).await?;
 
-        // A proxy may ignore either header.
+        // A proxy may ignore `If-Match` or `Range`, so check that the response is the rest of the same version.
         let is_rest = response.content_length() == Some(len - self.received)
             && header(&response, "etag").map(unquoted).as_ref() == Some(etag);
         if is_rest { Ok(response) } else { Err(Failure::broken("the server cannot resume the download")) }

@@ -1,7 +1,7 @@
 //! Signs and sends the requests for one bucket, and repeats those that fail temporarily.
 //!
-//! `object_store` only signs. Its own client cannot list a key such as `a//b`, takes `a/` for `a`, and cannot find the
-//! multipart uploads that a killed worker has left.
+//! The `object_store` crate is used only to sign requests. Its own client cannot list a key such as `a//b`, treats `a/` as
+//! `a`, and cannot find the multipart uploads that a killed worker has left behind.
 
 use std::error::Error;
 use std::io;
@@ -25,10 +25,10 @@ use super::xml::{self, ErrorDocument};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long a server may send nothing.
+/// How long to wait for a response, or for the next piece of its body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The slowest rate at which the body of a request is expected to be sent.
+/// The slowest expected upload rate. A request's timeout is extended by the time that its body takes at this rate.
 const BYTES_PER_SECOND_MIN: u64 = 16 << 10;
 
 /// The delay after the first failure, and the limit up to which it doubles.
@@ -45,7 +45,8 @@ const MESSAGE_CHARS_MAX: usize = 200;
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const PATH: &AsciiSet = &QUERY.remove(b'/');
 
-/// The error codes that refuse one object, and no other.
+/// The error codes that mean that one object is invalid, for example because of its name or size. Requests for other
+/// objects can still succeed.
 const INVALID_OBJECT_CODES: [&str; 7] = [
     "EntityTooLarge",
     "InvalidObjectName",
@@ -56,7 +57,8 @@ const INVALID_OBJECT_CODES: [&str; 7] = [
     "XMinioParentIsObject",
 ];
 
-/// Creates the HTTP client of all buckets. It follows no redirect, because that could leave the allowed endpoints.
+/// Creates the HTTP client that all buckets share. It does not follow redirects, because one could lead to an endpoint that
+/// is not allowed.
 pub(super) fn connection_pool() -> Result<reqwest::Client, String> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -68,7 +70,7 @@ pub(super) fn connection_pool() -> Result<reqwest::Client, String> {
         .with_root_certificates(roots)
         .with_no_client_auth();
 
-    // An object with a `Content-Encoding` must stay as it is stored, whichever features another crate enables.
+    // Never decompress an object that has a `Content-Encoding`, even if another crate enables those features of reqwest.
     let builder = reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate();
     let builder =
         builder.use_preconfigured_tls(tls).redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
@@ -92,7 +94,7 @@ impl<'a> Request<'a> {
 
 /// A request that has failed.
 pub(super) struct Failure {
-    /// The status, unless there is no complete response.
+    /// The HTTP status, or `None` if no usable response was received.
     pub(super) status: Option<StatusCode>,
     /// The server's error code, which is empty if it has sent none.
     pub(super) code: String,
@@ -100,12 +102,13 @@ pub(super) struct Failure {
 }
 
 impl Failure {
-    /// Returns a failure without a usable response, which is temporary.
+    /// Returns the failure of a request that got no usable response. Such a failure counts as temporary.
     pub(super) fn broken(reason: impl Into<String>) -> Self {
         Self { status: None, code: String::new(), reason: reason.into() }
     }
 
-    /// Returns a failure of a request that no server has refused, and that cannot succeed either.
+    /// Returns a failure that the client has detected itself, and that a retry cannot fix, such as an invalid TLS
+    /// certificate. It gets the status 400, so that it does not count as temporary.
     fn permanent(code: &str, reason: String) -> Self {
         Self { status: Some(StatusCode::BAD_REQUEST), code: code.to_owned(), reason }
     }
@@ -129,7 +132,8 @@ impl Failure {
     }
 }
 
-/// Returns the innermost cause. The `source` of an I/O error skips the error that it wraps.
+/// Returns the innermost cause of an error. `io::Error::source` skips the error that an I/O error wraps, so this function
+/// unwraps that one with `get_ref`.
 fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
     let wrapped = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
     match wrapped {
@@ -138,7 +142,7 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
     }
 }
 
-/// The operation of a request on an object or a prefix.
+/// What a request does with an object or a prefix. It selects the verb and the permission that an error message names.
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     List,
@@ -155,7 +159,8 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Waits for the next try, or returns the failure if there is none.
+    /// Waits until the request may be retried. Returns `failure` instead if it is permanent, or if the wait would exceed
+    /// the retry timeout.
     pub(super) async fn wait(&mut self, failure: Failure) -> Result<(), Failure> {
         let since = *self.since.get_or_insert_with(Instant::now);
         if !failure.is_temporary() || since.elapsed() + self.delay > self.retry_timeout {
@@ -192,7 +197,7 @@ impl Client {
         Backoff { delay: BACKOFF_MIN, retry_timeout: self.retry_timeout, since: None }
     }
 
-    /// Returns the error for the user.
+    /// Converts the failure of a request for `key` into an error with a message for the user.
     pub(super) fn explain(&self, action: Action, key: &str, failure: &Failure) -> S3Error {
         let (verb, permission) = match action {
             Action::List => ("list", "s3:ListBucket"),
@@ -207,7 +212,8 @@ impl Client {
             message += &format!("; the keys need the permission {permission}");
         }
 
-        // A client that completes an upload aborts the other uploads of that key, which then start again.
+        // `NoSuchUpload` is temporary too: a worker that completes an upload aborts the other uploads of the same key, and
+        // those then have to start again.
         if failure.is_temporary() || failure.code == "NoSuchUpload" {
             S3Error::Unavailable(message)
         } else if INVALID_OBJECT_CODES.contains(&&*failure.code) {
@@ -217,7 +223,7 @@ impl Client {
         }
     }
 
-    /// Sends a request until it succeeds. The body of the response has not been read.
+    /// Sends a request, and retries it after temporary failures. Returns the response without reading its body.
     pub(super) async fn send(&self, request: &Request<'_>) -> Result<Response, Failure> {
         let mut backoff = self.backoff();
         loop {
@@ -228,7 +234,8 @@ impl Client {
         }
     }
 
-    /// Sends a request until it returns the document `T`.
+    /// Sends a request, and parses the response as the XML document `T`. Retries after temporary failures, which include a
+    /// successful response that is not such a document.
     pub(super) async fn fetch<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, Failure> {
         let mut backoff = self.backoff();
         loop {
@@ -246,7 +253,7 @@ impl Client {
     }
 
     pub(super) async fn send_once(&self, request: &Request<'_>) -> Result<Response, Failure> {
-        let invalid = || Failure::permanent("InvalidURI", "no request can name this key".to_owned());
+        let invalid = || Failure::permanent("InvalidURI", "the key cannot be used in a URL".to_owned());
         let signed = self.sign(request).ok_or_else(invalid)?;
 
         let limit = IDLE_TIMEOUT + Duration::from_secs(request.body.len() as u64 / BYTES_PER_SECOND_MIN);
@@ -262,7 +269,7 @@ impl Client {
     }
 
     fn sign(&self, request: &Request<'_>) -> Option<reqwest::Request> {
-        // A URL parser would resolve these, and name another object.
+        // A URL parser would resolve the segments `.` and `..`, so the request would refer to another object.
         if request.key.split('/').any(|name| matches!(name, "." | "..")) {
             return None;
         }
@@ -294,7 +301,7 @@ impl Client {
         builder.build().ok()
     }
 
-    /// Describes a response that is not the requested one.
+    /// Converts an error response, or a response with an unexpected body, into a failure.
     fn refusal(&self, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Failure {
         let ErrorDocument { code, message } = xml::parse(body).unwrap_or_default();
         let region = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());

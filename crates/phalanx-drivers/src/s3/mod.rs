@@ -1,7 +1,8 @@
 //! Lets a worker read the input files of batches from S3, and publish their results there.
 //!
-//! A batch names a secret of the vault, which has the keys and the endpoint. The worker has no keys of its own, and never
-//! asks an instance metadata service for any. Requests use the node's Tokio runtime, which needs I/O and time enabled.
+//! A batch names a secret in the vault, which holds the access keys and the endpoint. The worker has no access keys of its
+//! own, and never asks an instance metadata service for any. Requests run on the node's Tokio runtime, whose I/O and time
+//! drivers must be enabled.
 
 mod bucket;
 mod client;
@@ -33,7 +34,7 @@ pub struct Endpoints {
     allowed: Option<Vec<String>>,
     /// The connection pool. Loading the system's certificates takes time, so it is created on first use.
     http: OnceLock<Result<reqwest::Client, String>>,
-    /// The memory for the parts of uploads, in MiB.
+    /// Limits the memory that buffers the parts of uploads. One permit is one MiB.
     buffers: Arc<Semaphore>,
 }
 
@@ -49,7 +50,7 @@ impl Endpoints {
     /// Allows the endpoints with these URLs. `*` allows every endpoint.
     ///
     /// # Errors
-    /// Fails if a URL has another scheme than `http` or `https`, or has a user, a path or a query.
+    /// Fails if a URL has a scheme other than `http` or `https`, or has a user, a path or a query.
     pub fn new(urls: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Self, InvalidEndpoint> {
         let mut allowed = Vec::new();
         let mut allows_all = false;

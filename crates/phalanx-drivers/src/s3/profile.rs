@@ -1,4 +1,4 @@
-//! The keys and the endpoint of a batch, from a secret with the usual `AWS_*` variables.
+//! Reads a batch's access keys, region and endpoint from a secret that sets the usual `AWS_*` environment variables.
 
 use object_store::aws::AwsCredential;
 use phalanx_base::saved_text;
@@ -15,8 +15,8 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    /// Parses the output of `env`, a shell script of exports, or one profile of an AWS credentials file. No error quotes
-    /// the text.
+    /// Parses the output of `env`, a shell script of exports, or one profile of an AWS credentials file. Errors never quote
+    /// the text, because it is secret.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let text = saved_text(bytes).map_err(|_| "the secret with the keys for S3 is not text".to_owned())?;
         let variables = variables(&text);
@@ -26,7 +26,7 @@ impl Profile {
                 return Ok(None);
             };
             if values.iter().any(|value| *value != values[0]) {
-                return Err(format!("the keys for S3 set AWS_{name} twice: store only one profile"));
+                return Err(format!("the secret for S3 sets AWS_{name} twice: store only one profile"));
             }
             if !values[0].bytes().all(|byte| byte.is_ascii_graphic()) {
                 return Err(format!("AWS_{name} contains a space, or a character that is not ASCII"));
@@ -57,7 +57,7 @@ impl Profile {
         Ok(Self { credential, region, endpoint })
     }
 
-    /// Removes the keys from a server's message.
+    /// Removes the access keys and the session token from a server's message.
     pub(super) fn redact(&self, text: &str) -> String {
         let AwsCredential { key_id, secret_key, token } = &self.credential;
         let secrets = token.iter().chain([secret_key, key_id]);
@@ -65,7 +65,8 @@ impl Profile {
     }
 }
 
-/// Returns the values that are not empty, by their uppercase names without `AWS_`.
+/// Parses the `NAME=VALUE` lines of `text`. Returns the non-empty values of each variable, under the variable's uppercase
+/// name without the prefix `AWS_`.
 fn variables(text: &str) -> SortedMap<String, Vec<&str>> {
     let mut variables = SortedMap::<String, Vec<&str>>::new();
     for (name, value) in text.split(['\n', '\r']).filter_map(|line| line.split_once('=')) {

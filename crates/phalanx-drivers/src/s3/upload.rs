@@ -12,13 +12,13 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::client::{Action, Client, Failure, Request, header};
 use super::xml::{CompletedUpload, OpenUpload, OpenUploads, decode_key};
 
-/// The memory for the parts of all uploads on a worker.
+/// The limit on the memory that buffers the parts of all uploads on a worker.
 pub(super) const BUFFERS_MIB: u32 = 48;
 
-/// The size of a part, unless an object would then have too many.
+/// The size of a part. Larger parts are used if an object would otherwise have more than `PARTS_MAX` of them.
 const PART_BYTES: u64 = 8 << 20;
 
-/// The limit that S3 sets on the parts of an object.
+/// The maximum number of parts that S3 allows for one object.
 const PARTS_MAX: u64 = 10_000;
 
 /// The number of an object's parts that are sent at once.
@@ -33,7 +33,7 @@ pub(super) struct Uploader<'a> {
     pub(super) upload: &'a Upload,
 }
 
-/// The bytes of one request, and their share of the worker's memory.
+/// The body of one request, and the permit that counts it toward the worker's limit on upload buffers.
 struct Part<'a> {
     bytes: Bytes,
     _permit: Option<SemaphorePermit<'a>>,
@@ -43,7 +43,7 @@ struct Part<'a> {
 struct Splitter<'a> {
     body: Body<'a>,
     buffers: &'a Semaphore,
-    /// The end of the last piece, which belongs to the next part.
+    /// The bytes that have been read from `body`, but did not fit into the previous part.
     rest: Bytes,
 }
 
@@ -98,12 +98,14 @@ impl<'a> Uploader<'a> {
         [(DIGEST, digest), (BATCH, batch.to_string())]
     }
 
-    /// Returns the effect of the upload, and whether the bucket already has the content.
+    /// Compares the upload with the object that is stored under its key. Returns whether the upload counts as new,
+    /// unchanged or a replacement, and whether that object already has the same content.
     async fn compare(&self) -> Result<(Written, bool), Failure> {
         let existing = match self.client.send(&Request::new(Method::HEAD, &self.upload.key)).await {
             Ok(response) => response,
             Err(failure) if failure.is_temporary() => return Err(failure),
-            // The keys may lack the permission to read. Any other problem makes the upload fail too, with a message.
+            // The object may not exist, or the access keys may lack the permission to read it. Any other problem makes the
+            // upload itself fail too, and is reported then.
             Err(_) => return Ok((Written::New, false)),
         };
 
@@ -183,7 +185,8 @@ impl<'a> Uploader<'a> {
         self.client.send(&request).await.map(drop)
     }
 
-    /// Aborts the key's unfinished uploads, such as that of a killed worker, as far as the keys permit.
+    /// Aborts the unfinished multipart uploads of this object, such as one that a killed worker has left behind. Ignores
+    /// permanent failures, because the access keys may lack the permission.
     async fn abort_others(&self) -> Result<(), S3Error> {
         let key = &self.upload.key;
         let abort_all = async {

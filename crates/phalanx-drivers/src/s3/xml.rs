@@ -1,4 +1,4 @@
-//! The XML documents of the S3 API, as far as they are read.
+//! The XML documents of the S3 API, with only the fields that this client reads.
 
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
@@ -53,7 +53,8 @@ pub(super) struct OpenUploads {
     pub(super) uploads: Vec<OpenUpload>,
 }
 
-/// The response to `CompleteMultipartUpload`, which may have the status 200 and still be an [`ErrorDocument`].
+/// The response to a successful `CompleteMultipartUpload`. A failure may also have the status 200, with an
+/// [`ErrorDocument`] as its body. Requiring the ETag tells the two apart.
 #[derive(Deserialize)]
 pub(super) struct CompletedUpload {
     #[serde(rename = "ETag")]
@@ -64,7 +65,7 @@ pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     quick_xml::de::from_str(str::from_utf8(bytes).ok()?.trim_start()).ok()
 }
 
-/// Decodes a key of a listing that has this `encoding`.
+/// Decodes an object key from a listing whose `EncodingType` is `encoding`.
 pub(super) fn decode_key(key: String, encoding: Option<&str>) -> String {
     match encoding {
         Some("url") => percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned(),

@@ -1,6 +1,7 @@
 //! Builds Python environments with uv, and caches them for each user.
 //!
-//! A build runs in a slot of its own, so it has the user and the limits of programs.
+//! A build runs in its own *slot*, the kind of supervisor process and directory in which items run. It therefore runs as
+//! the same user and with the same limits as the worker's programs.
 
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
@@ -25,14 +26,17 @@ use crate::process::linux::policy::Policy;
 
 const BUILD_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-/// How long the items of a batch get the error of a failed build, instead of repeating it.
+/// How long a failed build is remembered. During this time, the batch's other items fail with the same error instead of
+/// building again.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(30);
 
-/// The extension of the file beside a complete entry of the cache. Its modification time is that of the last use.
+/// The extension of a *stamp*: an empty file next to a cache entry, which marks the entry as complete. The stamp's
+/// modification time is the time at which the entry was last used.
 const STAMP: &str = "used";
 
-/// Takes uv, the environment and the request for Python. Joins uv's error into one line, which becomes the message.
-/// A long error loses its middle, because the cause comes last.
+/// The shell script that builds an environment. `$0` is the path of uv, `$1` the environment's directory, and `$2` the
+/// requested Python. If uv fails, the script prints uv's error as one line, which becomes the message of the failure. It
+/// cuts the middle out of a long error, because the cause is at the end.
 ///
 /// The override drops every requirement of `phalanx`, because that name may belong to another project on an index.
 const BUILD: &str = r#"set -f
@@ -46,14 +50,14 @@ exit 1"#;
 pub(in crate::process) struct Recipe {
     /// The text of a `requirements.txt`.
     pub(super) requirements: Content,
-    /// A path, a version or a range of versions.
+    /// The Python interpreter to use: a path, a version or a range of versions.
     pub(super) python: String,
     /// Whether the packages come from the batch's files.
     pub(super) has_wheels: bool,
 }
 
 impl Recipe {
-    /// Removes the requirements from a command.
+    /// Removes the Python requirements from a command, and returns them as a recipe. Returns `None` if there are none.
     pub(in crate::process) fn take(command: &mut Command) -> Option<Self> {
         let word = command.environment.remove(Command::REQUIREMENTS)?;
         let bytes = word.expand(0, &Item::default(), &Default::default(), b"");
@@ -64,11 +68,13 @@ impl Recipe {
     }
 }
 
-/// A directory of the cache: an environment, or a user's downloads. A reference protects it from eviction.
+/// A directory in the cache: an environment, or the packages or interpreters that uv has downloaded for a user. An entry is
+/// not evicted while an `Arc` outside the cache refers to it.
 #[derive(Debug)]
 pub(in crate::process) struct Entry {
     pub(in crate::process) path: PathBuf,
-    /// The last failed build. The lock is held while the directory is built or removed.
+    /// The batch, the expiry time and the error of the last failed build. This lock is also held while the directory is
+    /// built or removed.
     failure: tokio::sync::Mutex<Option<(BatchId, Instant, ItemFailure)>>,
 }
 
@@ -102,7 +108,7 @@ impl Entry {
         base.remove(&self.path)
     }
 
-    /// Returns whether the environment is complete, and if so notes its use.
+    /// Returns whether the environment is complete. If it is, updates the time of its last use.
     async fn reuse(self: &Arc<Self>, policy: &Arc<Policy>) -> bool {
         let (this, policy) = (self.clone(), policy.clone());
         let check = move || {
@@ -128,10 +134,11 @@ impl Environments {
         Self { uv, bytes_max, entries: Mutex::default() }
     }
 
-    /// Returns the cache of a worker, or why the worker refuses requirements.
+    /// Returns the worker's cache. If the worker cannot build environments, returns the message with which it refuses
+    /// batches that have requirements.
     pub(in crate::process) fn of(policy: &Policy) -> Result<&Arc<Self>, &'static str> {
-        let refusal = "the worker builds no Python environments: install uv there, and set drivers.python.uv; a \
-                       worker of --ssh, --slurm or --as-me instead needs uv in its PATH";
+        let refusal = "the worker cannot build Python environments: install uv on it, and set drivers.python.uv; if \
+                       the worker was started with --ssh, --slurm or --as-me, put uv in its PATH instead";
         policy.environments.as_ref().ok_or(refusal)
     }
 
@@ -157,14 +164,15 @@ impl Environments {
         entry.reuse(policy).await.then(|| entry.clone())
     }
 
-    /// Returns the environment, and builds it beside the uploads of `files` unless it is cached.
+    /// Returns the environment, and builds it first unless it is cached. The build runs in a directory with the uploads of
+    /// `files`, which may include wheels.
     pub(in crate::process) async fn provide(
         policy: &Arc<Policy>,
         (recipe, files): (&Recipe, &Template),
         run: &ItemRun,
     ) -> Result<Arc<Entry>, ItemFailure> {
         let this = Self::of(policy).map_err(not_started)?;
-        // Clients show an attempt without output as being prepared.
+        // While `output` is `None`, clients show the attempt as being prepared.
         run.probe.lock().output = None;
         let entry = this.locate(policy, recipe, files, run);
         let mut last = entry.failure.lock().await;
@@ -175,7 +183,7 @@ impl Environments {
             return Err(failure.clone());
         }
         let built = Box::pin(this.build(policy, &entry, (recipe, files), run)).await;
-        // Another worker's disk may be large enough for the wheels.
+        // Report a storage failure as a failure to start, because another worker's disk may be large enough for the wheels.
         let built = built.map_err(|failure| match failure.cause {
             Cause::Storage => ItemFailure::new(Cause::NotStarted, &failure.message),
             _ => failure,
@@ -191,7 +199,8 @@ impl Environments {
             if !is_built {
                 return own.remove(&base);
             }
-            // A power failure must not leave a stamp beside empty files. A local run's cache does not outlive one.
+            // Sync before writing the stamp, so that a power failure cannot leave a stamp next to empty files. A local run
+            // skips this, because its cache is not used again after a power failure.
             if !policy.runs_items_in_shell_directory() {
                 rustix::fs::syncfs(&base.0)?;
             }
@@ -210,7 +219,7 @@ impl Environments {
         let (needs, probe) = Default::default();
         let run = &ItemRun { timeout: Some(BUILD_TIMEOUT), needs, probe, ..run.clone() };
         let [downloads, pythons] = ["uv", "python"].map(|kind| self.entry(path(policy, kind, &run.owner)));
-        // An eviction may have begun before this reference existed.
+        // Wait for an eviction of the downloads that may have begun before this reference protected them.
         drop(downloads.failure.lock().await);
         let (shared, entries) = (policy.clone(), [entry, &downloads, &pythons].map(Arc::clone));
         let create = move || {
@@ -247,7 +256,11 @@ impl Environments {
             }
             Err(failure) => failure.cause.to_string(),
         };
-        let advice = if recipe.has_wheels { "" } else { " (offline, install Python there and send wheels)" };
+        let advice = if recipe.has_wheels {
+            ""
+        } else {
+            " (if the worker is offline, install Python on it and send wheels)"
+        };
         Err(ItemFailure::new(Cause::NotStarted, &format!("uv cannot build the environment: {why}{advice}")))
     }
 
@@ -255,7 +268,7 @@ impl Environments {
     fn evict(&self, policy: &Policy, base: &Directory) -> io::Result<()> {
         let names =
             fs::read_dir(base.entry(""))?.flatten().filter_map(|it| it.file_name().into_string().ok());
-        // Environments link to the interpreters that uv has downloaded.
+        // Never evict the interpreters that uv has downloaded, because environments link to them.
         let mut names: Vec<_> =
             names.filter(|it| !it.ends_with(STAMP) && !it.starts_with("python")).collect();
         names.shared_sort_by_cached_key(|it| {
@@ -275,13 +288,15 @@ impl Environments {
     }
 }
 
-/// Returns the paths that a user's slot reads: uv, the activated environment, and the interpreters to which that links.
+/// Returns the paths that a user's slot must be able to read: uv, the activated environment, and the downloaded
+/// interpreters to which the environment links.
 pub(in crate::process) fn readable(policy: &Policy, user: &str) -> Vec<PathBuf> {
     let activated = policy.activated.iter().flat_map(|it| [it.path.clone(), path(policy, "python", &user)]);
     activated.chain(policy.environments.iter().map(|it| PathBuf::from(&it.uv))).collect()
 }
 
-/// Returns the settings of uv. Those of the agent's own process name indexes, proxies and certificates.
+/// Returns the environment variables for uv. They include the variables of the agent's own process that configure package
+/// indexes, proxies and certificates.
 fn build_variables(
     policy: &Policy,
     recipe: &Recipe,
@@ -297,7 +312,8 @@ fn build_variables(
         variables.remove("UV_CACHE_DIR");
     }
     let mut set = |name: &str, value: Vec<u8>| _ = variables.entry(name.to_owned()).or_insert(value);
-    // A worker that runs as its only user shares that user's downloads, which outlive a temporary worker.
+    // If programs inherit `HOME`, the worker runs as its only user. uv then uses that user's own directories, so that the
+    // downloads outlive a temporary worker. Otherwise the downloads go into this cache.
     if !policy.inherited().any(|(name, _)| name == "HOME") {
         set("UV_CACHE_DIR", bytes(downloads));
         set("UV_PYTHON_INSTALL_DIR", bytes(pythons));
@@ -313,7 +329,7 @@ fn build_variables(
     variables
 }
 
-/// Returns the size of a directory in which uv has created hard links.
+/// Returns the disk usage of a directory in bytes. uv creates hard links, so the size of a file is divided among its links.
 fn usage(base: &Directory) -> io::Result<u64> {
     let mut bytes = 0;
     base.walk(&mut |_, _, metadata| {
