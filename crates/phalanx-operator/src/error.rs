@@ -40,7 +40,7 @@ pub enum Code {
     ControlOnly,
     /// The node does not know the request.
     Unsupported,
-    /// The operation failed. A category that only a later version knows also counts as this one.
+    /// The operation failed. A category from a later version that this version does not know is also decoded as this one.
     #[serde(other)]
     Failed,
 }
@@ -159,13 +159,13 @@ impl From<JobEditError> for ApiError {
 }
 
 impl ApiError {
-    /// Returns the same error with a further line.
+    /// Returns the same error, with `hint` appended to its message as a new line.
     pub(crate) fn with_hint(self, hint: &str) -> Self {
         Self { message: format!("{}\n{hint}", self.message), ..self }
     }
 
-    /// Returns a general failure that `describe` words around this one. A denial is returned unchanged, because only its
-    /// own remedy helps.
+    /// Returns an error with `Code::Failed`, whose message `describe` builds from this error. An error with `Code::Denied`
+    /// is returned unchanged: its message already says what to do, and other advice would not help.
     pub(crate) fn wrap(self, describe: impl FnOnce(&Self) -> String) -> Self {
         if self.code == Code::Denied { self } else { Self::failed(describe(&self)) }
     }

@@ -42,10 +42,10 @@ pub(super) struct Record {
     pub(super) certificate: Option<Certificate>,
     /// The time until which this record is needed.
     pub(super) until_unix_ms: u64,
-    /// Stored after the other fields, where 0.1.12 ignores it.
+    /// How the name got its certificate. This is encoded after the other fields, where version 0.1.12 ignores it.
     #[serde(skip)]
     pub(super) origin: Origin,
-    /// Stored after the origin, where 0.1.14 ignores it.
+    /// The renewal state of a login. This is encoded after `origin`, where version 0.1.14 ignores it.
     #[serde(skip)]
     pub(super) terms: Terms,
 }
@@ -53,19 +53,21 @@ pub(super) struct Record {
 /// Whether an operator's login renews itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Renewal {
-    /// An earlier version has issued the certificate, and no admin has decided since. It is not renewed.
+    /// A version without renewals issued the certificate, and no admin has allowed or refused them since. The login is not
+    /// renewed.
     #[default]
     Undecided,
     Allowed,
-    /// The login is meant to end, so its expiry is no problem.
+    /// The login is not renewed, because its invitation set a lifetime or an admin has turned renewals off. Its expiry is
+    /// intended, so it is not reported as a problem.
     Refused,
 }
 
-/// What becomes of an operator's certificate when it nears its end.
+/// Whether an operator's certificate is renewed, and whether it is still in use as its expiry approaches.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Terms {
     pub(super) renewal: Renewal,
-    /// Whether the certificate was presented shortly before its end, and has not been renewed since.
+    /// Whether the certificate was presented shortly before it expires, and has not been renewed since.
     pub(super) is_used_late: bool,
 }
 
@@ -74,11 +76,13 @@ pub(super) struct Terms {
 pub(super) struct Origin {
     /// The public key of the secret that signed the latest certificate.
     pub(super) secret: Option<[u8; 32]>,
-    /// The ID of the invitation, and the earliest time at which a revocation of the name covers it.
+    /// The ID of the invitation, and a time in Unix milliseconds. A revocation of the name at or after that time also
+    /// revokes the invitation, and with it the certificate.
     pub(super) invitation: Option<(String, u64)>,
     /// Who issued the invitation, if it was recorded.
     pub(super) issuer: Option<String>,
-    /// If the holder invited itself: the IDs of the invitations behind its earlier logins, oldest first.
+    /// If the holder issued the invitation to itself, the IDs of the invitations from which its earlier logins came, oldest
+    /// first. Revoking one of them also revokes this certificate.
     pub(super) ancestors: Vec<String>,
 }
 
@@ -282,10 +286,12 @@ pub(super) fn validate(
     if certificate.issued_unix_ms < record.since_unix_ms && !has_workers_key {
         return Err(if is_invitation { InvalidReason::Used } else { InvalidReason::Replaced });
     }
-    // Reject a certificate that the record does not list, once the record has had time to replicate. Such a
-    // certificate exists if two control nodes accepted the same invitation at once, or if one accepted it
-    // while another revoked the name.
-    // A worker stores its first certificate before that is recorded. Until then, the record has its invitation.
+    // Reject a certificate that the record does not list, once the record has had time to replicate. Such a certificate
+    // exists if two control nodes accepted the same invitation at once, or if one accepted it while another revoked the
+    // name.
+    //
+    // The exception is a record that still holds an invitation. A worker stores its first certificate before the cluster
+    // records it, so that certificate must be accepted in the meantime.
     let is_pending = !record.is_revoked
         && record.certificate.as_ref().is_some_and(|latest| latest.kind == CertificateKind::Invitation);
     let is_other = !is_invitation && !is_current && !is_pending;

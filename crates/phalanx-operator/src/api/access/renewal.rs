@@ -40,7 +40,7 @@ impl ApiOperation for RenewLogin {
 pub struct SetRenewal {
     /// The name of the login.
     pub name: Text<NodeId>,
-    /// Let the login end with its current certificate.
+    /// Never renew the login, so that it expires with its current certificate.
     #[serde(default)]
     pub never: bool,
 }

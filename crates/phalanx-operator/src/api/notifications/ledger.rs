@@ -1,4 +1,8 @@
-//! The record of the notices that are due and of their causes, and the decisions about it. Nothing here does I/O.
+//! The ledger, which holds the undelivered notices, and records which batches and findings have already caused a notice.
+//! This module does no I/O.
+//!
+//! The ledger also names the *sender*, the one control node that adds and delivers notices. The sender holds a *claim* on
+//! that role, which expires unless the sender renews it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,32 +12,37 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::cluster::FindingView;
 
-/// The limit on undelivered notices. Further ends and findings wait outside the ledger.
+/// The maximum number of undelivered notices. At this limit, the notices for further batches and findings are added later,
+/// once there is capacity.
 const PENDING_MAX: usize = 256;
 
-/// The limit on the findings that are tracked, each counted once for every name that it concerns.
+/// The maximum number of reported subjects that the ledger tracks. A finding has one subject for each name that it is
+/// about.
 const REPORTED_MAX: usize = 2_048;
 
-/// The length limit of a line of text, which is below that of a mail.
+/// The maximum length of a line in a notice. It is below the limit for a line of an email.
 const LINE_BYTES_MAX: usize = 900;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
-/// The interval at which the sender renews its claim, and the age at which a claim has lapsed.
+/// The interval at which the sender renews its claim.
 const RENEWAL_MS: u64 = 2 * MINUTE_MS;
+
+/// How long a claim lasts after its last renewal. After that, another control node may become the sender.
 const CLAIM_MS: u64 = 10 * MINUTE_MS;
 
-/// The age at which another node takes over the claim of a sender whose program fails.
+/// How long a claim lasts after its last renewal if the sender's program has failed to deliver a pending notice.
 const FAILING_CLAIM_MS: u64 = 90_000;
 
-/// A finding's code, and one of the names that it concerns. The name is empty for the whole cluster.
+/// A finding's code, and the name of one thing that the finding is about, such as a node. The name is empty if the finding
+/// is about the whole cluster.
 pub(super) type Subject = (String, String);
 
 /// The input of the notification program.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Stays the same if the notice is delivered again.
+    /// The ID of the notice, which stays the same if the notice is delivered again.
     pub id: String,
     pub kind: String,
     /// The name of the batch, or the code of the finding.
@@ -68,7 +77,7 @@ impl Message {
 pub struct DeliveryError {
     /// The exit status, which every operator may read.
     pub summary: String,
-    /// The same with the end of the program's output, which may contain secrets.
+    /// The exit status and the end of the program's output. That output may contain secrets.
     pub details: String,
 }
 
@@ -80,12 +89,16 @@ pub(super) struct Pending {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// The control node that adds and delivers notices, and when it last renewed that claim.
+    /// The control node that adds and delivers notices.
     pub(super) sender: NodeId,
+    /// When the sender last renewed its claim.
     renewed_ms: u64,
+    /// When the last daily notice was added, or else when the ledger was created.
     alive_ms: u64,
-    /// The round of each existing batch for which a notice has been added.
+    /// For each existing batch whose end has been handled, its round at that time, by batch ID. A retry increases the
+    /// round, so the next end of the batch causes a new notice.
     ended: BTreeMap<u64, u32>,
+    /// The subjects that have been reported in a notice, and have not been reported as cleared since.
     reported: BTreeSet<Subject>,
     pub(super) pending: Vec<Pending>,
 }
@@ -95,7 +108,7 @@ pub(super) fn subjects(finding: &FindingView) -> Vec<Subject> {
     names.iter().map(|name| (finding.finding.clone(), name.clone())).collect()
 }
 
-/// Returns the current findings, without those that only follow from a control node that is down.
+/// Removes the findings that are about the past, and those that are only a consequence of a control node being down.
 pub(super) fn causes(mut findings: Vec<FindingView>) -> Vec<FindingView> {
     let down = findings.iter().find(|it| it.finding == "control-node-down").map(|it| it.about.clone());
     let is_consequence = |finding: &FindingView, down: &Vec<String>| match finding.finding.as_str() {
@@ -109,7 +122,7 @@ pub(super) fn causes(mut findings: Vec<FindingView>) -> Vec<FindingView> {
 }
 
 impl Ledger {
-    /// Creates a ledger that has no notices for the earlier `ends`.
+    /// Creates a ledger. The batches in `ends` have ended before the ledger existed, and cause no notices.
     pub(super) fn new(sender: NodeId, now_ms: u64, ends: &[BatchEnd]) -> Self {
         Self {
             sender,
@@ -121,12 +134,15 @@ impl Ledger {
         }
     }
 
-    /// Returns whether some control node has had a notification program recently.
+    /// Returns whether the claim has not expired, which shows that a control node with a notification program was running
+    /// recently.
     pub(super) fn is_claimed(&self, now_ms: u64) -> bool {
         now_ms.abs_diff(self.renewed_ms) < CLAIM_MS
     }
 
-    /// Renews the claim of `node`, or takes over one that has lapsed or fails. Returns whether the node is the sender.
+    /// Renews the claim if `node` is the sender and a renewal is due. Another node takes the claim over if the sender is
+    /// dead or the claim has expired. The claim expires sooner while the sender's program fails. Returns whether `node` is
+    /// now the sender.
     pub(super) fn claim(&mut self, node: &NodeId, is_sender_alive: bool, now_ms: u64) -> bool {
         let is_own = self.sender == *node;
         let is_failing = self.pending.iter().any(|pending| pending.error.is_some())
@@ -164,7 +180,8 @@ impl Ledger {
         }
     }
 
-    /// Adds the daily notice, in place of an undelivered one.
+    /// Once a day, adds a notice that the cluster is running. It replaces the previous such notice, if that is still
+    /// undelivered.
     pub(super) fn add_alive(&mut self, cluster: &str, now_ms: u64) {
         if now_ms.abs_diff(self.alive_ms) < DAY_MS {
             return;
@@ -177,7 +194,8 @@ impl Ledger {
         }
     }
 
-    /// Adds a notice for each finding that has a `lasting` subject which is not reported yet.
+    /// Adds a notice for each finding with a subject that is in `lasting`, and has not been reported yet. `lasting` has the
+    /// subjects that have persisted long enough to be reported.
     pub(super) fn add_findings(
         &mut self,
         findings: &[FindingView],
@@ -190,7 +208,8 @@ impl Ledger {
                 continue;
             }
 
-            // The notice also names the subjects that have not lasted yet.
+            // The notice describes the whole finding, so record all of its subjects as reported, even those that are not in
+            // `lasting` yet.
             new.truncate(REPORTED_MAX.saturating_sub(self.reported.len()));
             let id = format!("finding-{now_ms}-{position}");
             if new.iter().any(|subject| !self.reported.contains(subject))
@@ -201,7 +220,8 @@ impl Ledger {
         }
     }
 
-    /// Adds a notice for each code of which reported subjects are no longer `current`.
+    /// Reports that findings have cleared. Adds one notice for each finding code that has reported subjects which are no
+    /// longer in `current`.
     pub(super) fn clear_findings(&mut self, current: &BTreeSet<Subject>, now_ms: u64) {
         let cleared = Vec::from_iter(self.reported.difference(current).cloned());
         for group in cleared.chunk_by(|one, other| one.0 == other.0) {

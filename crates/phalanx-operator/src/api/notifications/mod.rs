@@ -1,6 +1,8 @@
-//! Notices about the ends of batches and about lasting findings, which a program on a control node delivers at least once.
+//! Sends *notices*: messages about batches that have ended, and about *findings* that persist. A finding is a problem that
+//! `phalanx doctor` reports. A notification program on a control node delivers each notice at least once.
 //!
-//! The `ledger` is one key of the cluster state. The `sender` fills it, and removes a notice once it is delivered.
+//! The undelivered notices are in the *ledger*, which is stored under one key of the cluster state. One control node at a
+//! time, the *sender*, adds notices to the ledger, and removes each once it is delivered.
 
 mod ledger;
 mod sender;
@@ -21,10 +23,11 @@ use crate::forms::{ApiError, Code};
 
 pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<GetNotifications>(), Entry::of::<TestNotifications>()];
 
-/// The key of the ledger. It has no root, so a merge reports no conflict for it.
+/// The key of the ledger. The NUL byte makes it a subkey of the root key `notices`, which is never written. If forks are
+/// merged by the rule of version 0.1.13, which compares only root keys, the ledger therefore causes no conflict.
 const KEY: &str = "notices\0";
 
-/// The first byte of the ledger.
+/// The format version of the stored ledger, which is its first byte.
 const FORMAT: u8 = 1;
 
 /// How long a test waits for the program, and the interval at which it looks for the outcome.
@@ -44,7 +47,8 @@ async fn read(control: &Control) -> Result<Option<(Ledger, u64)>, ApiError> {
     Ok(Some((ledger.ok_or_else(unreadable)?, entry.revision)))
 }
 
-/// Stores the ledger, unless it has changed since `revision`. Returns whether it has.
+/// Stores the ledger, unless the stored one has changed since `revision`. A `revision` of `None` means that no ledger may
+/// exist yet. Returns whether the ledger was stored.
 async fn write(control: &Control, ledger: &Ledger, revision: Option<u64>) -> Result<bool, ApiError> {
     let condition = match revision {
         Some(revision) => Transaction::new().if_revision(KEY, revision),
@@ -59,7 +63,8 @@ async fn write(control: &Control, ledger: &Ledger, revision: Option<u64>) -> Res
     }
 }
 
-/// Changes the current ledger, if there is one.
+/// Applies `change` to the current ledger, and stores the result. Starts again if another write came first. Returns `None`
+/// if there is no ledger.
 async fn update<T>(control: &Control, change: impl Fn(&mut Ledger) -> T) -> Result<Option<T>, ApiError> {
     loop {
         control.consensus().catch_up().await?;
@@ -80,11 +85,11 @@ pub(crate) struct GetNotifications {}
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct NotificationsView {
-    /// The control node that delivers notices. Null if none has the key `notify`.
+    /// The control node that delivers notices. Null if no control node has the setting `notify`.
     pub(crate) node: Option<String>,
     /// The number of undelivered notices.
     pub(crate) pending: usize,
-    /// How the program has failed for one of them.
+    /// The program's exit status, if it has failed to deliver one of the pending notices.
     pub(crate) error: Option<String>,
 }
 
@@ -103,7 +108,7 @@ impl ApiOperation for GetNotifications {
     }
 }
 
-/// Have the notification program deliver a test notice, and return its error.
+/// Send a test notice through the notification program, and return the program's error if it fails.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TestNotifications {}

@@ -1,6 +1,7 @@
-//! The task of a control node that has a notification program.
+//! The task that records and delivers notices. It runs on every control node that has a notification program.
 //!
-//! Its three loops run side by side, so that a hanging program delays no record of a notice.
+//! The task has three loops: one records the notices of batches, one records those of findings, and one delivers notices.
+//! They run concurrently, so that notices are still recorded while the program hangs during a delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,7 +37,8 @@ struct Sender {
     program: Program,
 }
 
-/// Records and delivers notices, whenever no other control node does. `cx` must have the role `admin`.
+/// Records and delivers notices while this node is the sender, and takes over that role when necessary. `cx` must have the
+/// role `admin`.
 pub fn send_notices(control: Control, cx: Context, program: Program) -> BoxFuture<'static, Infallible> {
     Box::pin(async move {
         let sender = Sender { control, cx, program };
@@ -62,7 +64,8 @@ impl Sender {
         let mut reported = None;
         let mut usable_ms = now_ms(&self.control);
         loop {
-            // The ledger cannot record that it is unusable, so every node reports that from memory.
+            // While the cluster state accepts no changes, a notice about that outage cannot be added to the ledger. Every
+            // node therefore tracks the outage in memory, and passes the notice directly to its program.
             match (self.record_once().await, reported) {
                 (Ok(()), _) => {
                     usable_at = Instant::now();
@@ -85,7 +88,7 @@ impl Sender {
         }
     }
 
-    /// Returns whether the notice about the outage that began at `start_ms` was delivered.
+    /// Passes a notice about the outage that began at `start_ms` directly to the program. Returns whether it was delivered.
     async fn report_outage(&self, start_ms: u64, kind: &str, text: &str) -> bool {
         let id = format!("{kind}-{start_ms}-{}", self.control.id());
         let delivery = (self.program)(Message::new(id, kind, "state-not-writable", &[text])).await;
@@ -96,7 +99,8 @@ impl Sender {
         delivery.is_ok()
     }
 
-    /// Claims the ledger if that is due, and adds the notices of batches and the daily one.
+    /// Creates the ledger if there is none. Otherwise renews or takes over the claim if that is due. If this node is then
+    /// the sender, adds the notices for batches that have ended, and the daily notice.
     async fn record_once(&self) -> Result<(), ApiError> {
         let control = &self.control;
         let node = control.id();
@@ -126,7 +130,8 @@ impl Sender {
         let mut first_seen = BTreeMap::new();
         loop {
             sleep(DIAGNOSIS_INTERVAL).await;
-            // The times outlast the claim, which moves between the nodes while their programs fail.
+            // Keep `first_seen` while another node is the sender. If the programs of all nodes fail, the claim keeps moving
+            // between the nodes, and no finding would otherwise last long enough to be reported.
             if self.own_ledger().await.is_some()
                 && let Err(error) = Box::pin(self.diagnose(&mut first_seen)).await
             {
@@ -137,10 +142,11 @@ impl Sender {
 
     async fn diagnose(&self, first_seen: &mut BTreeMap<Subject, Instant>) -> Result<(), ApiError> {
         let mut facts = gather(&self.cx).await?;
-        // Such a finding could be delivered only once it has cleared.
+        // Omit the finding that the notification program fails, because its notice could be delivered only after the
+        // problem has cleared.
         facts.notification_error = None;
 
-        // A failed run has a notice of its own.
+        // Omit the finding about a schedule whose latest run failed, because the batch of that run causes its own notice.
         let schedules = self.cx.invoke(ListSchedules::default()).await.unwrap_or_default();
         facts.schedule_problems.retain(|[name, kind, ..]| {
             let runs = schedules.iter().filter(|it| it.name == *name).flat_map(|it| &it.runs);
@@ -183,7 +189,8 @@ impl Sender {
             };
             retries.retain(|id, _| pending.iter().any(|it| it.message.id == *id));
 
-            // New notices come first, so that one which the program always refuses delays no other.
+            // Notices that have not failed yet come first, so that a notice for which the program always fails does not
+            // delay others.
             let due_at = |message: &Message| retries.get(&message.id).map(|(due_at, _)| *due_at);
             let next = pending.into_iter().map(|it| it.message).min_by_key(due_at);
             let Some(message) = next.filter(|it| due_at(it).is_none_or(|due_at| due_at <= Instant::now()))
@@ -203,7 +210,8 @@ impl Sender {
         }
     }
 
-    /// Waits for a quorum if necessary, so that a node which is cut off does not repeat its notices.
+    /// Removes a delivered notice from the ledger, or records its `error`. Retries until the write succeeds, so that a node
+    /// without a quorum does not deliver the same notice over and over.
     async fn record_delivery(&self, id: &str, error: Option<&DeliveryError>) {
         let record = |ledger: &mut Ledger| match ledger.pending.iter_mut().find(|it| it.message.id == id) {
             Some(pending) if error.is_some() => pending.error = error.cloned(),

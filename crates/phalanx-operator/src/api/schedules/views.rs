@@ -24,7 +24,7 @@ pub struct ScheduleView {
     pub missed: String,
     /// The policy for a tick during an earlier run.
     pub overlap: String,
-    /// How many succeeded runs keep their batch, and how many others.
+    /// How many successful runs keep their batch. The same number of unsuccessful runs keep theirs too.
     pub keep: u32,
     /// The next five ticks. Only an active schedule runs at them.
     pub next: Vec<String>,
