@@ -2,11 +2,12 @@
 
 use phalanx_batch::internal::{FutureWorkers, Spec};
 
-/// The view of one kind during one survey.
+/// Computes, for one survey of the cluster, how much of the waiting work belongs to the kind with `prefix`.
 pub(super) struct Assignment {
     kinds: Vec<FutureWorkers>,
     prefix: String,
-    /// The spare workers of each kind that no earlier work counts on. Work can take a part of one.
+    /// For each kind, the number of idle or starting workers that have not been assigned work yet. The number is
+    /// fractional, because an item may need only a part of a worker.
     spare: Vec<f64>,
 }
 
@@ -16,8 +17,12 @@ impl Assignment {
         Self { kinds, prefix: prefix.to_owned(), spare }
     }
 
-    /// Returns how many of `items` fall to this kind. Those are the items for which all smaller kinds are exhausted, or
-    /// have started a worker in vain. Such a kind keeps its share, so that it tries again.
+    /// Returns for how many of `items` this kind should start workers.
+    ///
+    /// Items go to the smallest kind that fits them. If that kind is *exhausted*, which means that it cannot provide more
+    /// workers soon, the items that its spare workers cannot take also go to the next kind. If `was_unused` reports that
+    /// the work did not use a worker of that kind, all items do. In both cases the items still count for the smaller kind
+    /// too, so that it keeps trying to start workers.
     pub(super) fn share(
         &mut self,
         spec: &Spec,

@@ -26,11 +26,13 @@ pub fn stores_replicas(classes: &[ClassId]) -> bool {
     classes.iter().any(|class| &*class.name == Copies::NAME)
 }
 
-/// The steps before the machine of a connected worker is stopped. An error says why it must keep running.
+/// Prepares a connected worker for the stop of its machine. An error is the reason why the machine must keep running.
 ///
-/// The agent uses the drain of `phalanx node drain`, which also moves replicas, and belongs to a higher layer.
+/// This is a trait so that the agent can supply the drain of `phalanx node drain`. That drain also moves replicas, and is
+/// implemented in a higher layer than this crate.
 pub trait Drainer: Send + Sync + 'static {
-    /// Makes the worker refuse tasks, waits up to `limit` until its work has left, and stops its per-node jobs.
+    /// Makes the worker refuse new tasks, waits up to `limit` until it has no work left, and stops the tasks of its
+    /// per-node jobs.
     fn drain(
         &self,
         control: Control,
@@ -42,7 +44,7 @@ pub trait Drainer: Send + Sync + 'static {
     fn confirm(&self, control: Control, worker: NodeId) -> BoxFuture<'static, Result<(), String>>;
 }
 
-/// Drains only the workers that cannot hold data.
+/// The default drainer. It cannot move data, so it refuses to drain a worker that may hold any.
 pub(super) struct Stateless;
 
 impl Drainer for Stateless {

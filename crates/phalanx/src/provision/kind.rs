@@ -13,8 +13,8 @@ use super::provider::{ErasedProvider, Provider, ProvisionError};
 
 /// A kind of workers that are alike, with their [`Provider`] and the limits on their number.
 ///
-/// The resources and labels only describe the workers. If there are several kinds, a kind has no GPU, custom resource or
-/// label that it does not declare.
+/// The declared resources and labels tell the provisioner what to expect, and do not configure the workers. If there are
+/// several kinds, the provisioner assumes that a kind has only the GPUs, custom resources and labels that it declares.
 #[must_use]
 pub struct WorkerKind {
     pub(super) provider: Box<dyn ErasedProvider>,
@@ -45,7 +45,8 @@ impl WorkerKind {
         self
     }
 
-    /// Sets the maximum number of machines, each counted from its start until its stop has succeeded. The default is 10.
+    /// Sets the maximum number of machines. A machine counts from its start until it has been stopped successfully. The
+    /// default is 10.
     pub fn max(mut self, machines: usize) -> Self {
         self.limits.max = machines;
         self
@@ -57,7 +58,8 @@ impl WorkerKind {
         self
     }
 
-    /// Declares the resources of each worker. Without them, the number of workers starts at one, and then doubles.
+    /// Declares the resources of each worker. Without a declaration, the provisioner cannot tell how many workers a batch
+    /// needs, so it starts one, and then doubles their number while items wait.
     pub fn resources(mut self, resources: Resources) -> Self {
         self.workers.size = resources;
         self
@@ -69,14 +71,15 @@ impl WorkerKind {
         self
     }
 
-    /// Declares that the machines run `phalanx worker`.
+    /// Declares whether the workers are temporary, as those of `phalanx worker` are. Temporary workers store no data.
     #[doc(hidden)]
     pub fn temporary(mut self, is_temporary: bool) -> Self {
         self.workers.is_temporary = is_temporary;
         self
     }
 
-    /// Declares that the machines are Slurm jobs, of which those of the `outdated` workers have other options.
+    /// Declares that the machines are Slurm jobs. `outdated` names the workers whose jobs were submitted with different
+    /// options than the current ones.
     #[doc(hidden)]
     pub fn slurm(mut self, outdated: BTreeSet<NodeId>) -> Self {
         self.workers.is_slurm = true;
@@ -106,7 +109,10 @@ pub(super) fn check(kinds: &[WorkerKind]) -> Result<(), ProvisionError> {
             return Err(invalid("its minimum exceeds its maximum"));
         }
         if kinds.iter().enumerate().any(|(at, other)| at != position && other.workers.includes(&name)) {
-            return Err(invalid("the names of its workers also start with the prefix of another kind"));
+            return Err(invalid(
+                "its prefix overlaps that of another kind of workers, which would count these workers as its own; \
+                 choose another prefix",
+            ));
         }
     }
     Ok(())

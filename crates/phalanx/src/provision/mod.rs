@@ -29,7 +29,8 @@
 //! # Ok(()) }
 //! ```
 
-// `plan` decides for one kind, from the snapshots of `survey`. `driver` executes its orders.
+// For each kind of workers, `survey` takes snapshots of the cluster, `plan` decides from them which machines to start and
+// stop, and `driver` executes those orders.
 mod assignment;
 mod drain;
 mod driver;
@@ -54,12 +55,14 @@ impl Control {
     /// Starts workers while job instances or batch items wait, and stops those that are idle or lost. Runs until this
     /// node stops, and needs a tokio runtime. Dropping the future leaves the machines running.
     ///
-    /// Call this with the same kinds on every control node. One of them acts at a time. It records each machine in the
-    /// cluster state from before its start until after its stop, so the node that takes over knows them all.
+    /// Call this with the same kinds on every control node. Only one control node acts at a time. It records each machine
+    /// in the cluster state before starting it, and removes the record after stopping it, so a node that takes over knows
+    /// all machines.
     ///
-    /// Work goes to the smallest kind that fits it, and to the next while that one is at its maximum, fails or goes unused. A kind
-    /// with GPUs is started only for work that no other kind fits. An idle worker is not stopped if it can store the
-    /// replicas of data sets, or is a storage worker.
+    /// Waiting work starts workers of the smallest kind that fits it. The next larger kind is used while the smaller one is
+    /// at its maximum, fails to start workers, or has started a worker that the work did not use. A kind with GPUs is
+    /// started only for work that no other kind fits. An idle worker is not stopped if it can store the replicas of data
+    /// sets, or is a storage worker.
     ///
     /// # Errors
     /// Fails at once if a kind is invalid. A provider's errors are retried, and appear as

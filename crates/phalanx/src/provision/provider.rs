@@ -17,7 +17,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 /// Another control node may make the next call, so a provider must find a machine by the name of its worker alone. A call
 /// that takes five minutes is cancelled.
 pub trait Provider: Send + 'static {
-    /// Requests a machine whose worker has this name, without waiting for it. The worker has ten minutes to connect.
+    /// Requests a machine whose worker has this name, without waiting for the machine to start. The worker has ten minutes
+    /// to connect.
     ///
     /// # Errors
     /// After an error, [`stop`](Self::stop) is called, and the next start follows within 10 seconds to 10 minutes.
@@ -34,11 +35,11 @@ pub trait Provider: Send + 'static {
         false
     }
 
-    /// Returns the status of the machines of these workers, which are not connected. A machine that is left out counts
-    /// as ended, unless it was started in the last 30 seconds.
+    /// Returns the status of the machines of `workers`, none of which is connected. A machine that is missing from the
+    /// result counts as ended, unless it was started in the last 30 seconds.
     ///
     /// # Errors
-    /// After an error, nothing is concluded about the machines.
+    /// After an error, the provisioner keeps its previous view of the machines, and asks again later.
     fn status(
         &mut self,
         workers: &BTreeSet<NodeId>,
@@ -58,13 +59,14 @@ pub trait Provider: Send + 'static {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MachineStatus {
-    /// The machine waits in a queue for this reason, which may be empty. It has no timeout, and is stopped once no work waits.
+    /// The machine is waiting in the provider's queue. The string is the reason, and may be empty. A pending machine has no
+    /// timeout, but is stopped once no work is waiting.
     Pending(String),
     /// The machine runs, and its worker has ten minutes to connect.
     Running,
-    /// The machine has ended for this reason. If its worker never connected, the start has failed.
+    /// The machine has ended, and the string is the reason. If its worker never connected, this counts as a failed start.
     Ended(String),
-    /// The machine was taken away, which says nothing about the next one.
+    /// The provider has reclaimed the machine. This does not count as a failed start, so it does not delay the next start.
     Preempted,
 }
 
@@ -73,20 +75,21 @@ pub enum MachineStatus {
 pub struct Offer {
     /// The resources of each worker.
     pub size: Resources,
-    /// How long each worker runs items.
+    /// How long each worker can run items, if that time is limited.
     pub time_limit: Option<Duration>,
 }
 
-/// The known state of a machine after a failed start.
+/// How a start has failed, which determines whether a machine may exist.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
-    /// Nothing was requested.
+    /// No machine was requested.
     NotRun,
-    /// Nothing was requested, because a limit of the provider is reached for now.
+    /// No machine was requested, because the provider is at a limit for now, such as a quota.
     AtLimit,
-    /// The machine exists until it has been stopped.
+    /// The provider has returned an error. The machine is assumed to exist until `stop` succeeds.
     Failed,
-    /// A program has failed. Its `stop` usually fails too, because there is no machine.
+    /// The provider's start program has exited with an error. There is usually no machine then, so `stop` is likely to fail
+    /// too.
     Exited,
     /// The request may still take effect.
     Unknown,
@@ -97,7 +100,7 @@ pub enum FailureKind {
 #[error("{message}")]
 pub struct ProvisionError {
     pub(super) kind: FailureKind,
-    /// The text for events, which reach every worker.
+    /// The description that is published in cluster events. Those reach every worker, so it omits the details in `message`.
     pub(super) summary: String,
     message: String,
 }
@@ -108,7 +111,8 @@ impl ProvisionError {
         Self::with_summary(FailureKind::Failed, "the provider has failed".to_owned(), message.to_string())
     }
 
-    /// Creates the error of a start that a quota refuses for now. It is no fault, and is retried every ten seconds.
+    /// Creates the error for a start that is refused for now because of a quota. This does not count as a failure, and the
+    /// start is retried every ten seconds.
     pub fn at_limit(message: impl fmt::Display) -> Self {
         Self { kind: FailureKind::AtLimit, ..Self::new(message) }
     }

@@ -43,7 +43,7 @@ pub(super) async fn survey(
     let ready: SortedSet<&NodeId> = ready.map(|node| &node.node).collect();
     let workers = stream::iter(ours).buffer_unordered(QUERIES_MAX).collect().await;
     let missing = control.missing().into_iter().filter(|worker| future.includes(&worker.node));
-    // The classes of a missing worker may be unknown.
+    // The job classes of a missing worker may be unknown. In that case, assume that it may hold replicas.
     let missing = missing
         .map(|worker| (worker.node.clone(), worker.classes.is_empty() || stores_replicas(&worker.classes)));
     let mut snapshot = Snapshot {
@@ -59,7 +59,8 @@ pub(super) async fn survey(
     let demand = control.batch_demand().await;
     let mut assignment = Assignment::new(control.batch_supply().kinds(), &future.prefix);
     for job in &jobs {
-        // A single kind may have undeclared properties, so it is tried for every job.
+        // If there is only one kind, its workers may have labels and resources that it does not declare. All waiting
+        // instances then count for it, whatever they require.
         let instances = waiting(job, &ready);
         snapshot.waiting += if future.is_declared {
             assignment.share(&spec_of(job), instances as u64, |kind| kind.is_unused_by_jobs) as usize
@@ -72,7 +73,8 @@ pub(super) async fn survey(
     Some((snapshot, nodes.nodes))
 }
 
-/// Returns a spec with the requirements of a job.
+/// Returns a batch spec with the resource needs and the label selector of a job, so that jobs can be assigned to kinds in
+/// the same way as batches.
 fn spec_of(job: &Job) -> Spec {
     let clauses = job.spec.requirements.selector.clauses().iter();
     let labels =
@@ -97,7 +99,7 @@ fn add_batches(
             continue;
         };
 
-        // A batch whose settings have changed counts as a new one, which has no backoff.
+        // The key includes the revision, so that changing the settings of a batch clears its backoff.
         let key = format!("{}/{}", spec.name, spec.revision());
         let share = assignment.share(spec, *items, |kind| kind.unused_by_batches.contains(&key));
         if share == 0 && held.is_none() {
@@ -111,7 +113,7 @@ fn add_batches(
     }
 }
 
-/// Returns the workers that have only items whose results wait for disk space.
+/// Returns the workers whose only work is items whose results are waiting for disk space.
 fn held_workers(nodes: &[NodeSummary], demand: &[Demand]) -> BTreeSet<NodeId> {
     let mut counts = SortedMap::<&NodeId, u32>::new();
     for (worker, items) in demand.iter().flat_map(|it| &it.held).flatten() {
@@ -122,7 +124,8 @@ fn held_workers(nodes: &[NodeSummary], demand: &[Demand]) -> BTreeSet<NodeId> {
     nodes.iter().filter(is_held).map(|node| node.node.clone()).collect()
 }
 
-/// Describes a declared label or resource that a worker lacks. Memory is left out, because the system keeps some.
+/// Describes a label or resource that a kind declares, but that `worker` lacks. Memory is not compared, because the
+/// operating system reserves a part of it.
 pub(super) fn shortfall(declared: &Resources, labels: &Labels, worker: &NodeSummary) -> Option<String> {
     if let Some(label) = labels.items().iter().find(|label| worker.labels.item(label.name()).is_none()) {
         return Some(format!(
@@ -154,7 +157,8 @@ async fn worker_snapshot(
         0 => true,
         tasks if tasks > per_node_jobs => false,
         count => {
-            // Batch items are counted, but not listed.
+            // `node.tasks` includes batch items, but the list of tasks does not. A shorter list therefore means that the
+            // worker is running items.
             let tasks = control.worker(&node.node).tasks().await.ok().filter(|tasks| tasks.len() >= count);
             tasks.is_some_and(|tasks| tasks.iter().all(|task| is_per_node(&node.node, task)))
         }

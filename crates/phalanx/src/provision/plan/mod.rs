@@ -1,4 +1,8 @@
 //! Decides which machines to start, drain and stop. This module has no clock and does no I/O.
+//!
+//! A worker is *unused* if it stays idle for `USED_WITHIN` although work is waiting, which suggests that the work cannot
+//! run on this kind of workers. A batch is *held* while its results wait for disk space, and so is a worker that has only
+//! items of such batches. A batch is *postponed* while a backoff keeps further workers from being started for it.
 
 mod queue;
 #[cfg(test)]
@@ -38,15 +42,15 @@ const PINNED_RETRY: Duration = Duration::from_secs(30);
 /// assumes that those instances cannot use this kind of worker, and starts no more workers for them.
 const USED_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long a batch gets no further temporary worker after it has not used one, which may have been on a faulty host.
-/// The time doubles with each unused worker.
+/// If a batch leaves a new temporary worker unused, it is postponed rather than given up, because that worker may have been
+/// on a faulty host. These are the bounds of the delay, which doubles with each unused worker.
 const UNUSED_RETRY_MIN: Duration = Duration::from_secs(60);
 const UNUSED_RETRY_MAX: Duration = Duration::from_secs(30 * 60);
 
-/// How long a worker must be disconnected without being listed as missing to count as having left gracefully.
+/// A worker counts as having left gracefully once it has been disconnected for this long without being listed as missing.
 const LEFT_AFTER: Duration = Duration::from_secs(10);
 
-/// The delay after a start that a limit of the provider has refused.
+/// The delay before the next start, after the provider has refused one because it is at a limit.
 pub(super) const LIMIT_RETRY: Duration = Duration::from_secs(10);
 
 /// The minimum and maximum number of workers, and how long one may be idle before it is stopped.
@@ -73,7 +77,7 @@ pub(super) struct Snapshot {
     pub(super) workers: SortedMap<NodeId, WorkerSnapshot>,
     /// The provisioned workers that the cluster lists as missing, and whether each may hold replicas.
     pub(super) missing: SortedMap<NodeId, bool>,
-    /// The machines that are recorded in the cluster state. Those that 0.1.12 started are not.
+    /// The machines that are recorded in the cluster state. Version 0.1.12 did not record the machines that it started.
     pub(super) recorded: BTreeSet<NodeId>,
     /// The number of job instances that are waiting for a worker.
     pub(super) waiting: usize,
@@ -81,7 +85,7 @@ pub(super) struct Snapshot {
     pub(super) batches: BTreeMap<String, u64>,
     /// The number of each batch's items that a new worker takes, if that is known.
     pub(super) slots: BTreeMap<String, u64>,
-    /// The batches that a new worker may be unable to run. They start with one worker.
+    /// The batches that a new worker may be unable to run. At first, only one worker is started for such a batch.
     pub(super) doubtful: BTreeSet<String>,
     /// Whether the scheduler of a batch has not responded.
     pub(super) has_unknown_demand: bool,
@@ -89,9 +93,10 @@ pub(super) struct Snapshot {
     pub(super) status: SortedMap<NodeId, Status>,
     /// The batches whose results wait for disk space. They are also among `batches`, without waiting items.
     pub(super) held_batches: BTreeSet<String>,
-    /// The workers that have only items of such batches.
+    /// The workers that have only items of the `held_batches`.
     pub(super) held_workers: BTreeSet<NodeId>,
-    /// Whether every control node has listed its workers, so that one which has disconnected abruptly is in `missing`.
+    /// Whether every control node has listed its workers. Only then is a worker that disconnected abruptly certain to be in
+    /// `missing`.
     pub(super) is_complete: bool,
     /// Whether the cluster has any data set.
     pub(super) has_sets: bool,
@@ -131,24 +136,25 @@ pub(super) enum Order {
 pub(super) struct Plan {
     limits: Limits,
     traits: Traits,
-    /// Since when it is certain that nothing waits for a worker.
+    /// The time since which no work has been waiting for a worker. `None` if some work is waiting, or may be.
     unneeded_since: Option<Instant>,
     machines: SortedMap<NodeId, Machine>,
     start_backoff: Backoff,
     /// The error of the last failed start. Cleared when a new worker connects or no more workers are needed.
     start_error: Option<String>,
-    /// Whether that error came from the provider's `start`, so that its next success clears it too.
+    /// Whether `start_error` came from the provider's `start`. If so, the next successful `start` also clears the error.
     has_provider_failed: bool,
     /// The provider's reason, if it has refused the last start because of a limit.
     refusal: Option<String>,
     /// The number of waiting instances that more workers would not help.
     unplaceable: usize,
-    /// Since when each batch has had waiting items, or `None` if more workers would not help it. A time in the
-    /// future postpones the batch.
+    /// For each batch, the time since which it has had waiting items, or `None` if more workers would not help it. A time
+    /// in the future means that the batch is postponed until then.
     batches: SortedMap<String, Option<Instant>>,
-    /// The last postponement of each batch that has left a new temporary worker unused, or has held its workers.
+    /// The length of the last postponement of each batch. A batch is postponed if it leaves a new temporary worker unused,
+    /// or if workers are stopped while it is held.
     postponements: SortedMap<String, Duration>,
-    /// The batches that have left a new worker unused.
+    /// The batches that kept waiting although a worker of this kind was idle.
     unused_by: BTreeSet<String>,
 }
 
@@ -217,7 +223,7 @@ impl Plan {
     }
 
     pub(super) fn handle_start_failed(&mut self, now: Instant, worker: &NodeId, error: &str) {
-        // The failures of one round count once.
+        // Several starts of the same round may fail. Increase the backoff only for the first of them.
         if self.start_backoff.is_over(now) {
             self.start_backoff.fail(now);
         }
@@ -234,7 +240,8 @@ impl Plan {
         self.has_provider_failed = true;
     }
 
-    /// Handles a start that a limit of the provider has refused. That is routine, so the backoff does not grow.
+    /// Handles a start that the provider has refused because it is at a limit. That is routine, so the backoff does not
+    /// grow.
     pub(super) fn handle_at_limit(&mut self, now: Instant, worker: &NodeId, reason: &str) {
         self.handle_removed(worker);
         self.start_backoff.wait_until(now + LIMIT_RETRY);
@@ -309,8 +316,9 @@ impl Plan {
         orders
     }
 
-    /// Returns the number of free workers to provide for batches. A machine of unknown size may take one item or
-    /// hundreds, and items may be short, so each round at most doubles the busy machines.
+    /// Returns how many idle or starting workers the waiting batches need. A machine of unknown size may take one item or
+    /// hundreds, and items may finish quickly. The result is therefore limited to the number of busy machines, so that each
+    /// round at most doubles them. While few machines are busy, the limit is `first_round` instead.
     fn needed_by_batches(&mut self, now: Instant, snapshot: &Snapshot) -> usize {
         self.batches.retain(|batch, _| snapshot.batches.contains_key(batch));
         self.postponements.retain(|batch, _| snapshot.batches.contains_key(batch));
@@ -318,7 +326,8 @@ impl Plan {
         let (mut workers, mut first_round, is_temporary) = (0.0, 1, self.traits.is_temporary);
         for (batch, waiting) in &snapshot.batches {
             let Some(since) = *self.batches.entry(batch.clone()).or_insert(Some(now)) else { continue };
-            // An older temporary worker proves nothing, because it may have too little time left for an item.
+            // If the workers are temporary, only a new one that stays idle shows that the batch cannot use this kind. An
+            // older one may just have too little time left for an item.
             let is_new = |it: &Machine| it.connected_at >= Some(since) && it.connected_at == it.idle_since();
             if self.usable().any(|it| it.is_unused(now, since) && (!is_temporary || is_new(it))) {
                 let retry_at = is_temporary.then(|| self.postpone(now, batch));
@@ -339,14 +348,15 @@ impl Plan {
         (workers.ceil() as usize).min(busy.max(first_round))
     }
 
-    /// Returns the time at which a batch gets another worker. The delay doubles with each call.
+    /// Postpones a batch, and returns the time at which it may get another worker. The delay doubles with each call.
     fn postpone(&mut self, now: Instant, batch: &str) -> Instant {
         let last = self.postponements.entry(batch.to_owned());
         now + *last.and_modify(|it| *it = UNUSED_RETRY_MAX.min(*it * 2)).or_insert(UNUSED_RETRY_MIN)
     }
 
-    /// Stops waiting for the workers that have left gracefully, if their machines are in the way of new ones. Otherwise
-    /// such a worker may still return from a restart.
+    /// Makes the machines of workers that have left gracefully due to be stopped, if more workers are needed and the kind
+    /// is at its maximum. In all other cases such a machine is kept until `LOST_MAX` has passed, because its worker may
+    /// only be restarting.
     fn give_up_departed(&mut self, now: Instant, seen: &Snapshot, needed: usize) {
         let is_wanted = needed > 0 || self.available() < self.limits.min;
         if !seen.is_complete || !is_wanted || self.existing() < self.limits.max {
@@ -363,7 +373,7 @@ impl Plan {
         }
     }
 
-    /// Stops the temporary workers that have only waited for disk space during the idle period.
+    /// Stops the temporary workers that have been held for as long as a worker may be idle.
     fn release_held(&mut self, now: Instant, seen: &Snapshot) -> Vec<Order> {
         let spare =
             if self.traits.is_temporary { self.available().saturating_sub(self.limits.min) } else { 0 };
@@ -381,7 +391,8 @@ impl Plan {
             }
         }
 
-        // Without workers, a batch no longer learns that the disk is full, and would ask for new ones at once.
+        // Postpone the held batches. Without workers, a batch no longer learns that the disk is full, and would request new
+        // workers at once.
         if !orders.is_empty() {
             for batch in &seen.held_batches {
                 let retry_at = self.postpone(now, batch);
@@ -553,7 +564,7 @@ impl Plan {
         let spare = self.available().saturating_sub(self.limits.min);
         let count = spare.min(DRAINS_MAX.saturating_sub(self.count(|state| state == State::Draining)));
         let is_expired = |since| now.saturating_duration_since(since) >= self.limits.idle;
-        // A worker that was started for a postponed batch, and has never been busy, is not kept for later work.
+        // While a batch is postponed, drain an unused worker that has never been busy without waiting for the idle limit.
         let is_futile = |it: &Machine| {
             !self.postponements.is_empty()
                 && it.connected_at.is_some_and(|at| it.idle_since() == Some(at) && it.is_unused(now, at))
@@ -580,7 +591,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10 * 60);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// The provider has not reported yet that the machine runs. This state has no timeout.
+    /// The provider has not yet reported that the machine is running. This state has no timeout.
     Queued { since: Instant },
     /// The provisioner's `start` program has run, and the worker has not connected yet.
     Starting { since: Instant },
@@ -609,7 +620,8 @@ struct Machine {
     connected_at: Option<Instant>,
     /// Since when the worker has had only items whose results wait for disk space.
     held_since: Option<Instant>,
-    /// Whether the worker is known to have never connected, so that the machine's end is a failed start.
+    /// Whether the worker is known never to have connected. If the machine ends while this is set, that counts as a failed
+    /// start.
     is_unproven: bool,
     /// Whether the provider has reported the machine's end.
     has_ended: bool,

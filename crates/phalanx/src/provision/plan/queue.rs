@@ -12,7 +12,8 @@ use crate::provision::MachineStatus;
 /// How long a provider may take to list a new machine.
 const LISTED_WITHIN: Duration = Duration::from_secs(30);
 
-/// How long pending machines keep their place in the queue while nothing waits, as between two steps of a workflow.
+/// How long pending machines stay in the queue after the last work has stopped waiting. This bridges short gaps, such as
+/// that between two steps of a workflow.
 const CANCEL_AFTER: Duration = Duration::from_secs(10);
 
 /// How long a machine may be pending before other kinds of workers are started in its place.
@@ -24,8 +25,9 @@ pub(in crate::provision) enum Status {
     Pending(String),
     Running,
     Ended(String),
-    /// The machine was taken away, which says nothing about the next one.
+    /// The provider has reclaimed the machine. This does not count as a failed start.
     Preempted,
+    /// The machine is missing from the provider's report.
     Unlisted,
 }
 
@@ -84,7 +86,7 @@ impl Plan {
         }
     }
 
-    /// Cancels the pending machines above the minimum, once nothing has waited for a while.
+    /// Cancels pending machines once no work has needed them for `CANCEL_AFTER`. Keeps enough machines for the minimum.
     pub(super) fn cancel_queued(&mut self, now: Instant, may_be_needed: bool) {
         self.unneeded_since = (!may_be_needed).then(|| self.unneeded_since.unwrap_or(now));
         if self.unneeded_since.is_some_and(|since| since + CANCEL_AFTER <= now) {
@@ -99,7 +101,7 @@ impl Plan {
         self.machines.get(worker).is_some_and(|machine| machine.has_ended)
     }
 
-    /// Returns whether the last snapshot had a batch that waits, and is not postponed.
+    /// Returns whether the last snapshot had a waiting batch for which workers may be started now.
     pub(in crate::provision) fn has_batches(&self, now: Instant) -> bool {
         self.batches.values().any(|since| *since <= Some(now))
     }
@@ -112,7 +114,7 @@ impl Plan {
             || self.machines.values().any(|machine| machine.is_overdue(now))
     }
 
-    /// Returns the batches that have left a new worker unused.
+    /// Returns the batches that kept waiting although a worker of this kind was idle.
     pub(in crate::provision) fn unused_by(&self) -> &BTreeSet<String> {
         &self.unused_by
     }
@@ -138,7 +140,7 @@ impl Plan {
                 let minutes = self.postponements.values().min()?.as_secs() / 60;
                 (
                     format!(
-                        "A new worker has taken no item or finished none, so the next starts within {minutes} min."
+                        "A new worker did not take or finish any item, so the next worker starts within {minutes} min."
                     ),
                     true,
                 )
