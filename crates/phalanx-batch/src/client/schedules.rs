@@ -130,6 +130,7 @@ impl Schedules {
     ///
     /// # Errors
     /// Like [`run`](Self::run). Also fails if the time is not a past tick of the schedule.
+    #[doc(hidden)]
     pub async fn run_tick(&self, name: &str, tick_ms: u64) -> Result<ScheduleRun, BatchError> {
         let id = BatchId(self.0.entropy.bits64());
         self.start(ScheduleRequest::RunTick { name: name.to_owned(), id, tick_ms }).await

@@ -64,6 +64,7 @@ const UNROUTED: &[Entry] = &[
     Entry::of::<access::ListExpiringLogins>(),
     Entry::of::<backup_age::RecordBackup>(),
     Entry::of::<backup_age::GetOverdueBackup>(),
+    Entry::of::<notifications::GetNotifications>(),
     Entry::of::<nodes::ReportEndedWorker>(),
     Entry::of::<jobs::WaitForJob>(),
     Entry::of::<vault::CheckJobSecrets>(),

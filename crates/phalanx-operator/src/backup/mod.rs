@@ -162,6 +162,7 @@ impl Backups {
     }
 
     /// Passes progress reports, notes and warnings to `receive`. By default, they are logged.
+    #[doc(hidden)]
     pub fn on_message(self, receive: impl Fn(&str) + Send + Sync + 'static) -> Self {
         Self { messages: Messages(Arc::new(receive)), ..self }
     }

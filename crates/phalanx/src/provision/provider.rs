@@ -113,6 +113,7 @@ impl ProvisionError {
 
     /// Creates the error for a start that is refused for now because of a quota. This does not count as a failure, and the
     /// start is retried every ten seconds.
+    #[doc(hidden)]
     pub fn at_limit(message: impl fmt::Display) -> Self {
         Self { kind: FailureKind::AtLimit, ..Self::new(message) }
     }

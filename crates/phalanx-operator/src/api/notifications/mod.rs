@@ -21,7 +21,7 @@ pub use self::sender::send_notices;
 use super::{ApiOperation, Context, Entry, Spec};
 use crate::forms::{ApiError, Code};
 
-pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<GetNotifications>(), Entry::of::<TestNotifications>()];
+pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<TestNotifications>()];
 
 /// The key of the ledger. The NUL byte makes it a subkey of the root key `notices`, which is never written. If forks are
 /// merged by the rule of version 0.1.13, which compares only root keys, the ledger therefore causes no conflict.
