@@ -388,7 +388,7 @@ impl Extension for SecondsLeft {
     const IS_CRITICAL: bool = false;
 }
 
-/// Marks a batch whose results wait for disk space.
+/// Marks a batch whose results wait for disk space, or whose owner has exceeded a storage quota.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Held;
 

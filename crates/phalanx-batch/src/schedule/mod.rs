@@ -103,7 +103,7 @@ impl ScheduleService {
         let schedule = &loaded.values().flatten().map(|loaded| &loaded.record).find(has_run)?.schedule;
         Some(format!(
             "run {batch} has expired or was removed: schedule {} keeps the results of its latest {} successful runs, and \
-             of as many others; to keep more, apply it again with --keep",
+             as many unsuccessful ones; to keep more, apply it again with --keep",
             schedule.name, schedule.keep
         ))
     }

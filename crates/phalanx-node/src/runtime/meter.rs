@@ -284,14 +284,20 @@ mod tests {
     }
 
     #[test]
-    fn slurm_allocates_memory_per_node_or_per_cpu() {
-        assert_eq!(slurm_memory(|_| NonZeroUsize::new(4)), Some(4 << 20));
-        assert_eq!(
-            slurm_memory(|name| NonZeroUsize::new(4).filter(|_| name.contains("CPU"))),
-            Some(16 << 20)
-        );
-        assert_eq!(slurm_memory(|name| NonZeroUsize::new(3).filter(|_| name.contains("GPU"))), Some(9 << 20));
-        assert_eq!(slurm_memory(|_| None), None);
+    fn slurm_allocates_memory_per_node_cpu_or_gpu() {
+        let memory = |variables: &[(&str, usize)]| {
+            slurm_memory(|name| {
+                let (_, value) = variables.iter().find(|(variable, _)| *variable == name)?;
+                NonZeroUsize::new(*value)
+            })
+        };
+        let per_cpu = [("SLURM_MEM_PER_CPU", 4), ("SLURM_CPUS_ON_NODE", 5)];
+        let per_gpu = [("SLURM_MEM_PER_GPU", 3), ("SLURM_GPUS_ON_NODE", 2)];
+
+        assert_eq!(memory(&per_cpu), Some(20 << 20));
+        assert_eq!(memory(&per_gpu), Some(6 << 20));
+        assert_eq!(memory(&[per_cpu[0], per_cpu[1], ("SLURM_MEM_PER_NODE", 7)]), Some(7 << 20));
+        assert_eq!(memory(&[]), None);
     }
 
     #[test]

@@ -275,7 +275,7 @@ pub(crate) struct ScheduleArguments {
     /// What to do at a tick while an earlier run has not finished [default: skip]
     #[arg(long, value_name = "POLICY", value_parser = ["skip", "wait", "replace", "allow"])]
     overlap: Option<String>,
-    /// Keep the results of this many succeeded runs, and of as many others [default: 3]
+    /// Keep the results of this many successful runs, and as many unsuccessful ones [default: 3]
     #[arg(long, value_name = "NUMBER")]
     keep: Option<u32>,
 }
