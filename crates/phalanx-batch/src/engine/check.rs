@@ -111,7 +111,11 @@ pub(super) async fn find_worker(
     let problem = if with_class.is_empty() {
         missing_class(spec, nodes)
     } else if matching.is_empty() {
-        format!("no worker with the class {name} matches the selector {}", spec.selector)
+        format!(
+            "no worker with the class {name} matches the selector {}; a selector tests labels, which \
+             `phalanx node ls` shows and `phalanx node label` sets",
+            spec.selector
+        )
     } else if fitting.is_empty()
         && let Some(feature) = large_enough.find_map(|node| spec.missing_feature(node.release))
     {

@@ -30,6 +30,7 @@ fn exec_passes_on_output_and_exit_code() {
 
     let denied = exec(&env, &["rm", "-r", "x"]).exits_with(255);
     assert!(denied.err.contains("policy does not allow the program \"rm\""), "{denied:?}");
+    assert!(denied.err.contains("restart the worker"), "{denied:?}");
     let unknown = env.run(&via_control(&["exec", "nobody"], &["sh"])).exits_with(255);
     assert!(unknown.err.contains("no control node knows this worker"), "{unknown:?}");
     let remote =
@@ -211,6 +212,9 @@ fn program_runs_as_a_task_with_a_log() {
     assert_eq!(result.out, "here\n");
     let never = env.run(&via_control(&["task", "run", "--where", "gpu"], &["sh"])).exits_with(3);
     assert!(never.err.contains("lack gpu") || never.err.contains("lacks gpu"), "{never:?}");
+    let by_name = via_control(&["batch", "run", "--where", "worker-1", "--range", "1..1"], &["sh"]);
+    let refused = env.run(&by_name);
+    assert!(refused.err.contains("phalanx node label"), "{refused:?}");
     let explained = cluster.cli(&["task", "explain", "--where", "group=a", "-o", "json"]).json();
     assert_eq!(explained["chosen"], "worker-1", "{explained}");
     let verdict = explained["workers"][1]["words"].as_str().unwrap();

@@ -207,7 +207,7 @@ pub enum ProcessError {
     /// The policy does not allow this program. Nothing was started.
     #[error(
         "the worker's policy does not allow the program {0:?}: write it exactly as in the policy, or \
-         add it (`programs` in the agent's configuration)"
+         add it to `programs` in the worker's configuration file and restart the worker"
     )]
     ProgramNotAllowed(String),
     /// The working directory does not exist or is not under a root that the policy allows. Nothing was
