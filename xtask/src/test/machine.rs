@@ -61,6 +61,7 @@ const CAPABILITIES: &[Capability] = &[
         skip_reason: "cannot create a version 1 cgroup (run as root)",
         tests: &[
             Tests::Within("process::cgroups::"),
+            Tests::Within("processes::memory_need_is_a_limit_under_cgroups"),
             Tests::Within("docker::limits::a_limit_that_the_daemon_cannot_hold"),
         ],
     },
@@ -72,7 +73,20 @@ const CAPABILITIES: &[Capability] = &[
     Capability {
         is_available: is_root,
         skip_reason: "cannot run programs as another user (run as root)",
-        tests: &[Tests::Within("process::permissions::as_another_user")],
+        tests: &[
+            Tests::Within("process::permissions::as_another_user"),
+            Tests::Within("cache::items_of_another_user"),
+            Tests::Within("security::items_run_as_the_configured_user"),
+        ],
+    },
+    Capability {
+        is_available: is_root,
+        skip_reason: "cannot write to a read-only file (run as root)",
+        tests: &[
+            Tests::Within("cache::damaged_or_deleted_cache"),
+            Tests::Within("cache::change_to_a_shared_file"),
+            Tests::Within("cache::only_the_sole_user_of_a_damaged_copy"),
+        ],
     },
     Capability {
         is_available: has_systemd,

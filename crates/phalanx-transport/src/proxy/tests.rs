@@ -153,8 +153,11 @@ impl Squid {
             directory.path().display(),
         );
         fs::write(path("squid.conf"), configuration).unwrap();
+
+        // Squid names its shared memory after the service, and cannot start if another user's Squid has the same name.
+        let user = std::os::unix::fs::MetadataExt::uid(&fs::metadata(directory.path()).unwrap());
         let mut command = Command::new("/usr/sbin/squid");
-        command.args(["-N", "-f", &path("squid.conf")]);
+        command.args(["-N", "-n", &format!("phalanx{user}"), "-f", &path("squid.conf")]);
         let process = Process::logged(&mut command, path("log").into());
         let process = process.expect("the Debian package squid should be installed");
         until("Squid listens", async || TcpStream::connect(("127.0.0.1", port)).await.is_ok()).await;

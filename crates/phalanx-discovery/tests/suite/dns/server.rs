@@ -64,6 +64,9 @@ impl NameServer {
         let directory = tempfile::tempdir().expect("a temporary directory can be created");
         let address = free_address();
         let (mut command, package) = command(directory.path().into(), address.port());
+
+        // Debian installs name servers in a directory that is not in an ordinary user's `PATH`.
+        command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default()));
         let process = Process::logged(&mut command, directory.path().join("log")).unwrap_or_else(|error| {
             panic!("{error}; install the Debian package {package}, or run `cargo xtask test`")
         });
