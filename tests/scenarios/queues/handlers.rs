@@ -58,10 +58,13 @@ impl Shared {
 
     async fn run(self, cx: TaskContext<Work>, step: Step) -> Result<String, String> {
         let attempt = cx.item().map_or(1, |item| item.attempt);
+
+        // Read the gate first, because a test may open it as soon as it sees the start.
+        let was_open = *self.gate.borrow();
         self.record(format!("start {attempt}"));
 
         match step {
-            Step::ReceiveStop | Step::PollStop | Step::Block if *self.gate.borrow() => {}
+            Step::ReceiveStop | Step::PollStop | Step::Block if was_open => {}
             Step::IgnoreStop => self.gate_opens().await,
             Step::ReceiveStop => {
                 receive_stop(&cx).await;
