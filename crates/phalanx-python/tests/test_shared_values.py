@@ -66,6 +66,7 @@ def test_interpreters_map_one_file_for_a_repeated_array(pool: phalanx.Executor) 
     assert first[0] != second[0] and first[1] == second[1] != "0"
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can read the I/O counters of an agent")
 def test_client_uploads_a_value_once_for_all_its_maps(cluster: DevCluster) -> None:
     def written() -> int:
         return int(Path(f"/proc/{cluster.pids['control-1']}/io").read_text().split()[3])
