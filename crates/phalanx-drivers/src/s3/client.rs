@@ -142,7 +142,7 @@ fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static)
     }
 }
 
-/// What a request does with an object or a prefix. It selects the verb and the permission that an error message names.
+/// The kind of access that a request needs. An error message names the corresponding verb and permission.
 #[derive(Clone, Copy)]
 pub(super) enum Action {
     List,

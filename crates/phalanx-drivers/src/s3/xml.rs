@@ -54,7 +54,7 @@ pub(super) struct OpenUploads {
 }
 
 /// The response to a successful `CompleteMultipartUpload`. A failure may also have the status 200, with an
-/// [`ErrorDocument`] as its body. Requiring the ETag tells the two apart.
+/// [`ErrorDocument`] as its body. Only a success has an ETag, so that field is required.
 #[derive(Deserialize)]
 pub(super) struct CompletedUpload {
     #[serde(rename = "ETag")]

@@ -13,7 +13,7 @@ use super::provider::{ErasedProvider, Provider, ProvisionError};
 
 /// A kind of workers that are alike, with their [`Provider`] and the limits on their number.
 ///
-/// The declared resources and labels tell the provisioner what to expect, and do not configure the workers. If there are
+/// The declared resources and labels describe the workers to the provisioner, and do not configure them. If there are
 /// several kinds, the provisioner assumes that a kind has only the GPUs, custom resources and labels that it declares.
 #[must_use]
 pub struct WorkerKind {
@@ -58,8 +58,8 @@ impl WorkerKind {
         self
     }
 
-    /// Declares the resources of each worker. Without a declaration, the provisioner cannot tell how many workers a batch
-    /// needs, so it starts one, and then doubles their number while items wait.
+    /// Declares the resources of each worker. Without a declaration, the number of workers that a batch needs is
+    /// unknown. The provisioner therefore starts one, and then doubles their number while items wait.
     pub fn resources(mut self, resources: Resources) -> Self {
         self.workers.size = resources;
         self
