@@ -293,10 +293,11 @@ mod tests {
         };
         let per_cpu = [("SLURM_MEM_PER_CPU", 4), ("SLURM_CPUS_ON_NODE", 5)];
         let per_gpu = [("SLURM_MEM_PER_GPU", 3), ("SLURM_GPUS_ON_NODE", 2)];
+        let all = [&per_cpu[..], &per_gpu, &[("SLURM_MEM_PER_NODE", 7)]].concat();
 
         assert_eq!(memory(&per_cpu), Some(20 << 20));
         assert_eq!(memory(&per_gpu), Some(6 << 20));
-        assert_eq!(memory(&[per_cpu[0], per_cpu[1], ("SLURM_MEM_PER_NODE", 7)]), Some(7 << 20));
+        assert_eq!(memory(&all), Some(7 << 20));
         assert_eq!(memory(&[]), None);
     }
 
