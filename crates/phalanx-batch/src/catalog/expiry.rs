@@ -21,7 +21,7 @@ use crate::error::BatchError;
 use crate::model::BatchState;
 use crate::retention::Retention;
 
-/// The key of the [`Ages`]. It has no root, so a merge reports no conflict for it.
+/// The key of the [`Ages`].
 const AGES: &str = "batch-ages\0";
 
 pub(super) const HOUR: Duration = Duration::from_secs(3_600);

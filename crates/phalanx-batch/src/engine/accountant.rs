@@ -1,7 +1,7 @@
 //! Reads the workers' meters, and records their charges in the cluster state.
 //!
-//! One control node does this periodically while work runs, and any node does before it reports the usage. The keys have
-//! no root, so a merge reports no conflict for them.
+//! One control node does this periodically while work runs, and any node does before it reports the usage. The keys form
+//! one object, so a merge takes the books and the charges from the same side.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

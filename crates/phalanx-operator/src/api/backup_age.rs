@@ -9,7 +9,7 @@ use super::{ApiOperation, Context, Spec, Text};
 use crate::client::milliseconds;
 use crate::forms::{ApiError, TimeSpan, time};
 
-/// The key of the record. It has no root, so a merge reports no conflict for it.
+/// The key of the record.
 const KEY: &str = "backup\0";
 
 /// The first byte of the record. The time of the backup and its maximum age follow, in milliseconds.

@@ -23,8 +23,7 @@ use crate::forms::{ApiError, Code};
 
 pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<TestNotifications>()];
 
-/// The key of the ledger. The NUL byte makes it a subkey of the root key `notices`, which is never written. If forks are
-/// merged by the rule of version 0.1.13, which compares only root keys, the ledger therefore causes no conflict.
+/// The key of the ledger. If both sides of a fork have changed the ledger, their merge reports the conflict `notices`.
 const KEY: &str = "notices\0";
 
 /// The format version of the stored ledger, which is its first byte.
