@@ -21,7 +21,7 @@ pub struct ItemInfo {
     pub tick: Option<SystemTime>,
 }
 
-/// The way to a worker's outbox of events. The default discards them.
+/// Sends events to a worker's outbox. The default value discards them.
 #[derive(Clone, Default)]
 pub struct EventSink(pub(crate) Option<Sender<FromUser>>);
 

@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::outcome::truncate_reason;
 
-#[cfg(feature = "tokio")]
 pub use crate::context::EventSink;
 pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
