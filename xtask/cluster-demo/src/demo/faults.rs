@@ -64,7 +64,8 @@ impl Demo {
     }
 
     pub(crate) async fn begin_join_control(&mut self) -> Result<String, AnyError> {
-        let name = self.start_control(1)?;
+        // A node that expects only itself forms its own cluster at once, and knows no worker until it meets the others.
+        let name = self.start_control(2)?;
         self.changes.begin(self.elapsed(), Kind::Joined, &name, &mut self.cluster);
         self.mark(&format!("started control node {name}"));
         self.broadcast_workers().await?;

@@ -211,7 +211,7 @@ impl Demo {
         self.departed.push_back((node.to_owned(), now()));
     }
 
-    /// Starts a control node.
+    /// Starts a control node, which waits for `expected` control nodes unless it finds one that is serving.
     pub(crate) fn start_control(&mut self, expected: usize) -> std::io::Result<String> {
         let name = format!("control-{}", self.next_control);
         if self.peers.len() < self.next_control {
