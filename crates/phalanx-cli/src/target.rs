@@ -12,7 +12,7 @@ use clap::Args;
 use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, Role, TraceParent};
 use phalanx_base::sorted::SharedSort;
 use phalanx_commands::local_files::LocalFiles;
-use phalanx_operator::api::{ApiOperation, Context, Notice, RefreshRecords};
+use phalanx_operator::api::{ApiOperation, Context, Notice};
 use phalanx_operator::{AskError, Calls, Client, ConnectError, FailureKind, Part, default_socket};
 
 use crate::agent::Embedded;
@@ -207,13 +207,6 @@ impl Target {
     /// Invokes one operation at the selected node.
     pub(crate) async fn invoke<O: ApiOperation>(&self, operation: O) -> Result<O::Response, Failure> {
         Ok(self.context().await?.invoke(operation).await?)
-    }
-
-    /// Like [`connect`](Self::connect), but warns if the node's records may be stale.
-    pub(crate) async fn connect_for_records(&self) -> Result<Client, Failure> {
-        let cx = self.context().await?;
-        cx.invoke(RefreshRecords {}).await?;
-        Ok(cx.client().await?)
     }
 
     /// Connects to a control node, through which any worker can be called.

@@ -250,6 +250,7 @@ impl Process {
 impl Kv {
     /// Returns a warning if `value-bytes-max` has no effect, because another limit already rejects values of
     /// that size.
+    #[cfg_attr(not(feature = "kv"), allow(clippy::unnecessary_min_or_max, reason = "no driver sets a limit"))]
     fn warning(&self) -> Option<String> {
         let limit = VALUE_BYTES_MAX.min(self.bytes_max);
         (self.value_bytes_max > limit).then(|| {

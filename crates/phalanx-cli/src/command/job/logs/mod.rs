@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use phalanx::{InstanceRecord, JobName, Jobs, NodeId, TaskId, WorkerHandle};
 use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_operator::api::RefreshRecords;
 use phalanx_operator::forms::{TaskLogEvent, Why, add, shown};
 use phalanx_operator::{AskError, Calls, Client, FailureKind, JobDetails};
 use serde_json::json;
@@ -53,8 +54,15 @@ pub(crate) struct Logs {
 }
 
 impl Logs {
+    /// Connects to the selected node, and warns if its records may be stale.
+    async fn connect(&self) -> Result<Client, Failure> {
+        let cx = self.target.context().await?;
+        cx.invoke(RefreshRecords {}).await?;
+        Ok(cx.client().await?)
+    }
+
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let mut client = self.target.connect_for_records().await?;
+        let mut client = self.connect().await?;
         let calls = in_trace(client.calls().await?);
         let details = client.job(self.job.clone()).await?;
         let class = &details.spec.class;
