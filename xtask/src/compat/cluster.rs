@@ -70,8 +70,13 @@ fn prepare(programs: &Programs) -> Result<(), String> {
         launcher.write(&format!("{name}.toml"), &(common(name) + "secret-file = \"secret\"\n"))?;
     }
     for name in WORKERS {
+        // Only batches select a worker by its label, and 0.1.0 refuses a label of this form.
+        let labels = match programs.old_has_command("batch") {
+            true => format!("labels = \"host={name}\"\n"),
+            false => String::new(),
+        };
         let drivers = format!(
-            "role = \"worker\"\nworker-credential-file = \"worker\"\nlabels = \"host={name}\"\n\
+            "role = \"worker\"\nworker-credential-file = \"worker\"\n{labels}\
              [drivers.kv]\nenabled = true\n\
              [drivers.process]\nprograms = [\"sh\", \"sleep\"]\nroots = [\"{root}/work\"]\n\
              [drivers.files]\nread-write = [\"box={root}/box\"]\n"
