@@ -72,7 +72,7 @@ spec:
               app.kubernetes.io/component: control
       containers:
         - name: phalanx
-          image: phalanx:0.1.15
+          image: phalanx:0.1.16
           args: ["agent", "--config", "/etc/phalanx/control.toml"]
           env:
             - name: PHALANX_NODE

@@ -40,7 +40,7 @@ spec:
               app.kubernetes.io/component: worker
       containers:
         - name: phalanx
-          image: phalanx:0.1.15
+          image: phalanx:0.1.16
           args: ["agent", "--config", "/etc/phalanx/worker.toml"]
           env:
             - name: PHALANX_NODE

@@ -10,7 +10,7 @@ spec:
       containers:
         - name: phalanx
           # Built from the Containerfile in this directory.
-          image: phalanx-kubectl:0.1.15
+          image: phalanx-kubectl:0.1.16
           env:
             - name: PHALANX_PROVISION_START
               value: /etc/phalanx-provision/start

@@ -28,7 +28,7 @@ spec:
           type: RuntimeDefault
       containers:
         - name: phalanx
-          image: phalanx:0.1.15
+          image: phalanx:0.1.16
           args:
             - worker
             - --node=WORKER_NAME
