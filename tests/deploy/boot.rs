@@ -11,6 +11,7 @@ use crate::deploy::machine::{Machine, MachineSetup};
 const WORKER: &str = "cluster = \"media\"\nrole = \"worker\"\ndiscover = [\"phalanx://127.0.0.1:7000\"]\n";
 
 #[tokio::test]
+#[ignore = "needs: systemd as init"]
 async fn machine_boots_while_control_nodes_are_down() {
     let setup = MachineSetup::new();
     setup.config("worker.toml", WORKER);
@@ -35,6 +36,7 @@ async fn exec(machine: &Machine, worker: &str, program: &[&str]) -> Option<Strin
 /// `drivers.conf` drop-in file. The unit's default sandbox is designed for the agent alone and blocks JIT
 /// compilers.
 #[tokio::test]
+#[ignore = "needs: systemd as init, node"]
 async fn programs_that_compile_at_run_time_need_the_drop_in() {
     let setup = MachineSetup::new();
     setup.config("control.toml", "cluster = \"media\"\nrole = \"control\"\nlisten = \"127.0.0.1:7000\"\n");
@@ -69,6 +71,7 @@ const PRIVATE_DIRECTORIES: &str = "set -e
     mount -t tmpfs -o mode=755 tmpfs /usr/local/bin";
 
 #[tokio::test]
+#[ignore = "needs: systemd as init"]
 async fn init_starts_a_control_node_and_a_worker_as_services() {
     let machine = MachineSetup::new().start(&[]);
     machine.wait_started().await;

@@ -85,6 +85,7 @@ mod promtool {
     }
 
     #[test]
+    #[ignore = "needs: promtool"]
     fn each_alert_fires_only_when_its_condition_holds() {
         run(&["check", "rules", "../../deploy/prometheus/alerts.yaml"]);
         run(&["test", "rules", "alerts.yaml"]);

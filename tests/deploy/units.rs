@@ -90,6 +90,7 @@ fn verify(name: &str, text: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs: systemd-analyze"]
 fn systemd_finds_nothing_wrong() {
     for path in files("systemd", "service") {
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();

@@ -24,6 +24,7 @@ fn describe(fixture: &Fixture, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn batch_beyond_its_share_is_held_alone_and_resumes() {
     let fixture = start();
     submit(&fixture, "old", "head -c 5M /dev/urandom");
@@ -40,6 +41,7 @@ fn batch_beyond_its_share_is_held_alone_and_resumes() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn restart_cancel_and_removal_work_after_another_program_has_filled_the_disk() {
     let mut fixture = start();
     submit(&fixture, "old", "head -c 2M /dev/urandom");
@@ -74,6 +76,7 @@ fn erase_quota_floor(fixture: &mut Fixture) {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn only_a_large_state_of_an_earlier_release_raises_the_default_quota() {
     const DEFAULT: u64 = 2 << 20;
     let mut fixture = Fixture::with_disk("16m");
@@ -103,6 +106,7 @@ fn only_a_large_state_of_an_earlier_release_raises_the_default_quota() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn small_state_of_an_earlier_release_gets_the_default_quota() {
     let mut fixture = Fixture::with_disk("16m");
     fixture.start();

@@ -5,6 +5,7 @@ use std::fs;
 use crate::disks::Fixture;
 
 #[test]
+#[ignore = "needs: mounts"]
 fn deleting_objects_frees_space_on_a_full_disk() {
     let mut fixture = Fixture::with_disk("16m");
     let directory = fixture.path("disk/objects");

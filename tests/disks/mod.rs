@@ -88,6 +88,7 @@ impl Fixture {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
     let mut fixture = Fixture::with_disk("16m");
     fixture.start();
@@ -120,6 +121,7 @@ fn full_disk_refuses_changes_and_loses_no_acknowledged_one() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn mandatory_audit_rejects_changes_while_the_disk_is_full() {
     let mut fixture = Fixture::new();
     fixture.start_with(&["--audit", "must"]);

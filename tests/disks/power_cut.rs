@@ -26,6 +26,7 @@ fn words(line: &str) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "needs: mounts, loop devices"]
 fn downloaded_files_survive() {
     let launcher = Launcher::temporary(program()).with_secrets().unwrap();
     let root = launcher.directory.to_str().unwrap();
@@ -40,6 +41,7 @@ fn downloaded_files_survive() {
 }
 
 #[test]
+#[ignore = "needs: mounts, loop devices"]
 fn files_of_a_failed_local_pipeline_survive() {
     let launcher = Launcher::temporary(program());
     let steps = r#"[steps]

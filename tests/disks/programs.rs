@@ -71,6 +71,7 @@ fn outcome(output: &CommandOutput) -> (&str, &str, i32) {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn programs_run_on_a_full_disk_and_lost_output_is_reported() {
     let fixture = Fixture::start("4m");
     let version = ["exec", "w1", "-n", "--", "sh", "-c", "echo version 7; exit 3"];
@@ -97,6 +98,7 @@ fn programs_run_on_a_full_disk_and_lost_output_is_reported() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn exit_status_is_stored_although_the_program_fills_the_disk() {
     let mut fixture = Fixture::start("4m");
     // The last lines of this output exceed the space that is reserved for the status.
@@ -115,6 +117,7 @@ fn exit_status_is_stored_although_the_program_fills_the_disk() {
 /// If a new task's directory cannot be created, the worker deletes the directory of the oldest finished task
 /// to make space. Programs must therefore still run.
 #[test]
+#[ignore = "needs: mounts"]
 fn programs_run_when_the_disk_has_no_free_inodes() {
     let fixture = Fixture::start("4m,nr_inodes=100");
     let version = ["exec", "w1", "-n", "--", "sh", "-c", "echo version 7; exit 3"];
@@ -129,6 +132,7 @@ fn programs_run_when_the_disk_has_no_free_inodes() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn batch_items_wait_until_the_disk_has_space() {
     let fixture = Fixture::start("16m");
     fixture.disk.fill();
@@ -150,6 +154,7 @@ fn batch_items_wait_until_the_disk_has_space() {
 }
 
 #[test]
+#[ignore = "needs: mounts"]
 fn item_that_fails_as_the_disk_fills_up_is_a_storage_error() {
     let fixture = Fixture::start("16m");
     let script = format!("cat /dev/zero >{}/disk/fill 2>/dev/null", fixture.launcher.directory.display());

@@ -77,6 +77,7 @@ async fn setup() -> (Daemon, Agents) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn docker_run_forwards_output_exit_code_and_signals() {
     let (_daemon, agents) = setup().await;
     let images = agents.cli(&["docker", "images", WORKER, "-o", "json"]).json();
@@ -122,6 +123,7 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn detached_container_can_be_managed_as_a_task() {
     let (daemon, agents) = setup().await;
     let script = "trap 'echo ended; exit 5' TERM; echo ready; while :; do sleep 0.05; done";
@@ -174,6 +176,7 @@ command = ["sh", "-c", "echo no paper; exit 7"]
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_job_restarts_on_failure_and_keeps_running_otherwise() {
     let (daemon, agents) = setup().await;
     agents.launcher.write("web.toml", JOB).unwrap();

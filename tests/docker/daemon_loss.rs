@@ -9,6 +9,7 @@ use tests::{soon, until};
 use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn stopping_the_daemon_ends_container_tasks() {
     let mut fixture = Fixture::start_with(|policy| policy.daemon_away_max(Duration::from_secs(2))).await;
     let container = fixture.shell(TRAPS_SIGNALS).await;
@@ -31,6 +32,7 @@ async fn stopping_the_daemon_ends_container_tasks() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn task_fails_if_a_killed_daemon_does_not_return() {
     let mut fixture = Fixture::start_with(|policy| policy.daemon_away_max(Duration::from_secs(1))).await;
     let container = fixture.shell(TRAPS_SIGNALS).await;
@@ -46,6 +48,7 @@ async fn task_fails_if_a_killed_daemon_does_not_return() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn task_survives_a_daemon_restart_with_live_restore() {
     let mut fixture = Fixture::start().await;
     fixture.daemon.stop().await;
@@ -74,6 +77,7 @@ async fn task_survives_a_daemon_restart_with_live_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn task_ends_when_its_container_is_removed_externally() {
     let fixture = Fixture::start().await;
     let container = fixture.shell(TRAPS_SIGNALS).await;

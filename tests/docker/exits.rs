@@ -10,6 +10,7 @@ use tests::{soon, until};
 use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, TRAPS_SIGNALS, shell};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_runs_the_image_command_and_is_removed_afterwards() {
     let fixture = Fixture::start().await;
     let container = fixture.run(Run::new(IMAGE)).await;
@@ -29,6 +30,7 @@ async fn container_runs_the_image_command_and_is_removed_afterwards() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn exit_codes_are_exact() {
     let fixture = Fixture::start().await;
     for (script, exit_code) in [("exit 7", 7), ("exit 255", 255), ("no-such-program", 127)] {
@@ -45,6 +47,7 @@ async fn exit_codes_are_exact() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn environment_directory_and_user_are_applied() {
     let fixture = Fixture::start().await;
     let run = shell("echo $FROM $GIVEN; pwd; id -u; id -g; cat /mark");
@@ -61,6 +64,7 @@ async fn environment_directory_and_user_are_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn signals_and_stop_requests_reach_the_container() {
     let fixture = Fixture::start().await;
     let container = fixture.shell(TRAPS_SIGNALS).await;
@@ -92,6 +96,7 @@ async fn signals_and_stop_requests_reach_the_container() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_that_ignores_stop_is_killed_after_the_grace_period() {
     let fixture = Fixture::start().await;
     let container = fixture.shell(IGNORES_SIGTERM).await;
@@ -107,6 +112,7 @@ async fn container_that_ignores_stop_is_killed_after_the_grace_period() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn aborted_task_and_stopped_worker_leave_no_container() {
     let mut fixture = Fixture::start().await;
     let container = fixture.shell(IGNORES_SIGTERM).await;

@@ -30,6 +30,7 @@ async fn failure_reason(fixture: &Fixture, container: &Container) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_that_fails_its_health_check_is_stopped() {
     let fixture = Fixture::start().await;
     let script = format!("touch /well; trap 'rm /well' USR2; {TRAPS_SIGNALS}");
@@ -50,6 +51,7 @@ async fn container_that_fails_its_health_check_is_stopped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn hanging_health_check_fails_and_is_not_started_again() {
     let fixture = Fixture::start().await;
     let hangs = check("echo x >> /looks; sleep 100000", Duration::from_millis(200));

@@ -18,6 +18,7 @@ fn failed<T: std::fmt::Debug>(result: Result<T, ImageError>) -> DockerError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn archive_sent_in_chunks_loads_a_runnable_image() {
     let fixture = Fixture::start().await;
     let archive = archive(&image("second"), &[IMAGE, "busybox:also"]);
@@ -33,6 +34,7 @@ async fn archive_sent_in_chunks_loads_a_runnable_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn invalid_or_interrupted_archive_changes_nothing() {
     let fixture = Fixture::start().await;
     let complete = archive(&image("broken"), &[IMAGE]);
@@ -60,6 +62,7 @@ async fn invalid_or_interrupted_archive_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn archive_cannot_claim_disallowed_names() {
     let fixture = Fixture::start().await;
     fixture.daemon.docker(&["tag", IMAGE, "payroll:1"]);
@@ -76,6 +79,7 @@ async fn archive_cannot_claim_disallowed_names() {
 /// After an archive fails to load, an existing image name must still refer to its original image. The risk is
 /// that the Docker daemon reassigns the archive's first name before it finds that the second name is invalid.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn partly_loaded_archive_claims_no_names() {
     let fixture = Fixture::start().await;
     fixture.daemon.docker(&["tag", IMAGE, "payroll:1"]);
@@ -88,6 +92,7 @@ async fn partly_loaded_archive_claims_no_names() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn missing_image_is_pulled_with_progress_events() {
     let registry = Registry::start(&image("pulled"));
     let name = registry.image("app:1");
@@ -107,6 +112,7 @@ async fn missing_image_is_pulled_with_progress_events() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn image_missing_from_the_registry_is_not_found() {
     let registry = Registry::start(&image("pulled"));
     let pattern = registry.image("*");

@@ -22,6 +22,7 @@ fn usage_bytes(column: &str) -> Option<f64> {
 }
 
 #[test]
+#[ignore = "needs: docker"]
 fn usage_is_parsed_in_its_own_unit() {
     assert_eq!(usage_bytes("512KiB / 64MiB\n"), Some(524_288.0));
     assert_eq!(usage_bytes("1.5MiB / 64MiB"), Some(1_572_864.0));
@@ -30,6 +31,7 @@ fn usage_is_parsed_in_its_own_unit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn exec_and_stats_work_on_a_running_container() {
     let fixture = Fixture::start_with(|policy| policy.allow_exec()).await;
     let limits = phalanx_drivers::docker::Limits { memory_bytes: Some(64 << 20), ..Default::default() };
@@ -77,6 +79,7 @@ async fn exec_and_stats_work_on_a_running_container() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn exec_is_refused_unless_the_policy_allows_it() {
     let fixture = Fixture::start().await;
     let container = fixture.shell(IGNORES_SIGTERM).await;

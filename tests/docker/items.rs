@@ -19,6 +19,7 @@ use crate::docker::registry::Registry;
 use test_kit::docker::{IMAGE, image};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
     let fixture = Fixture::start().await;
     let name = NodeId::new("items-w").unwrap();
@@ -63,6 +64,7 @@ async fn container_items_pass_the_policy_and_exchange_only_regular_files() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_comes_from_a_private_registry_and_gets_only_reserved_gpus() {
     let fixture = Fixture::without_worker().await;
     let registry = Registry::start_with(&image("private"), Some("YW5uOmE6Yj8/Pz4+Pg=="));

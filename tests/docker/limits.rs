@@ -8,6 +8,7 @@ use tests::{first, soon, until};
 use crate::docker::fixture::{Fixture, IGNORES_SIGTERM, shell};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn memory_and_process_limits_are_enforced() {
     let all = Limits { memory_bytes: Some(32 << 20), processes: Some(20), cpu_percent: Some(150) };
     let fixture = Fixture::start_with(|policy| policy.limits(all)).await;
@@ -32,6 +33,7 @@ async fn memory_and_process_limits_are_enforced() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker, cgroup v1"]
 async fn a_limit_that_the_daemon_cannot_hold_refuses_the_container() {
     let fixture = Fixture::start_on(Engine::DockerWithoutLimits, |policy| policy).await;
     let container = fixture.shell("echo unlimited").await;
@@ -43,6 +45,7 @@ async fn a_limit_that_the_daemon_cannot_hold_refuses_the_container() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn policy_limits_running_and_kept_containers() {
     let fixture = Fixture::start_with(|policy| policy.containers_max(2).kept_max(1)).await;
     let running = [fixture.shell(IGNORES_SIGTERM).await, fixture.shell(IGNORES_SIGTERM).await];
@@ -68,6 +71,7 @@ async fn policy_limits_running_and_kept_containers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn allowed_directories_and_volumes_are_mounted() {
     use phalanx_drivers::docker::Access;
     let shared = tempfile::tempdir().unwrap();

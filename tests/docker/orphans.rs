@@ -39,6 +39,7 @@ async fn make_orphan(fixture: &Fixture, on_orphans: &str) -> Container {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn restarted_worker_removes_its_orphans() {
     let fixture = Fixture::without_worker().await;
     let container = make_orphan(&fixture, "remove").await;
@@ -58,6 +59,7 @@ async fn restarted_worker_removes_its_orphans() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn report_policy_lists_orphans_and_removes_them_on_request() {
     let fixture = Fixture::without_worker().await;
     let container = make_orphan(&fixture, "report").await;
@@ -83,6 +85,7 @@ async fn report_policy_lists_orphans_and_removes_them_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn deadlines_hold_while_the_worker_is_frozen_or_dead() {
     let fixture = Fixture::without_worker().await;
     let mut worker = start_worker_with_image(&fixture, "remove").await;

@@ -6,6 +6,7 @@ use tests::soon;
 use crate::docker::fixture::{Fixture, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn stdout_and_stderr_arrive_separately_with_exact_offsets() {
     let fixture = Fixture::start().await;
     let container = fixture.shell("echo out; echo err >&2; echo -n more; head -c 200000 /dev/zero >&2").await;
@@ -28,6 +29,7 @@ async fn stdout_and_stderr_arrive_separately_with_exact_offsets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn excess_output_is_reported_as_skipped_and_last_lines_are_kept() {
     let fixture = Fixture::start_with(|policy| policy.event_bytes_per_second_max(100_000)).await;
     let script =

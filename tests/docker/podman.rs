@@ -8,6 +8,7 @@ use tests::soon;
 use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker, podman"]
 async fn podman_containers_run_as_tasks() {
     let fixture = Fixture::start_on(Engine::Podman, |policy| policy.allow_exec().kept_max(1)).await;
     let limits = Limits { memory_bytes: Some(64 << 20), cpu_percent: Some(150), processes: Some(50) };

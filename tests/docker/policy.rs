@@ -16,6 +16,7 @@ async fn refusal(fixture: &Fixture, run: Run) -> DockerError {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn each_run_option_needs_permission() {
     let fixture = Fixture::start().await;
     for image in ["alpine", "registry.example/busybox:test", "busybox/x", "BusyBox", "", "sha256:00"] {
@@ -55,6 +56,7 @@ async fn each_run_option_needs_permission() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn archive_over_the_size_limit_is_refused() {
     let fixture = Fixture::start_with(|policy| policy.allow_archives(4 << 20)).await;
     let mut large = archive(&image("large"), &[IMAGE]);
@@ -65,6 +67,7 @@ async fn archive_over_the_size_limit_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: docker"]
 async fn container_is_privileged_only_on_request() {
     let fixture = Fixture::start_with(|policy| policy.allow_privileged()).await;
     let script = "cat /proc/self/status | head -n 60; test -e /dev/kmsg && echo has devices";

@@ -29,6 +29,7 @@ fn assert_survives_losing_the_seed(mut cluster: Cluster) {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn without_a_default_route_cluster_survives_losing_its_seed() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);
@@ -42,6 +43,7 @@ fn without_a_default_route_cluster_survives_losing_its_seed() {
 }
 
 #[test]
+#[ignore = "needs: network namespaces, NAT"]
 fn behind_routers_cluster_survives_losing_its_seed() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);

@@ -26,13 +26,14 @@ fn unplugged_for(hold: Duration) -> (Cluster, Snapshot) {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn node_rejoins_after_20_seconds_of_isolation() {
     let _lock = TestLock::acquire();
     unplugged_for(Duration::from_secs(20));
 }
 
 #[test]
-#[ignore = "takes six minutes"]
+#[ignore = "slow: takes six minutes; needs: network namespaces"]
 fn node_rejoins_after_5_minutes_of_isolation() {
     let _lock = TestLock::acquire();
     // During the outage, the other nodes take over the isolated node's partitions.

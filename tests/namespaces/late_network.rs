@@ -33,6 +33,7 @@ reached_at "$1" 10.8.0.2
 "#;
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn control_node_advertises_addresses_assigned_after_startup() {
     let _lock = TestLock::acquire();
     let directory = tempfile::tempdir().unwrap();

@@ -29,6 +29,7 @@ fn mute_and_heal(also: impl Fn(&Cluster) -> Result<(), String>) -> Vec<Vec<Strin
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn muted_node_loses_its_majority_and_rejoins_without_false_failures() {
     let _lock = TestLock::acquire();
     let events = mute_and_heal(|cluster| {
@@ -41,7 +42,7 @@ fn muted_node_loses_its_majority_and_rejoins_without_false_failures() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "slow: takes a minute; needs: network namespaces"]
 fn node_muted_towards_one_peer_stays_alive() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::start(&[(3, 2)]);

@@ -57,6 +57,7 @@ fn split_and_heal(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn partitioned_cluster_heals() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::start(&[(3, 3), (2, 2)]);
@@ -64,7 +65,7 @@ fn partitioned_cluster_heals() {
 }
 
 #[test]
-#[ignore = "takes minutes"]
+#[ignore = "slow: takes minutes; needs: network namespaces"]
 fn cluster_heals_after_repeated_partitions() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::start(&[(3, 3), (2, 2)]);
@@ -74,7 +75,7 @@ fn cluster_heals_after_repeated_partitions() {
 }
 
 #[test]
-#[ignore = "takes a minute"]
+#[ignore = "slow: takes a minute; needs: network namespaces"]
 fn three_way_partition_heals() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::start(&[(2, 2), (2, 2), (1, 1)]);

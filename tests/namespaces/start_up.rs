@@ -6,6 +6,7 @@ use crate::namespaces::cluster::{Cluster, TIMEOUT, seconds};
 use crate::namespaces::test_lock::TestLock;
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn node_started_without_a_network_joins_once_it_is_connected() {
     let _lock = TestLock::acquire();
     let mut cluster = Cluster::plan(&[3]);

@@ -111,6 +111,7 @@ impl Lab {
 }
 
 #[tokio::test]
+#[ignore = "needs: network namespaces"]
 async fn tutorial_works_as_typed() {
     let _lock = TestLock::acquire();
     let mut lab = Lab::new();

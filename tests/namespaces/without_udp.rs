@@ -45,11 +45,13 @@ fn check_forms_and_heals(transport: Option<&str>) {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn cluster_without_udp_forms_and_heals() {
     check_forms_and_heals(None);
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn cluster_configured_for_websocket_forms_and_heals() {
     check_forms_and_heals(Some("wss"));
 }

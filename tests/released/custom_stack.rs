@@ -196,7 +196,7 @@ fn print(placement: &Placement, before: &Placement) -> Result<(), Box<dyn Error>
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -200,7 +200,7 @@ async fn follow(
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

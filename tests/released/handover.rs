@@ -191,7 +191,7 @@ async fn control(
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

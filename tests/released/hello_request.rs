@@ -102,7 +102,7 @@ async fn control(name: &str, secret: &Secret, peers: StaticPeers) -> Result<Cont
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

@@ -135,7 +135,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() -> Result<(), Box<dyn Error>> {
     main()
 }

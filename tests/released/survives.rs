@@ -148,7 +148,7 @@ fn show(report: &Report, told: &Told) {
 }
 
 #[test]
-#[ignore = "`released` runs it in a process of its own"]
+#[ignore = "subprocess: `released` runs it in a process of its own"]
 fn program() {
     main();
 }

@@ -150,7 +150,7 @@ async fn schedule_pauses_when_its_owner_is_revoked_or_loses_the_permission() {
 
 /// The process has three control nodes and a worker, so the result is the cost for the whole cluster.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "a measurement, which takes three minutes and must run alone"]
+#[ignore = "by hand: a measurement, which takes three minutes and must run alone"]
 async fn thousand_idle_schedules_cost_under_one_percent_of_a_core() {
     let (cluster, control) = start(&["a", "b", "c"]).await;
     let percent = async || {

@@ -27,7 +27,7 @@ async fn run_cluster(number: usize) {
 }
 
 #[test]
-#[ignore = "starts 480 clusters, which takes two minutes"]
+#[ignore = "slow: starts 480 clusters, which takes two minutes"]
 fn shutdown_never_hangs() {
     let threads: Vec<_> = (0..THREADS)
         .map(|lane| {

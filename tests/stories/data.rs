@@ -69,7 +69,7 @@ async fn file_of_two_megabytes_round_trips() {
 /// A file of one gigabyte survives an upload and a download unchanged. This test takes a minute or more, so
 /// it is ignored by default.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "uploads and downloads a gigabyte three times"]
+#[ignore = "by hand: uploads and downloads a gigabyte three times"]
 async fn file_of_one_gigabyte_round_trips() {
     check_round_trip(1 << 30).await;
 }

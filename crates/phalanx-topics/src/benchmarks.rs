@@ -29,7 +29,7 @@ fn topic(n: u32) -> TopicName {
 }
 
 #[test]
-#[ignore = "benchmark"]
+#[ignore = "by hand: benchmark"]
 fn routes() {
     let hasher = Hasher::new([7; 16]);
     let mut routes = Routes::new(hasher.clone());
@@ -50,7 +50,7 @@ fn routes() {
 }
 
 #[test]
-#[ignore = "benchmark"]
+#[ignore = "by hand: benchmark"]
 fn subscriptions() {
     let mut subscriptions = Subscriptions::new(Hasher::new([7; 16]));
     let news = Filter::new("news/#").unwrap();
@@ -77,7 +77,7 @@ fn subscriptions() {
 }
 
 #[test]
-#[ignore = "benchmark"]
+#[ignore = "by hand: benchmark"]
 fn retained() {
     let now = Now { at: Instant::now(), unix_ms: 1_700_000_000_000 };
     let boot = Boot { node: NodeId::new("a").unwrap(), generation: Generation::from_u64(1) };

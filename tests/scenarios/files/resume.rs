@@ -250,6 +250,7 @@ impl Drop for SmallDisk {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: mounts"]
 async fn a_full_disk_leaves_destination_unchanged() {
     let temp = tempfile::tempdir().unwrap();
     let small = SmallDisk::mount(temp.path().join("small"));

@@ -51,7 +51,7 @@ fn memory_mebibytes_max() -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes four gigabytes to the disk"]
+#[ignore = "by hand: writes four gigabytes to the disk"]
 async fn gigabyte_round_trip() {
     let fixture = Fixture::start("gigabyte").await;
     let (from, back, length) = (fixture.local("from"), fixture.local("back"), 1 << 30);
@@ -72,7 +72,7 @@ async fn gigabyte_round_trip() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "writes and syncs twenty thousand files"]
+#[ignore = "slow: writes and syncs twenty thousand files"]
 async fn ten_thousand_small_files_round_trip() {
     let fixture = Fixture::start("small-files").await;
     let (from, back, bytes) = (fixture.local("from"), fixture.local("back"), 10_000 * (10 << 10));

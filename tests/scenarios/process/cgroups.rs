@@ -58,6 +58,7 @@ async fn in_force(fixture: &Fixture, program: &Program) -> InForce {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: cgroup v1"]
 async fn memory_process_and_cpu_limits_are_enforced() {
     let parent = Parent::new("held");
     let directory = tempfile::tempdir().unwrap();
@@ -106,6 +107,7 @@ async fn memory_process_and_cpu_limits_are_enforced() {
 
 /// A service manager delegates a cgroup subtree to the worker, which creates its programs' cgroups inside it.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: cgroup v1"]
 async fn programs_run_in_cgroups_below_the_workers_own() {
     let parent = Parent::new("own");
     let directory = tempfile::tempdir().unwrap();
@@ -137,6 +139,7 @@ async fn programs_run_in_cgroups_below_the_workers_own() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: cgroup v1"]
 async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
     let parent = Parent::new("cleared");
     let directory = tempfile::tempdir().unwrap();

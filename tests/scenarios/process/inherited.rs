@@ -67,6 +67,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 ' "$0" "$@""#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: python3"]
 async fn programs_cannot_open_the_workers_terminal() {
     let directory = tempfile::tempdir().unwrap();
     let fixture = Fixture::start("tty-c", directory.path().to_owned(), []).await;

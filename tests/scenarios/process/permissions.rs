@@ -168,6 +168,7 @@ async fn check_process_limit(name: &str, directory: &std::path::Path, policy: Po
 
 /// Programs run with the configured user and group IDs. This test requires root.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: root"]
 async fn as_another_user_programs_get_configured_ids() {
     let directory = tempfile::tempdir().unwrap();
     let nobody =
@@ -188,6 +189,7 @@ async fn as_another_user_programs_get_configured_ids() {
 /// A cgroup enforces the process limit, and is removed afterwards. This test requires root and a writable
 /// cgroup hierarchy.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs: pids cgroup"]
 async fn in_control_groups_process_limit_is_enforced_and_cleaned_up() {
     let directory = tempfile::tempdir().unwrap();
     let group = format!("phalanx-scenario-{}", std::process::id());

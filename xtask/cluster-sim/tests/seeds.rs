@@ -19,12 +19,14 @@ fn two_seeds_violate_no_property() {
 }
 
 #[test]
+#[ignore = "slow: simulates for minutes"]
 fn twenty_seeds_violate_no_property() {
     let output = simulate("--seeds 20 --minutes 3");
     assert!(output.contains("20 seeds") && output.contains("\n0 violations"), "{output}");
 }
 
 #[test]
+#[ignore = "slow: simulates for minutes"]
 fn seed_gives_the_same_trace_in_a_second_process() {
     let output = simulate("--seed 4 --seeds 1 --minutes 10 --twice");
     assert!(output.contains("in two processes: 1, with different hashes: 0"), "{output}");

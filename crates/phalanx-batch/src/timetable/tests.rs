@@ -92,7 +92,7 @@ fn counting_by_days_agrees_with_the_ticks() {
 }
 
 #[test]
-#[ignore = "needs Python with croniter and tzdata"]
+#[ignore = "by hand: runs Python with croniter and tzdata"]
 fn ticks_agree_with_croniter() {
     let script = |mode| {
         let mut command = Command::new("python3");

@@ -184,7 +184,7 @@ fn copy_fails_over_when_its_control_node_is_killed() {
 }
 
 #[test]
-#[ignore = "a gigabyte takes a minute or more without optimisation"]
+#[ignore = "by hand: a gigabyte takes a minute or more without optimisation"]
 fn killed_gigabyte_copy_resumes_from_the_transferred_bytes() {
     let env = TestEnv::new();
     let _cluster = Cluster::start(&env);

@@ -96,6 +96,7 @@ impl Drop for Shell {
 }
 
 #[test]
+#[ignore = "needs: mosquitto_sub"]
 fn the_commands_of_the_pages_print_what_they_show() {
     let dir = tempfile::tempdir().unwrap();
     let mut steps = Vec::new();

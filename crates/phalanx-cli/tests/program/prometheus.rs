@@ -75,6 +75,7 @@ impl Server {
 }
 
 #[test]
+#[ignore = "needs: promtool"]
 fn killed_nodes_fire_their_alerts() {
     let env = TestEnv::new();
     let control = env.agent("control-1", &["--probe", "127.0.0.1:0"]);

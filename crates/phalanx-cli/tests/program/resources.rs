@@ -42,6 +42,7 @@ fn configured_resources_are_reserved_and_shown() {
 }
 
 #[test]
+#[ignore = "needs: Landlock"]
 fn landlock_confines_tasks_and_join_lines_inherit_it() {
     let mut env = TestEnv::new();
     env.variables.push(("PHALANX_DRIVERS_PROCESS_ISOLATION", "required".to_owned()));

@@ -51,6 +51,7 @@ fn check_withdrawal(dir: &Path, worker: &str) {
 }
 
 #[test]
+#[ignore = "needs: haproxy"]
 fn no_request_is_lost_and_a_dead_worker_is_withdrawn() {
     let (dir, name) = (tempfile::tempdir().unwrap(), "docs/tutorials/service.md");
     let (dir, page) = (dir.path(), fs::read_to_string(project().join(name)).unwrap());

@@ -198,6 +198,7 @@ mod mosquitto {
     }
 
     #[test]
+    #[ignore = "needs: mosquitto_sub"]
     fn mqtt_clients_and_cli_commands_exchange_messages_across_nodes() {
         let env = TestEnv::new();
         let [first, second] = pair(&env, &["--mqtt", "127.0.0.1:0", "--mqtt-open"]);
@@ -237,6 +238,7 @@ mod mosquitto {
     }
 
     #[test]
+    #[ignore = "needs: mosquitto_sub"]
     fn clients_authenticate_and_are_limited_by_rules() {
         let env = TestEnv::new();
         let control = env.agent("control-1", &["--mqtt", "127.0.0.1:0"]);
@@ -259,6 +261,7 @@ mod mosquitto {
     }
 
     #[test]
+    #[ignore = "needs: mosquitto_sub"]
     fn clients_authenticate_with_tls_certificates() {
         let env = TestEnv::new();
         let mut params = CertificateParams::default();

@@ -57,6 +57,7 @@ fn findings(env: &TestEnv) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn logins_in_use_outlast_a_month_and_doctor_reports_what_lapses() {
     let env = environment_with_clock();
     let node = start(&env, "c1", "");
@@ -113,7 +114,7 @@ fn restart(agent: &mut Agent, start: impl FnOnce() -> Agent) {
 }
 
 #[test]
-#[ignore = "takes a quarter of an hour"]
+#[ignore = "slow: takes a quarter of an hour; needs: faketime"]
 fn cluster_runs_400_days_and_each_failure_gives_one_notice() {
     let env = environment_with_clock();
     let first = start(&env, "c1", "--expected-controls 3");

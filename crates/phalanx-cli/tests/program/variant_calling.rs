@@ -60,6 +60,7 @@ fn check_reruns(env: &TestEnv, cli: impl Fn(&[&str]) -> CommandOutput) {
 }
 
 #[test]
+#[ignore = "needs: bwa, samtools, bcftools"]
 fn only_what_changed_runs_again_on_a_cluster() {
     let env = TestEnv::new();
     let cluster = Cluster::start_with_bash(&env);
@@ -67,6 +68,7 @@ fn only_what_changed_runs_again_on_a_cluster() {
 }
 
 #[test]
+#[ignore = "needs: bwa, samtools, bcftools"]
 fn only_what_changed_runs_again_locally() {
     let mut env = TestEnv::new();
     env.variables = vec![("XDG_CACHE_HOME", env.path("cache").display().to_string())];

@@ -218,7 +218,7 @@ async fn files_stop_growing_under_steady_writes() {
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "writes 300 MB"]
+#[ignore = "very slow: writes 300 MB"]
 async fn log_of_large_entries_is_compacted_and_a_late_node_gets_a_snapshot() {
     let (cluster, value) = (Cluster::formed("a").await, "x".repeat(1_000_000));
     for _ in 0..300 {

@@ -230,7 +230,7 @@ fn single_voter_mode_loses_no_acknowledged_write() {
 
 /// Set `FIRST_SEED` to repeat a failure, or to try other seeds.
 #[test]
-#[ignore = "takes a minute in an optimized build"]
+#[ignore = "very slow: takes a minute in an optimized build"]
 fn many_seeds_find_no_violation() {
     let first = std::env::var("FIRST_SEED").map_or(4, |seed| seed.parse().unwrap());
     run(first..first + 200, async |seed| {

@@ -130,6 +130,7 @@ fn record(cluster: &str, node: &str, address: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn node_is_found_until_it_withdraws() {
     let etcd = RealEtcd::start().await;
     let one = AnnouncedNode::start(
@@ -170,6 +171,7 @@ async fn node_is_found_until_it_withdraws() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn crashed_node_disappears_after_its_ttl() {
     let etcd = RealEtcd::start().await;
     let ttl = Duration::from_secs(4);
@@ -192,6 +194,7 @@ async fn crashed_node_disappears_after_its_ttl() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn lost_lease_or_key_is_recreated() {
     let etcd = RealEtcd::start().await;
     let ttl = Duration::from_secs(9);
@@ -217,6 +220,7 @@ async fn lost_lease_or_key_is_recreated() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn other_prefixes_clusters_and_invalid_records_are_ignored() {
     let etcd = RealEtcd::start().await;
     put(&etcd, "/phalanx/abc/good", &record("abc", "good", "10.0.0.1:1")).await;
@@ -252,6 +256,7 @@ async fn other_prefixes_clusters_and_invalid_records_are_ignored() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn watch_wakes_only_when_addresses_change() {
     let mut etcd = RealEtcd::start().await;
     let (found, context) = (etcd.strategy(), member_of("abc"));
@@ -297,6 +302,7 @@ async fn watch_wakes_only_when_addresses_change() {
 /// Repeats a node's usual cycle (look up, wait for a change, look up again) and checks that etcd sees only
 /// one range request and one watch.
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn lookups_share_one_list_and_one_watch() {
     let etcd = RealEtcd::start().await;
     let (found, context) = (etcd.strategy(), member_of("abc"));
@@ -322,6 +328,7 @@ async fn lookups_share_one_list_and_one_watch() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn announcement_survives_an_etcd_restart() {
     let mut etcd = RealEtcd::start().await;
     let announced = AnnouncedNode::start(
@@ -340,6 +347,7 @@ async fn announcement_survives_an_etcd_restart() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn announcement_fails_if_it_cannot_be_renewed() {
     let mut etcd = RealEtcd::start().await;
     let strategy = etcd.strategy().ttl(Duration::from_secs(2)).request_time_max(Duration::from_millis(500));
@@ -360,6 +368,7 @@ async fn announcement_fails_if_it_cannot_be_renewed() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn dead_members_are_skipped() {
     let mut members = RealEtcd::start_three().await;
     put(&members[1], "/phalanx/abc/a", &record("abc", "a", "10.0.0.1:1")).await;
@@ -411,6 +420,7 @@ async fn enable_users(etcd: &RealEtcd) {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn credentials_are_used_when_etcd_requires_them() {
     let mut etcd = RealEtcd::start().await;
     let password_file = etcd.directory.path().join("password");
@@ -461,6 +471,7 @@ async fn credentials_are_used_when_etcd_requires_them() {
 }
 
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn https_verifies_the_member_and_presents_a_client_certificate() {
     let (authority, directory) = (Authority::new(), tempfile::TempDir::new().unwrap());
     let file = |name: &str, text: &str| {
@@ -510,6 +521,7 @@ async fn https_verifies_the_member_and_presents_a_client_certificate() {
 
 /// Checks that each common misconfiguration of etcd's gateway or certificates produces an error with a hint.
 #[tokio::test]
+#[ignore = "needs: etcd"]
 async fn gateway_misconfigurations_produce_hints() {
     let assert_fails = async |strategy: Etcd, expected: &str| {
         let error = strategy.find(&member_of("abc")).await.unwrap_err().to_string();

@@ -514,6 +514,7 @@ async fn the_environment_of_a_pod_names_the_server() {
 
 /// Writes a kubeconfig with `kubectl`, and runs this test as a child process that uses it.
 #[tokio::test]
+#[ignore = "needs: kubectl"]
 async fn kubectl_sets_up_how_a_cluster_is_reached() {
     const CHILD: &str = "PHALANX_TEST_KUBECONFIG";
     if std::env::var_os(CHILD).is_some() {
@@ -540,7 +541,8 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
     };
     let run = |kubeconfig: Option<std::ffi::OsString>| {
         let mut command = std::process::Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "kubernetes::kubectl_sets_up_how_a_cluster_is_reached", "--nocapture"]);
+        command.args(["--exact", "kubernetes::kubectl_sets_up_how_a_cluster_is_reached"]);
+        command.args(["--ignored", "--nocapture"]);
         command.env(CHILD, "1").env("HOME", home.path()).env_remove("KUBERNETES_SERVICE_HOST");
         command.env_remove("KUBECONFIG").envs(kubeconfig.map(|paths| ("KUBECONFIG", paths)));
         // The fake server must keep running while the child process runs.

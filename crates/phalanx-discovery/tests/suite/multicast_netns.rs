@@ -92,7 +92,7 @@ impl Peer {
         command
             .args(["netns", "exec", namespace])
             .arg(binary)
-            .args(["--exact", "multicast_netns::be_a_peer", "--nocapture"])
+            .args(["--exact", "multicast_netns::be_a_peer", "--ignored", "--nocapture"])
             .env(PEER, format!("{text} {} {role}", cluster.seed))
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
@@ -156,6 +156,7 @@ fn announce(
 /// The entry point of a peer process in a namespace, not a test. It announces the nodes named on standard
 /// input, prints what it finds, and exits when its input ends.
 #[tokio::test]
+#[ignore = "subprocess: other tests run it in a process of its own"]
 async fn be_a_peer() {
     let Ok(settings) = std::env::var(PEER) else { return };
     let [text, seed, role] = settings.split(' ').collect::<Vec<_>>()[..] else { panic!("{settings}") };
@@ -227,21 +228,25 @@ fn three_hosts_find_each_other(test: &str, text: &str, interface: &str) {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn hosts_find_each_other_over_ipv4() {
     three_hosts_find_each_other("a", V4, ";interface=eth0");
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn hosts_find_each_other_over_ipv6() {
     three_hosts_find_each_other("b", V6, ";interface=eth0");
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn hosts_find_each_other_with_default_options() {
     three_hosts_find_each_other("c", DEFAULT, "");
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn nodes_are_found_on_the_same_host_and_on_other_hosts() {
     let network = Network::new("d", 2);
     let mut first = Peer::start(&network.host(0), V6, OURS, "control");
@@ -258,6 +263,7 @@ fn nodes_are_found_on_the_same_host_and_on_other_hosts() {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn only_nodes_with_the_secret_are_found() {
     let network = Network::new("e", 3);
     let mut ours = Peer::start(&network.host(0), V4, OURS, "control");
@@ -274,6 +280,7 @@ fn only_nodes_with_the_secret_are_found() {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn link_local_address_gets_a_scope_id() {
     let network = Network::new("f", 2);
     let mut first = Peer::start(&network.host(0), V6, OURS, "control");
@@ -283,6 +290,7 @@ fn link_local_address_gets_a_scope_id() {
 }
 
 #[test]
+#[ignore = "needs: network namespaces"]
 fn interface_that_comes_up_late_is_used() {
     let network = Network::new("g", 2);
     ip(&format!("-n {} link set eth0 down", network.host(1)));

@@ -23,6 +23,7 @@ const PEER: &str = "PHALANX_TEST_PEER";
 
 /// The entry point of a peer process, not a test. It announces a node until it is killed.
 #[tokio::test]
+#[ignore = "subprocess: other tests run it in a process of its own"]
 async fn be_a_peer() {
     let Ok(settings) = std::env::var(PEER) else { return };
     let [text, node, generation, address] = settings.split(' ').collect::<Vec<_>>()[..] else {
@@ -47,7 +48,7 @@ impl Peer {
     fn command(text: &str, node: &str, generation: u64, address: &str) -> Command {
         let mut command = Command::new(std::env::current_exe().unwrap());
         command
-            .args(["--exact", "registry::be_a_peer"])
+            .args(["--exact", "registry::be_a_peer", "--ignored"])
             .env(PEER, format!("{text} {node} {generation} {address}"))
             .stdout(Stdio::null());
         command

@@ -57,6 +57,7 @@ async fn blobs_are_fetched_once_for_each_user_even_across_restarts() {
 }
 
 #[tokio::test]
+#[ignore = "needs: root"]
 async fn damaged_or_deleted_cache_is_filled_again() {
     let (batch, directory) = start(scripts(), |policy| policy);
     let trees = batch.sample_trees().await;
@@ -86,6 +87,7 @@ async fn only_changed_uploads_are_restored() {
 }
 
 #[tokio::test]
+#[ignore = "needs: root"]
 async fn change_to_a_shared_file_fails_the_item_but_not_the_next() {
     let mut pooled = command(&["sh", "-c", "while read -r line; do eval \"$line\"; echo; done"]);
     pooled.pool = Some(Pool::Lines);
@@ -110,6 +112,7 @@ async fn shared_files_are_regular_and_may_be_linked() {
 }
 
 #[tokio::test]
+#[ignore = "needs: root"]
 async fn only_the_sole_user_of_a_damaged_copy_is_blamed() {
     let (batch, _directory) = start(scripts(), |policy| policy);
     let trees = batch.sample_trees().await;
@@ -123,6 +126,7 @@ async fn only_the_sole_user_of_a_damaged_copy_is_blamed() {
 
 /// Needs root.
 #[tokio::test]
+#[ignore = "needs: root"]
 async fn items_of_another_user_can_only_read_their_shared_files() {
     let (batch, _directory) = start(scripts(), |policy| policy.run_as(65_534, 65_534));
     let script =

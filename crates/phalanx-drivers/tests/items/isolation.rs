@@ -25,6 +25,7 @@ fn start_with_open_directory(top: &Path, command: Command) -> Batch {
 }
 
 #[tokio::test]
+#[ignore = "needs: Landlock"]
 async fn landlock_keeps_an_item_from_the_files_of_others() {
     assert_ne!(IsolationLevel::detect(), IsolationLevel::Limits);
     let directory = tempfile::tempdir().unwrap();
@@ -59,6 +60,7 @@ async fn landlock_keeps_an_item_from_the_files_of_others() {
 }
 
 #[tokio::test]
+#[ignore = "needs: Landlock"]
 async fn landlock_allows_tmpfile_unless_that_exposes_a_root() {
     let flags = (rustix::fs::OFlags::TMPFILE | rustix::fs::OFlags::RDWR).bits();
     let script = format!("perl -e 'sysopen(F, q(/tmp), {flags}) && truncate(F, 0) or print 0 + $!'");
@@ -131,6 +133,7 @@ impl Drop for Mount<'_> {
 }
 
 #[tokio::test]
+#[ignore = "needs: mounts"]
 async fn item_runs_again_if_another_user_has_filled_its_tmpfs() {
     let directory = tempfile::tempdir().unwrap();
     let (root, free) = (directory.path().join("root"), directory.path().join("open/free"));

@@ -183,6 +183,7 @@ async fn memory_need_is_no_rlimit_but_the_policy_is() {
 
 /// Needs root and the memory controller of cgroup v1.
 #[tokio::test]
+#[ignore = "needs: cgroup v1"]
 async fn memory_need_is_a_limit_under_cgroups() {
     let parent = format!("phalanx-items-{}", std::process::id());
     let (batch, _directory) = start(scripts(), |policy| policy.cgroup(&parent));

@@ -70,6 +70,7 @@ async fn links_and_special_files_fail_the_item() {
 
 /// Needs root.
 #[tokio::test]
+#[ignore = "needs: root"]
 async fn items_run_as_the_configured_user_who_owns_their_files() {
     let script =
         "echo $(id -u; id -G; cat $0 upload) > /dev/stdout; rm upload; cp $0 $1; touch ../x 2>&- || true";

@@ -201,19 +201,19 @@ fn short_endurance_run_meets_the_limits() {
 }
 
 #[test]
-#[ignore = "simulates a day; takes minutes"]
+#[ignore = "very slow: simulates a day, and takes minutes"]
 fn false_downs_are_rare_in_a_day_at_five_percent_loss() {
     check_false_downs(NODES, seconds(24 * 3_600), 1);
 }
 
 #[test]
-#[ignore = "simulates hours; takes minutes"]
+#[ignore = "very slow: simulates hours, and takes minutes"]
 fn false_downs_are_rare_with_other_seeds() {
     (2..5).for_each(|seed| check_false_downs(NODES, seconds(3_600), seed));
 }
 
 #[test]
-#[ignore = "kills hundreds of nodes; takes minutes"]
+#[ignore = "very slow: kills hundreds of nodes, and takes minutes"]
 fn every_survivor_sees_a_crash_in_time() {
     for seed in 0..10 {
         for loss_percent in [0, LOSS_PERCENT] {
@@ -224,7 +224,7 @@ fn every_survivor_sees_a_crash_in_time() {
 }
 
 #[test]
-#[ignore = "partitions clusters of 64 nodes; takes minutes"]
+#[ignore = "very slow: partitions clusters of 64 nodes, and takes minutes"]
 fn two_halves_heal() {
     for (apart_s, seeds) in [(20, 4), (60, 4), (600, 2)] {
         for seed in 0..seeds {
@@ -234,7 +234,7 @@ fn two_halves_heal() {
 }
 
 #[test]
-#[ignore = "partitions clusters of 64 nodes; takes minutes"]
+#[ignore = "very slow: partitions clusters of 64 nodes, and takes minutes"]
 fn only_the_isolated_node_renews_its_identity() {
     for (apart_s, seeds) in [(20, 8), (60, 8), (600, 4)] {
         for seed in 0..seeds {

@@ -82,7 +82,7 @@ fn false_alarms(count: usize, loss_percent: u64, hours: f64) -> (f64, f64, u64) 
 }
 
 #[test]
-#[ignore = "a measurement; takes minutes"]
+#[ignore = "by hand: a measurement, and takes minutes"]
 fn figures() {
     for count in [16, 64] {
         println!("{count} nodes: idle traffic {} B/s per node", quiet_traffic(count));

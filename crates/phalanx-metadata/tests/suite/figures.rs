@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::common::{Cluster, config, key};
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "by hand: a measurement"]
 fn figures() {
     let mut cluster = Cluster::new(config(), 1);
     let names: Vec<String> = (0..4).map(|n| format!("node-{n:03}")).collect();
@@ -38,7 +38,7 @@ fn figures() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "by hand: a measurement"]
 fn digest_of_a_large_cluster() {
     let mut cluster = Cluster::new(config(), 1);
     let names: Vec<String> = (0..128).map(|n| format!("node-{n:03}")).collect();

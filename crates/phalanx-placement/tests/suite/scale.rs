@@ -56,7 +56,7 @@ fn timed<T>(what: &str, work: impl Fn() -> T) -> (T, Duration) {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "by hand: a measurement"]
 fn a_choice_among_a_hundred_thousand_workers_is_quick() {
     let workers = workers();
     let classes = [Class { name: "resize".to_owned(), version: 1 }];

@@ -349,7 +349,7 @@ fn storage_workers_keep_their_files_on_failing_disks() {
 }
 
 #[test]
-#[ignore = "takes several minutes"]
+#[ignore = "slow: takes several minutes"]
 fn further_seeds_keep_their_files() {
     for role in ["control", "worker"] {
         Trial::run(role, 12, Trial::mixed_faults);

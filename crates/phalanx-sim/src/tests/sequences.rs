@@ -119,7 +119,7 @@ macro_rules! sequences {
             }
 
             #[test]
-            #[ignore = "takes about 15 seconds of CPU time"]
+            #[ignore = "slow: takes about 15 seconds of CPU time"]
             fn more_seeds() {
                 let sim = SHAPE.sim().first_seed(2).seeds(9);
                 sim.run(async |cluster| $scenario(Fixture::new(cluster, SHAPE).await).await);

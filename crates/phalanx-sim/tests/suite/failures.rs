@@ -56,9 +56,9 @@ async fn violates_a_property(cluster: Cluster) {
     }
 }
 
-/// A helper test that fails as a user's simulation test would, if the environment variable [`FAIL`] is set.
-/// Does nothing otherwise.
+/// A helper test that fails as a user's simulation test would, in the way that the environment variable [`FAIL`] names.
 #[test]
+#[ignore = "subprocess: other tests run it in a process of its own"]
 fn failing() {
     match std::env::var(FAIL).as_deref() {
         Ok("panic") => faulty().first_seed(40).seeds(3).run(panics),
@@ -70,7 +70,7 @@ fn failing() {
 /// Runs the `failing` test in a child process, asserts that it fails, and returns its standard error.
 fn output(how: &str, replay: &[(&str, &str)]) -> String {
     let child = Command::new(std::env::current_exe().unwrap())
-        .args(["failures::failing", "--exact", "--nocapture"])
+        .args(["failures::failing", "--exact", "--ignored", "--nocapture"])
         .env(FAIL, how)
         .envs(replay.iter().copied())
         .output()

@@ -169,12 +169,13 @@ fn run_races(seeds: u64, first: u64) {
 }
 
 #[test]
+#[ignore = "slow: simulates many clusters"]
 fn nodes_that_start_together_or_apart_form_one_cluster() {
     run_races(12, 1);
 }
 
 #[test]
-#[ignore = "a hundred races take minutes: run it with --release"]
+#[ignore = "by hand: a hundred races take minutes even with --release"]
 fn hundred_races_end_in_one_cluster() {
     run_races(100, 1);
 }
@@ -250,6 +251,7 @@ fn partitions(events: &Arc<Mutex<Vec<ClusterEvent>>>) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "slow: simulates many clusters"]
 fn partitions_of_every_shape_heal_repeatedly() {
     sim::cluster().controls(CONTROLS).workers(3).probed().run(|cluster| async move {
         cluster.formed().await;

@@ -91,12 +91,13 @@ fn compare(count: usize, seed: u64) {
 }
 
 #[test]
+#[ignore = "needs: paho"]
 fn filter_matching_agrees_with_paho() {
     compare(20_000, 1);
 }
 
 #[test]
-#[ignore = "compares a million pairs, which takes half a minute"]
+#[ignore = "slow: compares a million pairs, which takes half a minute; needs: paho"]
 fn filter_matching_agrees_with_paho_on_a_million_pairs() {
     compare(1_000_000, 2);
 }

@@ -171,6 +171,7 @@ fn world_readable() -> fs::Permissions {
 }
 
 #[tokio::test]
+#[ignore = "needs: squid"]
 async fn squid_tunnels_a_link_for_an_authenticated_user() {
     let network = RestrictedNetwork::new(Rules::default());
     let (a, b) = nodes(&network);

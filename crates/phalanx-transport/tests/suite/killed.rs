@@ -34,9 +34,9 @@ fn bind(name: &str, secret: &Secret, listen: &str) -> Endpoint {
     Endpoint::bind(config, local, secret.into(), listen, &Seams::real(), Arc::new(AdmitAll)).unwrap()
 }
 
-/// Acts as the peer: prints its address and holds every link until it is killed. Does nothing when run as an
-/// ordinary test.
+/// Acts as the peer: prints its address and holds every link until it is killed.
 #[tokio::test]
+#[ignore = "subprocess: other tests run it in a process of its own"]
 async fn peer() {
     let Ok(secret) = std::env::var(PEER_SECRET_ENV) else { return };
     let endpoint = bind("b", &secret.parse().unwrap(), "127.0.0.1:0");
@@ -57,7 +57,8 @@ struct Peer {
 impl Peer {
     fn start(secret: &Secret) -> Self {
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["killed::peer", "--exact", "--nocapture"]).env(PEER_SECRET_ENV, secret.expose());
+        command.args(["killed::peer", "--exact", "--ignored", "--nocapture"]);
+        command.env(PEER_SECRET_ENV, secret.expose());
         let mut process = Process::spawn(command.stdout(Stdio::piped())).unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         let address = lines

@@ -6,6 +6,7 @@
 use crate::common::{assert_has_findings, assert_passed, demo, input};
 
 #[test]
+#[ignore = "slow: keeps a core busy for up to a minute; needs: docker"]
 fn containers_exit_as_expected_and_are_removed() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());

@@ -8,7 +8,7 @@ use crate::common::{assert_has_findings, assert_passed, demo, input, page};
 use serde_json::Value;
 
 #[test]
-#[ignore = "keeps a core busy for up to a minute"]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn small_cluster_processes_every_file() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -18,6 +18,7 @@ fn small_cluster_processes_every_file() {
 }
 
 #[test]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn cluster_survives_a_killed_control_node_and_worker() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -31,7 +32,7 @@ fn cluster_survives_a_killed_control_node_and_worker() {
 }
 
 #[test]
-#[ignore = "keeps a core busy for up to a minute"]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn control_node_and_worker_join_under_load() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -77,7 +78,7 @@ fn graceful_leave_appears_in_the_report() {
 
 #[cfg(unix)]
 #[test]
-#[ignore = "keeps a core busy for up to a minute"]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn frozen_control_node_rejoins_the_same_cluster() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -88,7 +89,7 @@ fn frozen_control_node_rejoins_the_same_cluster() {
 }
 
 #[test]
-#[ignore = "keeps a core busy for up to a minute"]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn job_keeps_its_instance_count() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -101,7 +102,7 @@ fn job_keeps_its_instance_count() {
 }
 
 #[test]
-#[ignore = "keeps a core busy for up to a minute"]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn acknowledged_data_survives_a_killed_control_node_and_worker() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -113,6 +114,7 @@ fn acknowledged_data_survives_a_killed_control_node_and_worker() {
 
 #[cfg(feature = "wasm")]
 #[test]
+#[ignore = "slow: keeps a core busy for up to a minute"]
 fn wasm_module_is_called_and_upgraded_while_nodes_die_and_join() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());

@@ -98,7 +98,7 @@ async fn state_at_most_doubles_with_ten_times_the_commits() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
+#[ignore = "slow: makes 100,000 commits"]
 async fn state_after_100_000_commits_is_at_most_twice_that_after_10_000() {
     check_state_is_bounded(100_000, MERGED_PAGES).await;
 }

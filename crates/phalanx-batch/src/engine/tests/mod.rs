@@ -432,7 +432,7 @@ fn users_share_busy_slots() {
 }
 
 #[test]
-#[ignore = "takes about a minute without optimization"]
+#[ignore = "slow: takes about a minute without optimization"]
 fn a_thousand_workers_stay_busy_with_two_hundred_batches() {
     share_slots(1_000, 200, 0.95);
 }

@@ -146,7 +146,7 @@ fn an_uneven_cluster_stays_busy_and_starves_nothing() {
 }
 
 #[test]
-#[ignore = "takes minutes without optimization"]
+#[ignore = "slow: takes minutes without optimization"]
 fn two_hundred_uneven_workers_stay_busy_and_starve_nothing() {
     run_uneven_cluster(0, 200, 60);
 }

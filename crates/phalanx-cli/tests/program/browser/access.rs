@@ -5,6 +5,7 @@ use crate::browser::chromium::Browser;
 use crate::browser::shop::{Shop, fragment, mqtt_client};
 
 #[test]
+#[ignore = "needs: chromium"]
 fn controls_follow_the_permissions_of_the_user() {
     let env = TestEnv::new();
     let flags = ["--http", "127.0.0.1:0", "--mqtt", "127.0.0.1:0", "--mqtt-open"];

@@ -31,6 +31,7 @@ fn short(task: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_drains_a_node() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a", "zone;zone=b"]);
@@ -58,6 +59,7 @@ fn user_drains_a_node() {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_scales_a_job_and_follows_a_task_log() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -105,6 +107,7 @@ const ANSI: &str = r#"import("./parts/ansi.js").then(({ PLAIN, parseAnsi }) => {
 })"#;
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_follows_a_failure_to_its_log_and_rolls_the_job_back() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -138,6 +141,7 @@ fn user_follows_a_failure_to_its_log_and_rolls_the_job_back() {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -160,6 +164,7 @@ fn user_reads_the_log_of_a_failed_item_and_removes_the_batch() {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_finds_reads_and_cancels_a_hung_item() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -206,6 +211,7 @@ steps.report = { after = ["make", "check"], command = ["sh", "-c", "true"] }
 "#;
 
 #[test]
+#[ignore = "needs: chromium"]
 fn user_runs_a_schedule_and_finds_the_failed_step_of_its_pipeline() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -239,6 +245,7 @@ fn user_runs_a_schedule_and_finds_the_failed_step_of_its_pipeline() {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn rows_do_not_move_under_the_pointer() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -257,6 +264,7 @@ fn rows_do_not_move_under_the_pointer() {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn controls_have_accessible_names_and_untrusted_text_is_escaped() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["<b>bold</b>"]);

@@ -57,7 +57,7 @@ fn dumped_dom(browser: Child) -> String {
 }
 
 #[test]
-#[ignore = "downloads an npm package and needs chromium"]
+#[ignore = "slow: downloads an npm package; needs: chromium, npm"]
 fn page_publishes_and_subscribes_only_from_an_allowed_origin() {
     let env = TestEnv::new();
     let browser = BROWSERS.into_iter().find(|browser| is_installed(browser));

@@ -30,6 +30,7 @@ fn assert_every_page_warns(browser: &mut Browser, details: &[String], warning: &
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn every_page_warns_of_a_lost_quorum_a_frozen_node_and_a_dead_node() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a"]);
@@ -85,6 +86,7 @@ const PARTIAL_RESPONSES: &str = r#"{
 }"#;
 
 #[test]
+#[ignore = "needs: chromium"]
 fn partial_responses_and_missing_replicas_are_shown() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &[]);

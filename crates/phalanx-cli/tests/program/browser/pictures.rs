@@ -149,7 +149,7 @@ fn save_screenshot(browser: &mut Browser, packer: &mut Browser, file: &Path) {
 }
 
 #[test]
-#[ignore = "writes the screenshots of docs/guides/dashboard.md"]
+#[ignore = "by hand: writes the screenshots of docs/guides/dashboard.md; needs: chromium"]
 fn take_screenshots_for_the_dashboard_guide() {
     let env = TestEnv::new();
     let cluster = DemoCluster::start(&env);
@@ -198,7 +198,7 @@ fn take_screenshots_for_the_dashboard_guide() {
 }
 
 #[test]
-#[ignore = "writes screenshots of docs/guides/dashboard.md, one of which the README shows"]
+#[ignore = "by hand: writes screenshots of docs/guides/dashboard.md, one of which the README shows; needs: chromium"]
 fn take_screenshots_of_a_pipeline_and_schedules() {
     let env = TestEnv::new();
     let control = env.agent("control-1", &[]);

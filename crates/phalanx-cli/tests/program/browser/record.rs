@@ -24,6 +24,7 @@ fn record(socket: &Path, report: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs: chromium"]
 fn recording_shows_every_page_offline_and_is_read_only() {
     let env = TestEnv::new();
     let shop = Shop::start(&env, &["zone;zone=a", "zone;zone=b"]);

@@ -82,6 +82,7 @@ fn wait_for_orders(consumers: &[Consumer], count: usize) {
 }
 
 #[test]
+#[ignore = "needs: paho, mosquitto_sub"]
 fn each_order_is_delivered_once_despite_a_stalled_client_and_a_killed_agent() {
     let env = TestEnv::new();
     let ports = [(); 3].map(|()| free_port());

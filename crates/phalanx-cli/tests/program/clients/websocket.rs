@@ -19,6 +19,7 @@ fn client(port: &str, credentials: &[&str]) -> String {
 }
 
 #[test]
+#[ignore = "needs: paho, mosquitto_sub"]
 fn client_connects_over_websocket_with_and_without_tls() {
     let env = TestEnv::new();
     let key = KeyPair::generate().unwrap();

@@ -27,7 +27,7 @@ fn acknowledged_writes_survive_killed_workers_and_a_control_node() {
 }
 
 #[test]
-#[ignore = "takes twelve minutes"]
+#[ignore = "slow: takes twelve minutes"]
 fn acknowledged_writes_survive_ten_minutes_of_failures() {
     let failures = Failures {
         every: Duration::from_secs(20),

@@ -128,7 +128,7 @@ fn program_can_read_its_object_until_it_exits() {
 }
 
 #[test]
-#[ignore = "writes a gigabyte to disk three times"]
+#[ignore = "by hand: writes a gigabyte to disk three times"]
 fn program_can_read_a_gigabyte_object_until_it_exits() {
     check_pinned_input(1 << 30);
 }

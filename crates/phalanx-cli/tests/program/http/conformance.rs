@@ -77,7 +77,7 @@ fn invalid_requests_are_not_reported_as_conflicts() {
 }
 
 #[test]
-#[ignore = "sends thousands of requests"]
+#[ignore = "slow: sends thousands of requests; needs: schemathesis"]
 fn schemathesis_reports_nothing() {
     let env = TestEnv::new();
     let (disk, work) = (env.path("disk"), env.path("work"));

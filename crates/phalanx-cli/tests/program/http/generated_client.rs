@@ -20,6 +20,7 @@ pub(super) fn run_python(env: &TestEnv, program: &str, arguments: &[&str]) -> St
 }
 
 #[test]
+#[ignore = "needs: openapi-python-client"]
 fn python_client_applies_a_job_and_lists_nodes() {
     let env = TestEnv::new();
     let _cluster = Cluster::start(&env);

@@ -140,6 +140,7 @@ fn query(control: &Agent, line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn version_0_1_12_opens_with_everything_that_it_stored() {
     let mut env = env_with_stored("version-0.1.12");
     // Certificates and earlier versions of objects expire, so the test runs on the day of the fixture.

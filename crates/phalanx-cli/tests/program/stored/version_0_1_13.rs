@@ -57,6 +57,7 @@ fn assert_queue_continues(control: &Agent) {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn files_download_and_the_schedule_runs() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -70,6 +71,7 @@ fn files_download_and_the_schedule_runs() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn unfinished_batches_continue_without_repeating_items() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -82,6 +84,7 @@ fn unfinished_batches_continue_without_repeating_items() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn job_restarts_with_its_secret_and_artifact() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -99,6 +102,7 @@ fn job_restarts_with_its_secret_and_artifact() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn mqtt_session_gets_its_queued_messages() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -117,6 +121,7 @@ fn mqtt_session_gets_its_queued_messages() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn snapshot_restores_into_an_empty_cluster() {
     let env = unpack(ARCHIVE);
     for node in ["control-1.data", "worker-1.data"] {

@@ -60,6 +60,7 @@ fn assert_queue_continues(control: &Agent) {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn quotas_and_usage_are_read() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -74,6 +75,7 @@ fn quotas_and_usage_are_read() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn queue_continues_without_adding_or_running_an_item_twice() {
     let env = unpack(ARCHIVE);
     let control = start_control(&env);
@@ -89,6 +91,7 @@ fn queue_continues_without_adding_or_running_an_item_twice() {
 
 /// Shows that the tests of the quotas and the queue pass only if the node replays its WAL.
 #[test]
+#[ignore = "needs: faketime"]
 fn last_writes_are_only_in_the_wal() {
     let env = unpack(ARCHIVE);
     let path = env.path("control-1.data/node.redb.state.wal");
@@ -103,6 +106,7 @@ fn last_writes_are_only_in_the_wal() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn storage_workers_serve_their_packs_and_cached_results() {
     let env = unpack(ARCHIVE);
     assert!(!env.path("control-1.data/node.redb.packs").exists());
@@ -122,6 +126,7 @@ fn storage_workers_serve_their_packs_and_cached_results() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn local_run_takes_its_results_from_the_cache_directory() {
     let env = unpack(ARCHIVE);
     let mut command = env.command(&words(&format!("batch run --local --out cached {UPPER}")));
@@ -135,6 +140,7 @@ fn local_run_takes_its_results_from_the_cache_directory() {
 }
 
 #[test]
+#[ignore = "needs: faketime"]
 fn backup_verifies_and_restores_into_an_empty_cluster() {
     let env = unpack(ARCHIVE);
     for node in WORKERS.into_iter().chain(["control-1"]) {

@@ -68,6 +68,7 @@ async fn example() -> NameServer {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn naptr_chain_resolves_to_addresses() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -113,6 +114,7 @@ async fn naptr_chain_resolves_to_addresses() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn srv_records_are_found_directly_and_through_a_cname() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -132,6 +134,7 @@ async fn srv_records_are_found_directly_and_through_a_cname() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn missing_naptr_falls_back_to_srv_and_then_addresses() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -150,6 +153,7 @@ async fn missing_naptr_falls_back_to_srv_and_then_addresses() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn unavailable_service_has_no_fallback() {
     let server = example().await;
     let (context, _) = context(server.address);
@@ -161,6 +165,7 @@ async fn unavailable_service_has_no_fallback() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn partial_failures_and_invalid_records_do_not_hide_other_nodes() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -177,6 +182,7 @@ async fn partial_failures_and_invalid_records_do_not_hide_other_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn negative_answer_and_failure_are_distinguished() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -199,6 +205,7 @@ async fn negative_answer_and_failure_are_distinguished() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn name_known_to_any_name_server_is_resolved() {
     let public = example().await;
     let lines = "local=/test/\nhost-record=nas.corp.test,10.3.0.7\nhost-record=nas.example.test,10.3.0.8\n\
@@ -223,6 +230,7 @@ async fn name_known_to_any_name_server_is_resolved() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn failed_query_falls_back_to_the_next_record_type() {
     let broken = example().await;
     let port = broken.address.port();
@@ -239,6 +247,7 @@ async fn failed_query_falls_back_to_the_next_record_type() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn large_answers_use_tcp_and_are_capped() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -252,6 +261,7 @@ async fn large_answers_use_tcp_and_are_capped() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn candidate_order_spreads_load_by_weight() {
     let server = example().await;
     let (context, _) = context(server.address);
@@ -274,6 +284,7 @@ async fn candidate_order_spreads_load_by_weight() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn kubernetes_services_are_found() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -296,6 +307,7 @@ async fn kubernetes_services_are_found() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn change_is_seen_only_after_the_ttl() {
     const TTL: Duration = Duration::from_secs(2);
     let lines = "addn-hosts=HOSTS\nlocal-ttl=2\nlocal=/mesh.test/\nsrv-host=_phx._udp.mesh.test,moving.mesh.test,7001,10,50";
@@ -324,6 +336,7 @@ async fn change_is_seen_only_after_the_ttl() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn unreachable_name_server_fails_names_but_keeps_ip_addresses() {
     let (context, _) = context(free_address());
     let begin = Instant::now();
@@ -336,6 +349,7 @@ async fn unreachable_name_server_fails_names_but_keeps_ip_addresses() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn unresponsive_name_server_times_out() {
     let unresponsive = UdpSocket::bind("127.0.0.1:0").unwrap();
     let (context, journal) = context(unresponsive.local_addr().unwrap());
@@ -351,6 +365,7 @@ async fn unresponsive_name_server_times_out() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn static_peer_queries_are_recorded_in_the_journal() {
     let server = example().await;
     let (context, journal) = context(server.address);
@@ -363,6 +378,7 @@ async fn static_peer_queries_are_recorded_in_the_journal() {
 }
 
 #[tokio::test]
+#[ignore = "needs: knotd, dnsmasq"]
 async fn custom_name_server_replaces_the_system_configuration() {
     let server = example().await;
     let resolver = SystemResolver::with_server(server.address);

@@ -138,7 +138,7 @@ fn cut_links_and_restarts_are_survived() {
 }
 
 #[test]
-#[ignore = "half a million states"]
+#[ignore = "very slow: half a million states"]
 fn move_with_events_survives_a_cut_link() {
     assert_holds(
         "a move, a cut, a loss",
@@ -147,27 +147,27 @@ fn move_with_events_survives_a_cut_link() {
 }
 
 #[test]
-#[ignore = "a quarter of a million states"]
+#[ignore = "very slow: a quarter of a million states"]
 fn move_survives_loss_duplication_and_early_timers() {
     let budget = Budget { losses: 1, duplicates: 1, early_timers: 1, ring_changes: 1, ..none() };
     assert_holds("a move, three faults", rules_with(2, budget));
 }
 
 #[test]
-#[ignore = "a quarter of a million states"]
+#[ignore = "very slow: a quarter of a million states"]
 fn crash_is_survived_with_events() {
     assert_holds("a crash, with events", rules_with(1, Budget { crashes: 1, ..none() }));
 }
 
 #[test]
-#[ignore = "more than a million states"]
+#[ignore = "very slow: more than a million states"]
 fn false_suspicion_is_survived_with_another_fault() {
     assert_holds("a suspicion, a cut", rules_with(1, Budget { suspicions: 1, cuts: 1, ..none() }));
     assert_holds("a suspicion, a move", rules_with(1, Budget { suspicions: 1, ring_changes: 1, ..none() }));
 }
 
 #[test]
-#[ignore = "half a million states"]
+#[ignore = "very slow: half a million states"]
 fn reordered_frames_do_no_harm() {
     assert_holds(
         "a move, reordered frames",
@@ -176,7 +176,7 @@ fn reordered_frames_do_no_harm() {
 }
 
 #[test]
-#[ignore = "twelve million states, and gigabytes"]
+#[ignore = "by hand: twelve million states, and gigabytes"]
 fn move_survives_a_control_node_crash() {
     assert_holds("a move, a crash", rules_with(1, Budget { crashes: 1, ring_changes: 1, ..none() }));
 }
