@@ -563,4 +563,23 @@ mod tests {
             SecondsLeft, Held, AwaitedWorkers, AtQuota, WarningGroups, FinalCheck, UncheckedWorkers
         );
     }
+
+    /// A worker of the current release needs no check, so only an earlier one shows what a feature requires.
+    #[test]
+    fn worker_of_version_0_1_15_has_the_features_that_it_released() {
+        fn check(field: &impl Extension) {
+            let mut spec =
+                Spec::new("b".to_owned(), phalanx_jobs::wire::ClassId { name: "c".into(), version: 1 });
+            spec.fields.set(field).unwrap();
+            assert_eq!(spec.missing_feature(Release::V0_1_15), None);
+            assert!(spec.missing_feature(Release::V0_1_14).is_some());
+        }
+
+        check(&ValueNames { digits: 2, are_inherited: false });
+        check(&SourceOrder);
+        check(&Joined(vec!["step".to_owned()]));
+        check(&Refresh);
+        check(&InPlace::default());
+        check(&S3Files { keys: "KEYS=s3".parse().unwrap(), input: None, output: None });
+    }
 }

@@ -331,4 +331,24 @@ mod tests {
         assert_eq!(dead.call("x".into()).await, Err(PipeError::Stalled));
         assert!(dead.is_closed() && started.elapsed() == STALL_TIMEOUT);
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn frames_are_stable() {
+        let (requests, received) = channel();
+        let (sent, mut responses) = channel();
+        let sink = Box::new(Sink(sent, Duration::ZERO, Instant::now()));
+        let stream = Stream { sink, source: Box::new(Source(received)) };
+        tokio::spawn(Pipe::serve(stream, |request| (true, ready(request))));
+
+        // A report of progress precedes the request 300, whose three bytes take two frames.
+        let frame = |body: &'static [u8]| Frame { kind: 50, body: body.into() };
+        for body in [&[0, 0][..], &[0xac, 2, 3], b"ab", b"c"] {
+            requests.send((Instant::now(), frame(body))).unwrap();
+        }
+
+        for body in [&[0xac, 2, 3][..], b"abc"] {
+            let response = tokio::time::timeout(STALL_TIMEOUT, responses.recv()).await.unwrap();
+            assert_eq!(response.unwrap().1, frame(body));
+        }
+    }
 }

@@ -148,4 +148,14 @@ mod tests {
         leave("former-name.invalid", false);
         assert_eq!(HostFile::check(&socket).is_err(), is_shared(&socket));
     }
+
+    #[test]
+    fn file_of_version_0_1_15_is_read() {
+        let directory = tempfile::tempdir().unwrap();
+        let released = r#"{"name":"login-2.invalid","is_shared":true,"addresses":["192.0.2.1:7"]}"#;
+        fs::write(directory.path().join("host.json"), released).unwrap();
+
+        let host = Host::other(&directory.path().join("control.sock")).unwrap();
+        assert_eq!(serde_json::to_string(&host).unwrap(), released);
+    }
 }

@@ -162,3 +162,16 @@ impl Manifest {
         Ok(renameat(temporary.parent, &temporary.name, root, NAME)?)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn format_1_is_stable() {
+        test_kit::check_vectors!("manifest": Record);
+
+        let record = Record { batch: None, version: Version::Directory };
+        assert_eq!(encode(b"d", record).unwrap(), [1, 1, b'd', 0, 1]);
+    }
+}

@@ -82,4 +82,10 @@ mod tests {
         }
         assert_eq!(occurrences.get(5), Some(Occurrence::Uncounted(5)));
     }
+
+    #[test]
+    fn encoding_in_cache_keys_is_stable() {
+        let occurrences = [Occurrence::Repeated(2), Occurrence::Uncounted(3)];
+        assert_eq!(postcard::to_stdvec(&occurrences).unwrap(), [0, 2, 1, 3]);
+    }
 }

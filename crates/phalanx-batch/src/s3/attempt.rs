@@ -94,7 +94,7 @@ impl Input {
     async fn open(access: &dyn S3Access, profile: &[u8], bucket: &str, key: &str) -> Result<Self, S3Error> {
         let bucket = access.open(profile, bucket, RETRY_TIMEOUT)?;
         let Download { object, body } = bucket.get(key).await?;
-        let handle = handle_of(&*bucket, &object);
+        let handle = handle_of(bucket.location(), &object);
         Ok(Self { bucket, object, handle, body: Mutex::new(Some(body)), error: OnceLock::new() })
     }
 

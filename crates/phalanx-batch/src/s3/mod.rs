@@ -10,7 +10,7 @@ mod server;
 
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::Content;
-use phalanx_jobs::items::s3::{Bucket, Object};
+use phalanx_jobs::items::s3::Object;
 
 pub(crate) use self::attempt::run_attempt;
 pub(crate) use self::protocol::{Call, ListedFile, Request, Response};
@@ -33,8 +33,20 @@ fn profile(keys: &SecretValues) -> &[u8] {
 }
 
 /// Returns the content that stands for one version of an object, also in the cache key of its item.
-fn handle_of(bucket: &dyn Bucket, Object { key, len, etag }: &Object) -> Content {
-    let identity = postcard::to_allocvec(&(bucket.location(), key, etag)).unwrap_or_default();
+fn handle_of(location: &str, Object { key, len, etag }: &Object) -> Content {
+    let identity = postcard::to_allocvec(&(location, key, etag)).unwrap_or_default();
     let hash = blake3::derive_key("phalanx s3 object 1", &identity);
     Content::in_place(*len, std::array::from_fn(|at| hash[at]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn handle_is_stable() {
+        let handle = handle_of("l", &Object { key: "k".to_owned(), len: 3, etag: "e".to_owned() });
+        let id = phalanx_base::hex::encode(&handle.file_id().unwrap());
+        assert_eq!(id, "a49cceb54edf578e1d69c16c2e25933035bfca229130783a");
+    }
 }

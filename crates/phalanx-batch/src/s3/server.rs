@@ -91,7 +91,7 @@ async fn list(bucket: &dyn Bucket, prefix: &str, token: Option<&str>) -> Result<
     let page = bucket.list(prefix, token).await?;
     let files = page.objects.iter().map(|(object, modified)| ListedFile {
         path: object.key.strip_prefix(prefix).unwrap_or(&object.key).to_owned(),
-        handle: handle_of(bucket, object),
+        handle: handle_of(bucket.location(), object),
         modified: *modified,
     });
     Ok(Response::Page { files: files.collect(), next: page.next })

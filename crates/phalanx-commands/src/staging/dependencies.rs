@@ -152,3 +152,28 @@ fn hash_content(path: &Path) -> io::Result<Digest> {
     }
     Ok(Hasher::new().update_reader(File::open(path)?)?.finalize().into())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A record that cannot be read restarts at generation 0, whose cached results may be wrong.
+    #[test]
+    fn record_is_stable() {
+        let usage = Usage { generation: 300, unconfirmed: Some([7; 32]) };
+        assert_eq!(postcard::to_extend(&usage, Vec::new()).unwrap(), [&[0xac, 2, 1][..], &[7; 32]].concat());
+
+        let dependency = Dependency {
+            path: "/d".into(),
+            exclusions: Vec::new(),
+            output: None,
+            content: [1; 32],
+            generation: 0,
+            version: [2; 32],
+        };
+        assert_eq!(
+            dependency.record_name(),
+            "dependencies/c444dcd800cd0d35ff02d0c8c4215e3640562b512e5b4912c91e8495e0cbff3e"
+        );
+    }
+}

@@ -126,3 +126,16 @@ impl KeyInputs {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn record_is_stable() {
+        let inputs = KeyInputs { lineage: [0x11; 32], hashes: [("n".to_owned(), [7; 32])].into() };
+        let bytes = [&[0x11; 32][..], &[1, 1, b'n'], &[7; 32]].concat();
+        assert_eq!(postcard::to_extend(&inputs, Vec::new()).unwrap(), bytes);
+        assert_eq!(inputs.record_name(), "last-runs/273");
+    }
+}

@@ -208,3 +208,14 @@ impl<'a> Uploader<'a> {
 fn ignore_permanent(failure: Failure) -> Result<(), Failure> {
     if failure.is_temporary() { Err(failure) } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Later uploads recognize the objects of earlier releases by these headers.
+    #[test]
+    fn metadata_names_are_stable() {
+        assert_eq!([DIGEST, BATCH], ["x-amz-meta-phalanx-digest", "x-amz-meta-phalanx-batch"]);
+    }
+}

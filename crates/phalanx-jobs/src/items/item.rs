@@ -182,3 +182,25 @@ impl Repetitions {
         self.0.len()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use phalanx_base::fields;
+
+    use super::*;
+
+    #[test]
+    fn fields_match_the_released_vectors() {
+        test_kit::check_extension_vectors!("item-fields": Repetition, Rank, Modified, Origins, NotBefore);
+    }
+
+    #[test]
+    fn fields_follow_the_released_encoding_in_a_trailer() {
+        let mut item = Item::new(vec!["v".into()], None);
+        item.set_not_before_ms(7).unwrap();
+
+        let bytes = [1, 1, b'v', 0, 16, 0, 4, 5, 0, 1, 7];
+        assert_eq!(fields::encode(&item).unwrap(), bytes);
+        assert_eq!(fields::decode(&bytes), Ok(item));
+    }
+}

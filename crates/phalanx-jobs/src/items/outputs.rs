@@ -239,4 +239,12 @@ mod tests {
             assert_eq!(old.files[0].content.read(&store).await.is_err(), count > FILES_MAX);
         }
     }
+
+    #[test]
+    fn additions_of_version_0_1_15_match_the_released_vectors() {
+        use crate::items::{Inheritance, NoRetry, ValueNames};
+
+        test_kit::check_extension_vectors!("fields-0.1.15": AttributeList, NoRetry, ValueNames, Inheritance);
+        test_kit::check_vectors!("output-attributes": OutputAttributes);
+    }
 }

@@ -171,4 +171,23 @@ mod tests {
         assert!(ListRequest::from_frame(&truncated).is_err());
         assert!(ListRequest::from_frame(&frame.append(&[0])).is_err());
     }
+
+    #[test]
+    fn listing_of_wire_version_9_is_stable() {
+        let worker = postcard::from_bytes(&[&b"\x01w"[..], &[0; 32]].concat()).unwrap();
+        let page = Listed { question: 7, workers: vec![worker], more: true };
+        let released_page = postcard::to_stdvec(&page).unwrap();
+        let cursor = ChangeCursor { generation: None, versions: vec![3] };
+
+        for (changes, release, suffix) in [
+            (None, None, &[0, 1, 0][..]),
+            (None, Some(Release::V0_1_15), &[0, 1, 6, 1, 0, 3, 0, 1, 15]),
+            (Some(Changes { cursor, gone: None }), None, &[1, 0, 1, 3, 0, 1, 0]),
+        ] {
+            let reply = ListReply { page: page.clone(), changes, details: vec![WorkerDetails { release }] };
+            let frame = Frame { kind: 69, body: [&released_page, suffix].concat().into() };
+            assert_eq!(reply.to_frame(9), frame);
+            assert_eq!(ListReply::from_frame(&frame, 9), Ok(reply));
+        }
+    }
 }

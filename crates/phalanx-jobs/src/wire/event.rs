@@ -108,3 +108,20 @@ pub struct Ending {
     /// The task's exit status.
     pub ending: TaskEnding,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opening_of_a_log_is_stable() {
+        let bytes = [1, 1, b'n', 2, 3, 0, 0, 3, 1, b'c', 4];
+        let entry: EventEntry = postcard::from_bytes(&bytes).unwrap();
+        let class = ClassId { name: "c".into(), version: 4 };
+        assert_eq!(entry.opened_class().as_ref(), Some(&class));
+
+        let opening = EventEntry::opening(entry.fence, entry.task, &class);
+        assert_eq!(postcard::to_stdvec(&opening).unwrap(), bytes);
+        assert_eq!(LOG_OPENINGS_SINCE, 9);
+    }
+}

@@ -37,3 +37,14 @@ pub(crate) fn dispatch(handlers: &[(&'static str, Handler)], link: &Link, name: 
         serve(link, stream);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn opening_is_stable() {
+        assert_eq!(SERVICE_FRAME, 122);
+        assert_eq!(SERVICE_STREAMS_SINCE, 9);
+    }
+}

@@ -61,3 +61,13 @@ async fn measure(state_path: PathBuf, state: Consensus, spawn: Arc<dyn Spawn>) -
     spawn.spawn_brief(Box::new(move || _ = sender.send(quota_floor(&state_path, bytes))));
     measured.await.ok()?
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_name_is_stable() {
+        assert_eq!(stored::QUOTA_FLOOR, "quota-floor");
+    }
+}

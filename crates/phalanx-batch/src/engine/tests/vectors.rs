@@ -1,8 +1,8 @@
-//! Recorded bytes of what version 0.1.14 added to the messages of clients, schedulers and runners.
+//! Recorded bytes of what versions 0.1.14 and 0.1.15 added to the messages of clients, schedulers and runners.
 
 use phalanx_base::fields::{self, Extensible};
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::{FileList, ItemEnd, Piece, TreeEntry};
+use phalanx_jobs::items::{BatchId, Content, FileList, ItemEnd, Piece, TreeEntry};
 
 use crate::backend::{Request, Response};
 use crate::compat::FieldsRunnerClass;
@@ -23,13 +23,16 @@ use crate::statistics::Statistics;
 #[test]
 fn client_messages_are_stable() {
     test_kit::check_vectors!("requests-0.1.14": Request, Response, Piece, FileList, TreeEntry);
+    test_kit::check_vectors!("requests-0.1.15": Request, Response);
 }
 
 #[test]
 fn scheduler_messages_are_stable() {
     use crate::engine::Call;
+    type Outcomes = Vec<crate::engine::intake::Outcome>;
 
     test_kit::check_vectors!("scheduler-0.1.14": Call, Placement);
+    test_kit::check_vectors!("scheduler-0.1.15": Call, Outcomes);
 }
 
 #[test]
@@ -50,6 +53,61 @@ fn added_fields_are_stable() {
         ExtraHold, Standing, RaisedMemory, Renewal, Condition, Cached, EarlierWork, PoolCheck, MemoryCapacity,
         Stopping, RunnerClock, OutdatedNeeds, Outlasted
     );
+}
+
+#[test]
+fn fields_of_version_0_1_15_are_stable() {
+    use crate::flow::{Joined, SourceOrder, Tick};
+    use crate::in_place_model::{ChangedInput, DirectoryReport, InPlace};
+    use crate::options::{AwaitsClass, DefinitionText, Notify, TrackedOutput, UploadExclusions};
+    use crate::reruns::Reruns;
+    use crate::reuse::{Execution, Refresh};
+    use crate::s3_model::S3Files;
+
+    test_kit::check_extension_vectors!("fields-0.1.15":
+        SourceOrder, Joined, Refresh, TrackedOutput, UploadExclusions, InPlace, Tick, AwaitsClass, Notify,
+        DefinitionText, S3Files, Execution, ChangedInput, DirectoryReport, Reruns
+    );
+}
+
+#[test]
+fn in_place_messages_are_stable() {
+    use crate::engine::protocol::Call;
+    type Reply = Result<crate::in_place::Response, crate::in_place::Problem>;
+
+    test_kit::check_vectors!("in-place": Call, Reply);
+}
+
+#[test]
+fn in_place_names_are_stable() {
+    use crate::in_place_model::{InPlace, PROTECTED_INPUTS};
+
+    let settings = InPlace { directory: "/o".into(), marker: 0xab, ..InPlace::default() };
+    let inputs = settings.marker_path().join(PROTECTED_INPUTS);
+    assert_eq!(inputs.to_str(), Some("/o/.phalanx-run-00000000000000ab/inputs"));
+
+    let handle = Content::Stored { len: 3, hash: *b"in placeabcdefghijklmnopqrstuvwx" };
+    assert_eq!(Content::in_place(3, *b"abcdefghijklmnopqrstuvwx"), handle);
+}
+
+#[test]
+fn s3_messages_are_stable() {
+    use crate::engine::protocol::Call;
+    type Reply = Result<crate::s3::Response, phalanx_jobs::items::s3::S3Error>;
+
+    test_kit::check_vectors!("s3": Call, Reply);
+}
+
+#[test]
+fn publication_is_stable() {
+    use crate::entry::Publication;
+
+    test_kit::check_vectors!("publication": Publication);
+}
+
+#[test]
+fn execution_in_cache_keys_is_stable() {
+    assert_eq!(crate::reuse::Execution::of_item(BatchId(1), 2).0, 0xe173_8fb6_1747_d9a7_7ef6_99fc_cf6d_3265);
 }
 
 #[test]

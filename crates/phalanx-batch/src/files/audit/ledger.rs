@@ -70,3 +70,15 @@ impl Ledger {
         drop(self.0.commit(Write::new().put(SCRUB, PROGRESS, encode(progress))).await);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_stable() {
+        assert_eq!([LOST, SCRUB], ["file-losses", "file-scrub"].map(RecordTable::claims));
+        assert_eq!(PROGRESS, "1");
+        test_kit::check_vectors!("scrub": ScrubProgress);
+    }
+}

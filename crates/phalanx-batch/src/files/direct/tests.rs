@@ -255,6 +255,7 @@ fn each_listening_worker_serves_one_other() {
 fn messages_match_the_released_vectors() {
     assert_eq!(<PeersClass as phalanx_jobs::JobClass>::NAME, "phalanx.batch-peers");
     test_kit::check_vectors!("direct": Call, Listing, Claims, Request);
+    test_kit::check_vectors!("direct-0.1.15": Call);
 }
 
 #[tokio::test(start_paused = true)]

@@ -60,4 +60,19 @@ mod tests {
         assert!(!pass.is_valid(BatchId(2), &[1; 32], &worker));
         assert!(!pass.is_valid(BatchId(1), &[2; 32], &worker));
     }
+
+    #[test]
+    fn messages_match_the_released_vectors() {
+        assert_eq!(STREAM_NAME, "chunks");
+        assert_eq!(STORED, [1]);
+        test_kit::check_vectors!("chunk-streams": Request);
+    }
+
+    /// A control node of one release verifies the passes that one of another release has issued.
+    #[test]
+    fn pass_is_stable() {
+        let pass = Pass::issue(BatchId(2), &[1; 32], &NodeId::new("w").unwrap());
+        let released = "fe639f8643c69509a32878b2e7b40dd25cc7397de596765a3885d1ea3e714966";
+        assert_eq!(phalanx_base::hex::encode(&pass.0), released);
+    }
 }

@@ -1,4 +1,4 @@
-//! Recorded bytes of what version 0.1.14 added to the messages of chunk servers and couriers.
+//! Recorded bytes of what versions 0.1.14 and 0.1.15 added to the messages of chunk servers, couriers and the audit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +16,16 @@ use crate::reuse::CacheEntry;
 #[test]
 fn server_messages_are_stable() {
     test_kit::check_vectors!("chunks-0.1.14": Request, Reply, CacheEntry);
+    test_kit::check_vectors!("chunks-0.1.15": Request);
+}
+
+#[test]
+fn audit_messages_are_stable() {
+    use crate::files::coordination::{AuditClass, Call, Findings};
+    type FindingsReply = Option<Findings>;
+
+    assert_eq!(<AuditClass as phalanx_jobs::JobClass>::NAME, "phalanx.batch-audit");
+    test_kit::check_vectors!("audit": Call, FindingsReply);
 }
 
 #[test]

@@ -503,4 +503,21 @@ mod tests {
         let certificate = certificate(CertificateKind::Passport, 7, 300);
         assert_eq!(validate(Some(&later), &certificate, Some(1)), Err(InvalidReason::Revoked));
     }
+
+    #[test]
+    fn terms_of_a_login_follow_its_origin() {
+        let released = Record::new(certificate(CertificateKind::Passport, 7, 300));
+        let empty_origin = [0; 4];
+
+        for (renewal, is_used_late, bytes) in [
+            (Renewal::Undecided, true, [0, 1]),
+            (Renewal::Allowed, false, [1, 0]),
+            (Renewal::Refused, true, [2, 1]),
+        ] {
+            let record = Record { terms: Terms { renewal, is_used_late }, ..released.clone() };
+            let stored = [&released.encode()[..], &empty_origin, &bytes].concat();
+            assert_eq!(record.encode(), stored);
+            assert_eq!(Record::decode(&stored), record);
+        }
+    }
 }
