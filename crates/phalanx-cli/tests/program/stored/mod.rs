@@ -2,6 +2,7 @@
 
 mod version_0_1_13;
 mod version_0_1_14;
+mod version_0_1_15;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -137,6 +138,12 @@ fn run(control: &Agent, line: &str) -> String {
 
 fn query(control: &Agent, line: &str) -> Value {
     control.cli(&words(&format!("{line} -o json"))).json()
+}
+
+/// Returns the values of the space-separated `keys` in each row.
+fn columns(rows: &Value, keys: &str) -> Value {
+    let select = |row: &Value| keys.split(' ').map(|key| row[key].clone()).collect::<Value>();
+    rows.as_array().unwrap().iter().map(select).collect()
 }
 
 #[test]

@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{query, run, unpack, words};
+use super::{columns, query, run, unpack, words};
 use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
 
 const ARCHIVE: &[u8] = include_bytes!("../../stored/version-0.1.14/cluster.tar.gz");
@@ -38,12 +38,6 @@ fn start_storage(env: &TestEnv, control: &Agent) -> [Agent; 3] {
         if is_complete { Ok(()) } else { Err(storage.to_string()) }
     });
     workers
-}
-
-/// Returns the values of the space-separated `keys` in each row.
-fn columns(rows: &Value, keys: &str) -> Value {
-    let select = |row: &Value| keys.split(' ').map(|key| row[key].clone()).collect::<Value>();
-    rows.as_array().unwrap().iter().map(select).collect()
 }
 
 /// Checks the outputs of [`UPPER`]. An item that ran again would have written `new` in its first line.
