@@ -20,6 +20,8 @@ pub mod docker;
 mod explain;
 #[cfg(all(unix, any(feature = "docker", feature = "process")))]
 mod fault;
+#[cfg(any(all(feature = "files", unix), feature = "kv", feature = "wasm"))]
+mod file_lock;
 #[cfg(all(feature = "files", unix))]
 pub mod files;
 #[cfg(feature = "functions")]

@@ -86,7 +86,18 @@ pub struct ReplicaStore {
     /// The time at which each very large object was last verified for a task, in milliseconds, by content ID.
     recently_verified: Mutex<SortedMap<u128, u64>>,
     /// The lock file that excludes other processes, even while the index is closed or replaced.
-    _lock: Option<fs::File>,
+    _lock: Option<StoreLock>,
+}
+
+/// The locked file of a store. It is unlocked on drop, because a child that another thread is starting shares the
+/// lock until its `exec`, so closing the file would not release it.
+#[derive(Debug)]
+struct StoreLock(fs::File);
+
+impl Drop for StoreLock {
+    fn drop(&mut self) {
+        let _ = self.0.unlock();
+    }
 }
 
 /// The condition of a store, read without waiting for its disk.
@@ -177,7 +188,7 @@ impl ReplicaStore {
             needs_sweep: AtomicBool::new(true),
             hashing: Mutex::default(),
             recently_verified: Mutex::default(),
-            _lock: lock,
+            _lock: lock.map(StoreLock),
         }
     }
 

@@ -80,6 +80,13 @@ impl OwnEntry {
     }
 }
 
+impl Drop for OwnEntry {
+    /// Closing the file would not release its lock while a child that another thread is starting shares it.
+    fn drop(&mut self) {
+        let _ = self.file.unlock();
+    }
+}
+
 fn is_race(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::WouldBlock | io::ErrorKind::AlreadyExists)
 }

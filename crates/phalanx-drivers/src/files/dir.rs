@@ -15,6 +15,7 @@ use rustix::fs::{self, AtFlags, FileType, FlockOperation, Mode, OFlags, RawMode,
 
 use super::error::{At, FilesError};
 use super::path::{DEPTH_MAX, is_name};
+use crate::file_lock::FileLock;
 
 /// The type of the file system object at a name, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -233,20 +234,22 @@ impl Dir {
         self.remove_dir(name)
     }
 
-    /// Locks the directory exclusively for the lifetime of this handle.
+    /// Locks the directory exclusively until the result is dropped.
     ///
     /// # Errors
     ///
     /// [`FilesError::InUse`] if another handle holds the lock.
-    pub(super) fn lock(&self) -> Result<(), FilesError> {
-        fs::flock(&self.0, FlockOperation::NonBlockingLockExclusive).at("")
+    pub(super) fn lock(&self) -> Result<FileLock, FilesError> {
+        let file = File::from(self.try_clone()?.0);
+        fs::flock(&file, FlockOperation::NonBlockingLockExclusive).at("")?;
+        Ok(FileLock(file))
     }
 
     /// Creates and locks the file `name`. Unlike [`lock`](Self::lock), this also excludes other NFS clients.
-    pub(super) fn lock_file(&self, name: &str) -> Result<File, FilesError> {
+    pub(super) fn lock_file(&self, name: &str) -> Result<FileLock, FilesError> {
         let file = self.create_file(name)?;
         fs::flock(&file, FlockOperation::NonBlockingLockExclusive).at("")?;
-        Ok(file)
+        Ok(FileLock(file))
     }
 
     /// Returns the directory's modification time in seconds, by the file system's clock.

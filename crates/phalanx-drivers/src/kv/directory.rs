@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use super::error::{KvDiskError, KvOpenError};
 use super::limits::{KEY_BYTES_CEILING, VALUE_BYTES_CEILING};
+use crate::file_lock::FileLock;
 use crate::private;
 
 /// The magic bytes that start each file, followed by the format version.
@@ -27,7 +28,7 @@ const TEMPORARY: &str = ".writing";
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl Directory {
@@ -42,6 +43,8 @@ impl Directory {
             Err(TryLockError::WouldBlock) => return Err(KvOpenError::InUse { path }),
             Err(TryLockError::Error(error)) => return Err(refused(&path, error)),
         }
+        let lock = FileLock(lock);
+
         for entry in fs::read_dir(&path).map_err(|error| refused(&path, error))? {
             let file = entry.map_err(|error| refused(&path, error))?.path();
             if file.extension().is_some_and(|extension| extension == EXTENSION) {

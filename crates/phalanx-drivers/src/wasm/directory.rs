@@ -14,6 +14,7 @@ use super::catalogue::Defaults;
 use super::class::Announced;
 use super::names::SEPARATOR;
 use super::policy::WasmPolicyError;
+use crate::file_lock::FileLock;
 use crate::private;
 
 /// The magic bytes that start each module file and identify its format version.
@@ -35,7 +36,7 @@ const TEMPORARY: &str = ".writing";
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
-    _lock: File,
+    _lock: FileLock,
 }
 
 impl Directory {
@@ -51,6 +52,8 @@ impl Directory {
             Err(TryLockError::WouldBlock) => return Err(WasmPolicyError::FolderInUse { path }),
             Err(TryLockError::Error(error)) => return Err(unusable(&error)),
         }
+        let lock = FileLock(lock);
+
         match fs::remove_file(path.join(TEMPORARY)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(&error)),
             Ok(()) | Err(_) => {}

@@ -16,6 +16,7 @@ use super::dir::{Dir, FileKind, mode_of};
 use super::error::{At, FilesError};
 use super::manifest::{Cursor, Entry, EntryKind, Manifest};
 use super::path::{PARTIALS, RelativePath, shown, stays_inside};
+use crate::file_lock::FileLock;
 
 /// The number of interrupted copies that a root keeps before the oldest are deleted. A few are enough,
 /// because callers that resume do so within minutes.
@@ -48,7 +49,8 @@ pub(super) struct Stage {
     root: Dir,
     name: String,
     dir: Dir,
-    lock: File,
+    _directory_lock: FileLock,
+    lock: FileLock,
     manifest: Manifest,
     cursor: Cursor,
     /// The staged file of the current entry, once it is open.
@@ -66,7 +68,7 @@ impl Stage {
     /// [`FilesError::InUse`] if another transfer holds the lock.
     pub(super) fn open(root: &Dir, name: &str, manifest: Manifest) -> Result<Self, FilesError> {
         let mut tries = OPEN_RETRIES;
-        let (dir, lock) = loop {
+        let (dir, directory_lock, lock) = loop {
             match Self::open_directory(root, name) {
                 Err(FilesError::NotFound { .. }) if tries > 0 => tries -= 1,
                 opened => break opened?,
@@ -77,6 +79,7 @@ impl Stage {
             root: root.try_clone()?,
             name: name.to_owned(),
             dir,
+            _directory_lock: directory_lock,
             lock,
             manifest,
             cursor: Cursor::default(),
@@ -86,13 +89,13 @@ impl Stage {
         })
     }
 
-    fn open_directory(root: &Dir, name: &str) -> Result<(Dir, File), FilesError> {
+    fn open_directory(root: &Dir, name: &str) -> Result<(Dir, FileLock, FileLock), FilesError> {
         let partials = root.create_dir(PARTIALS, 0o700)?;
         evict(&partials, name)?;
         let dir = partials.create_dir(name, 0o700)?;
-        dir.lock()?;
+        let directory_lock = dir.lock()?;
         let lock = dir.lock_file(LOCK)?;
-        Ok((dir, lock))
+        Ok((dir, directory_lock, lock))
     }
 
     pub(super) fn manifest(&self) -> &Manifest {
@@ -295,7 +298,7 @@ fn empty(stage: &Dir) -> Result<(), FilesError> {
 }
 
 /// Deletes the staging directory `stage`, which is `name` in `partials`.
-fn remove(partials: &Dir, name: &str, stage: &Dir, lock: File) -> Result<(), FilesError> {
+fn remove(partials: &Dir, name: &str, stage: &Dir, lock: FileLock) -> Result<(), FilesError> {
     empty(stage)?;
     stage.remove_file(LOCK)?;
     // NFS cannot remove a directory that contains an open file.
@@ -347,14 +350,14 @@ fn evict(partials: &Dir, wanted: &str) -> Result<(), FilesError> {
     let mut directories = Vec::new();
     for name in names {
         if let Ok(directory) = partials.open_dir(&name.text)
-            && directory.lock().is_ok()
+            && let Ok(directory_lock) = directory.lock()
         {
-            directories.push((directory.changed_at()?, name.text, directory));
+            directories.push((directory.changed_at()?, name.text, directory, directory_lock));
         }
     }
     directories.shared_sort_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let surplus = (directories.len() + 1).saturating_sub(PARTIALS_MAX);
-    for (_, name, directory) in directories.into_iter().take(surplus) {
+    for (_, name, directory, _directory_lock) in directories.into_iter().take(surplus) {
         let Ok(lock) = directory.lock_file(LOCK) else { continue };
         tracing::info!(name, "deleting the oldest interrupted transfer to make space for newer ones");
         remove(partials, &name, &directory, lock)?;
