@@ -35,6 +35,11 @@ class DevCluster:
         """The file with which a further worker can join."""
         return Path(self.environment["XDG_STATE_HOME"], "phalanx/dev/cluster/credential")
 
+    @property
+    def bare_environment(self) -> dict[str, str]:
+        """The environment of a further worker, with only the cluster's private directories."""
+        return {name: self.environment[name] for name in ("HOME", "TMPDIR")}
+
     def address(self) -> str:
         command = [find_program(), "node", "describe", "control-1", "--output=json"]
         node = json.loads(subprocess.check_output(command, env=self.environment))
@@ -54,6 +59,7 @@ class DevCluster:
 def private_environment(root: Path) -> dict[str, str]:
     """Returns environment variables that hide the user's logins, clusters and Docker daemon."""
     names = ["HOME", "XDG_RUNTIME_DIR", "XDG_CONFIG_HOME", "XDG_STATE_HOME", "XDG_CACHE_HOME"]
+    names += ["XDG_DATA_HOME", "TMPDIR"]
     return {
         **{name: value for name, value in os.environ.items() if not name.startswith("PHALANX_")},
         **dict.fromkeys(names, str(root)),
@@ -102,9 +108,11 @@ def select(environment: dict[str, str], monkeypatch: pytest.MonkeyPatch) -> None
 
 @pytest.fixture(scope="session", autouse=True)
 def isolation() -> Iterator[None]:
-    """Keeps every test away from the clusters of the user who runs it."""
+    """Keeps every test away from the clusters and files of the user who runs it."""
     with tempfile.TemporaryDirectory(prefix="phalanx-") as root, pytest.MonkeyPatch.context() as monkeypatch:
         select(private_environment(Path(root)), monkeypatch)
+        # Otherwise pytest keeps every `tmp_path` of its last three runs in /tmp.
+        monkeypatch.setenv("PYTEST_DEBUG_TEMPROOT", root)
         yield
 
 

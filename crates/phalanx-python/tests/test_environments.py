@@ -54,7 +54,8 @@ def worker(cluster: DevCluster, name: str, *flags: str) -> Iterator[Path]:
     command = [program, "agent", "--role=worker", "--cluster=local-dev", f"--node={name}", socket, *flags]
     command += [f"--worker-credential-file={cluster.credential}", f"--discover={cluster.address()}"]
     command += [f"--data-dir={root}/data", f"--drivers.process.roots={root}", "--listen=127.0.0.1:0"]
-    with subprocess.Popen([*command, f"--labels=added={name}"], env={"UV_OFFLINE": "1"}) as process:
+    environment = {**cluster.bare_environment, "UV_OFFLINE": "1"}
+    with subprocess.Popen([*command, f"--labels=added={name}"], env=environment) as process:
         try:
             subprocess.run([program, "status", socket, "--wait=60s"], env={}, check=True)
             yield root

@@ -56,7 +56,8 @@ def gpu_worker(own_cluster: DevCluster, tmp_path: Path) -> Iterator[None]:
     flags = ["--config=agent.toml", "--cluster=local-dev", "--role=worker", "--node=gpu", "--data-dir=data"]
     flags += ["--resources=gpu=[0]", f"--discover={cluster.address()}", "--listen=127.0.0.1:0", "--log=warn"]
     flags += [f"--worker-credential-file={cluster.credential}", socket]
-    with subprocess.Popen([find_program(), "agent", *flags], cwd=tmp_path, env={}) as agent:
+    command = [find_program(), "agent", *flags]
+    with subprocess.Popen(command, cwd=tmp_path, env=cluster.bare_environment) as agent:
         try:
             subprocess.run([find_program(), "status", socket, "--wait=60s"], check=True)
             yield
