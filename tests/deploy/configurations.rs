@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
 
+use test_kit::TimedCommand;
 use tests::program;
 
 use crate::deploy::files::{deploy, files};
@@ -12,11 +13,11 @@ use crate::deploy::manifests::documents;
 
 /// Runs `phalanx config check` on a configuration, with a freshly generated secret.
 fn check(configuration: &Path) -> Output {
-    let secret = Command::new(program()).args(["secret", "generate"]).output().unwrap();
+    let secret = Command::new(program()).args(["secret", "generate"]).timed_output().unwrap();
     let secret = String::from_utf8(secret.stdout).unwrap();
     let mut command = Command::new(program());
     command.env_clear().env("PHALANX_SECRET", secret.trim()).args(["config", "check", "--config"]);
-    command.arg(configuration).output().unwrap()
+    command.arg(configuration).timed_output().unwrap()
 }
 
 fn assert_valid(name: &str, configuration: &Path) {

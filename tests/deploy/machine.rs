@@ -11,7 +11,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
-use test_kit::Process;
+use test_kit::{Process, TimedCommand};
 use tests::{program, until};
 
 use crate::deploy::files::deploy;
@@ -83,7 +83,7 @@ impl MachineSetup {
     }
 
     fn make_secret(&self, name: &str, more: &[&std::ffi::OsStr]) -> PathBuf {
-        let output = Command::new(program()).args(["secret", "generate"]).args(more).output().unwrap();
+        let output = Command::new(program()).args(["secret", "generate"]).args(more).timed_output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         let path = self.0.path().join("etc").join(name);
         fs::write(&path, output.stdout).unwrap();
@@ -151,7 +151,7 @@ impl Machine {
         let first = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
         let mut enter = Command::new("nsenter");
         enter.args(["--target", first.trim(), "--mount", "--pid", "--net", "--uts", "--ipc", "--"]);
-        let output = enter.args(command).env_remove("NOTIFY_SOCKET").output().unwrap();
+        let output = enter.args(command).env_remove("NOTIFY_SOCKET").timed_output().unwrap();
         output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     }
 
@@ -189,8 +189,9 @@ impl Drop for Machine {
         self.process.kill();
         // The kernel kills the rest of a PID namespace shortly after PID 1 exits, so the cgroup may still be
         // busy.
-        while remove(&self.cgroup).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy) {
-            std::thread::yield_now();
+        let is_busy = || remove(&self.cgroup).is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
+        if let Err(error) = test_kit::poll(test_kit::TIMEOUT, "the cgroup is empty", || !is_busy()) {
+            eprintln!("{error}");
         }
     }
 }

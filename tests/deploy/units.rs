@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
+use test_kit::TimedCommand;
 use tests::program;
 
 use crate::deploy::files::files;
@@ -83,7 +84,7 @@ fn verify(name: &str, text: &str) -> String {
     let output = Command::new("systemd-analyze")
         .arg("verify")
         .arg(&path)
-        .output()
+        .timed_output()
         .expect("systemd-analyze should be installed");
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if output.status.success() || !stderr.is_empty() { stderr } else { format!("{}", output.status) }

@@ -33,7 +33,7 @@ impl Disk {
         holder.args(["--mount", "sh", "-c", script, "sh"]).args(arguments).arg(directory);
         let mut holder = Process::spawn(holder.stdin(Stdio::null()).stdout(Stdio::piped())).unwrap();
         let mut confirmation = [0; 8];
-        std::io::Read::read_exact(holder.stdout.as_mut().unwrap(), &mut confirmation)
+        std::io::Read::read_exact(&mut holder.take_stdout(), &mut confirmation)
             .expect("the disk should be mounted");
         let root = PathBuf::from(format!("/proc/{}/root", holder.id()));
         let directory = root.join(directory.strip_prefix("/").unwrap());

@@ -1,7 +1,7 @@
 //! Tests of the agent's Docker configuration and the `phalanx docker` commands.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, Read};
 use std::process::Stdio;
 
 use serde_json::Value;
@@ -113,7 +113,7 @@ async fn docker_run_forwards_output_exit_code_and_signals() {
     let script = "trap 'echo caught; exit 9' INT; echo ready; while :; do sleep 0.05; done";
     let mut command = agents.launcher.command_for("control-1", &shell(&[], script));
     let mut running = Process::spawn(command.stdout(Stdio::piped())).unwrap();
-    let mut output = BufReader::new(running.stdout.take().unwrap());
+    let mut output = running.take_stdout();
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
     running.signal("INT").unwrap();

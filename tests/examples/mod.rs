@@ -4,10 +4,12 @@ mod queue_service;
 
 use std::process::Command;
 
+use test_kit::TimedCommand;
+
 /// Runs an example, asserts that it succeeds and returns its stdout.
 fn stdout_of(name: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_program-examples"));
-    let output = command.env("EXAMPLE", name).output().expect("the example should start");
+    let output = command.env("EXAMPLE", name).timed_output().expect("the example should start");
     let [out, err] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
     assert!(output.status.success(), "{name}: {out}{err}");
     out

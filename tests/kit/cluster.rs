@@ -10,7 +10,7 @@ use phalanx::{
 };
 
 use crate::ledger::Ledger;
-use crate::logs::Logs;
+use crate::logs::logs;
 use crate::probe::{Probe, ProbeHandler};
 use crate::record::{Record, Recorder};
 use crate::wait::{until, within};
@@ -58,7 +58,10 @@ impl Cluster {
 
     /// Like [`Self::start`], but with a custom configuration for every node.
     pub async fn start_with(config: Config, controls: &[&str], workers: &[&str]) -> Self {
-        Logs::get();
+        logs();
+        test_kit::raise_open_file_limit();
+        test_kit::start_watchdog();
+
         let mut cluster = Self {
             secret: Secret::generate(&SystemEntropy::new()),
             record: Record::default(),
@@ -255,8 +258,8 @@ impl Cluster {
 
 /// Asserts that no log line reports a protocol violation by one of `nodes` or by an unnamed node.
 fn assert_no_violation<'a>(nodes: impl Iterator<Item = &'a NodeId>) {
-    let mut broken = Logs::get().with(&["breaks the protocol"]);
-    broken.extend(Logs::get().with(&["opened a stream that its role does not allow"]));
+    let mut broken = logs().with(&["breaks the protocol"]);
+    broken.extend(logs().with(&["opened a stream that its role does not allow"]));
     let names: Vec<String> = nodes.map(|node| format!("={node}")).collect();
     broken.retain(|line| {
         let is_named = line.contains("worker=") || line.contains("peer=");

@@ -20,7 +20,7 @@ mod wait;
 
 pub use cluster::{CLUSTER_NAME, Cluster, OWN_ADDRESS};
 pub use ledger::Ledger;
-pub use logs::Logs;
+pub use logs::logs;
 pub use probe::{
     FetchMode, Probe, ProbeCommand, ProbeError, ProbeEvent, ProbeHandler, ProbeReply, ProbeRequest, Work,
     content,

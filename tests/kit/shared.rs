@@ -18,6 +18,8 @@ const WORKERS: [&str; 4] = ["shared-w1", "shared-w2", "shared-w3", "shared-w4"];
 /// # Panics
 /// Panics if the cluster does not form in time.
 pub fn shared() -> &'static Cluster {
+    test_kit::start_watchdog();
+
     static SHARED: OnceLock<Cluster> = OnceLock::new();
     SHARED.get_or_init(|| {
         // Each test's runtime ends with the test, so the shared cluster needs its own.

@@ -7,7 +7,7 @@ use phalanx::TaskError;
 use test_kit::{Outcome, poll_async};
 use tokio::time::timeout;
 
-use crate::logs::Logs;
+use crate::logs::logs;
 
 /// The default timeout. It is far longer than a loaded machine needs, so it only catches hangs.
 pub const DEADLINE: Duration = Duration::from_secs(40);
@@ -29,12 +29,13 @@ pub fn soon<T>(what: &str, work: impl Future<Output = T>) -> impl Future<Output 
 /// # Panics
 /// Panics with the most recent log lines if `work` does not finish within `deadline`.
 pub async fn within<T>(deadline: Duration, what: &str, work: impl Future<Output = T>) -> T {
+    test_kit::start_watchdog();
     let outcome = timeout(deadline, work).await;
     outcome.unwrap_or_else(|_| fail(&format!("timed out after {deadline:?} waiting for: {what}")))
 }
 
 fn fail(error: &str) -> ! {
-    let lines = Logs::get().lines();
+    let lines = logs().lines();
     panic!("{error}; recent warnings:\n{}", lines[lines.len().saturating_sub(LINES_SHOWN)..].join("\n"));
 }
 
@@ -43,6 +44,7 @@ fn fail(error: &str) -> ! {
 /// # Panics
 /// Panics if the condition does not hold within [`DEADLINE`].
 pub async fn until<O: Outcome>(what: &str, check: impl AsyncFnMut() -> O) -> O::Value {
+    test_kit::start_watchdog();
     poll_async(DEADLINE, what, check).await.unwrap_or_else(|error| fail(&error))
 }
 

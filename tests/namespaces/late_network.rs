@@ -3,6 +3,7 @@
 
 use std::process::Command;
 
+use test_kit::TimedCommand;
 use tests::program;
 
 use crate::namespaces::test_lock::TestLock;
@@ -39,6 +40,6 @@ fn control_node_advertises_addresses_assigned_after_startup() {
     let directory = tempfile::tempdir().unwrap();
     let mut script = Command::new("unshare");
     script.args(["--net", "sh", "-c", SCRIPT, "sh"]).arg(program()).arg(directory.path());
-    let output = script.output().unwrap();
+    let output = script.timed_output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
 }

@@ -9,6 +9,8 @@
 
 use std::process::{Command, Output};
 
+use test_kit::TimedCommand;
+
 mod custom_carrier;
 mod custom_discovery;
 mod custom_stack;
@@ -30,7 +32,7 @@ fn released_examples_still_work() {
     let start = |name: &str| {
         let mut program = Command::new(&this);
         program.args(["--exact", &format!("{name}::program"), "--ignored"]);
-        std::thread::spawn(move || program.output().unwrap())
+        std::thread::spawn(move || program.timed_output().unwrap())
     };
     let running = QUICK.map(|name| (name, start(name)));
     for (name, process) in running {

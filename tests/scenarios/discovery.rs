@@ -117,6 +117,7 @@ async fn initially_unreachable_peer_is_connected_later() {
     let (discovery, unused) = (FakeDiscovery::new(), FakeDiscovery::new());
     // Get an unused address by binding a socket and closing it.
     let later = std::net::UdpSocket::bind(tests::OWN_ADDRESS).unwrap().local_addr().unwrap();
+    test_kit::wait_until_unbound(later);
     discovery.set_result(Ok(vec![later]));
     let one = control(&secret, "one", &discovery).await;
     discovery.wait_for_lookups(2).await;

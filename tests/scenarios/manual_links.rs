@@ -51,6 +51,11 @@ async fn nodes_without_discovery_wait_for_manual_connection() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_worker_without_discovery_is_redialed() {
+    // A node must be able to bind its address again at once.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let secret = Secret::generate(&SystemEntropy::new());
     let control = control("back", &secret, "back-c").await;
     let start = async |listen: &str| {

@@ -63,6 +63,11 @@ async fn all_are_stored(nodes: &[Stored]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_reconnect_without_discovery_after_full_restart() {
+    // A node must be able to bind its address again at once.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let directory = tempfile::tempdir().unwrap();
     let files: Vec<_> = (1..=3).map(|number| directory.path().join(format!("c{number}.redb"))).collect();
     let secret = Secret::generate(&SystemEntropy::new());
@@ -123,6 +128,11 @@ async fn ready(control: &Control) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_restart_restores_jobs_and_labels_without_duplicate_tasks() {
+    // A node must be able to bind its address again at once.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let directory = tempfile::tempdir().unwrap();
     let files: Vec<_> = (1..=3).map(|number| directory.path().join(format!("c{number}.redb"))).collect();
     let secret = Secret::generate(&SystemEntropy::new());

@@ -17,7 +17,7 @@ use phalanx_transport::{
     AdmitAll, CloseReason, Endpoint, EndpointConfig, FrameCaps, FrameReceiver, FrameSender, Link, LinkLost,
     LocalNode, Seams,
 };
-use tests::{CLUSTER_NAME, Cluster, Logs, Probe, ProbeRequest, Work, soon, until};
+use tests::{CLUSTER_NAME, Cluster, Probe, ProbeRequest, Work, logs, soon, until};
 
 static CAPS: LazyLock<FrameCaps> = LazyLock::new(|| {
     let cap = |caps: FrameCaps, kind, bytes| caps.with(kind, u32::try_from(bytes).unwrap());
@@ -126,6 +126,11 @@ const EVENTS: u64 = 200;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_that_exceeds_window_loses_only_its_own_link() {
+    // Other tests assert that the log of the process reports no violation.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let mut cluster = Cluster::start(&[], &[]).await;
     let control = cluster.control_builder("greedy-c").events::<Loud>(Stuck).start().await.unwrap();
     cluster.adopt_control(control);
@@ -148,7 +153,7 @@ async fn worker_that_exceeds_window_loses_only_its_own_link() {
     }
     soon("the control node closes the link", rogue.link.closed()).await;
     assert!(sent < 60, "{sent} megabytes were accepted from a worker whose window is nine");
-    let line = Logs::get().with(&["breaks the protocol", "greedy"]).pop().unwrap();
+    let line = logs().with(&["breaks the protocol", "greedy"]).pop().unwrap();
     assert!(line.contains("more than its window"), "{line}");
     let answer =
         cluster.through("greedy-c", "honest").request::<Probe>(ProbeRequest::Echo(1, "here".into())).await;
@@ -172,6 +177,11 @@ impl EventHandler<Loud> for EventSources {
 /// attributed to the rogue worker, and the real task must keep running.
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_cannot_report_for_another_worker() {
+    // Other tests assert that the log of the process reports no violation.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let (mut cluster, sources) = (Cluster::start(&[], &[]).await, EventSources::default());
     let control = cluster.control_builder("liar-c").events::<Loud>(sources.clone()).start().await.unwrap();
     cluster.adopt_control(control);
@@ -193,6 +203,11 @@ async fn worker_cannot_report_for_another_worker() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_that_opens_control_node_stream_loses_its_link() {
+    // Other tests assert that the log of the process reports no violation.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let cluster = Cluster::start(&["forged-c"], &["honest"]).await;
     let streams = [
         (Lane::Control, Opening::Session),

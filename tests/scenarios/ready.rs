@@ -44,6 +44,11 @@ async fn worker_without_owner_reports_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_waits_for_control_node_that_starts_later() {
+    // A node must be able to bind its address again at once.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let secret = Secret::random();
     let first = control(&secret).listen(OWN_ADDRESS).start().await.unwrap();
     let address = first.local_addr();

@@ -1,7 +1,7 @@
 //! A node with the wrong secret or cluster name is refused, and both ends log the reason.
 
 use phalanx::{Control, NodeStatus, Secret, StartError, StaticPeers, SystemEntropy, Worker};
-use tests::{CLUSTER_NAME, Cluster, Logs, until};
+use tests::{CLUSTER_NAME, Cluster, logs, until};
 
 /// The number of refusals to wait for before concluding that a node cannot connect. It covers the first dial
 /// and a retry.
@@ -10,9 +10,8 @@ const REFUSALS_WATCHED: usize = 2;
 /// Waits until at least `REFUSALS_WATCHED` log lines each contain all of `texts`, and returns the first such
 /// line.
 async fn logged(texts: &[&str]) -> String {
-    until(&format!("log lines with {texts:?}"), async || Logs::get().with(texts).len() >= REFUSALS_WATCHED)
-        .await;
-    Logs::get().with(texts).swap_remove(0)
+    until(&format!("log lines with {texts:?}"), async || logs().with(texts).len() >= REFUSALS_WATCHED).await;
+    logs().with(texts).swap_remove(0)
 }
 
 async fn assert_not_admitted(cluster: &Cluster, names: &[&str]) {
@@ -45,7 +44,7 @@ async fn node_with_wrong_secret_is_refused() {
     // Each refused node logs the same reason once, with the control node's address.
     let refused = format!("{}: the secret is wrong", cluster.control("secret-c1").local_addr());
     for who in ["this worker reaches no control node", "this node reaches no other control node"] {
-        until(&format!("a warning that {who}"), async || Logs::get().with(&[who, &refused]).len() == 1).await;
+        until(&format!("a warning that {who}"), async || logs().with(&[who, &refused]).len() == 1).await;
     }
     assert_eq!((worker.status(), worker.owner()), (NodeStatus::Connecting, None));
     assert_eq!(control.cluster().borrow().members.len(), 1);

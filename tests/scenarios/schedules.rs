@@ -152,6 +152,11 @@ async fn schedule_pauses_when_its_owner_is_revoked_or_loses_the_permission() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "by hand: a measurement, which takes three minutes and must run alone"]
 async fn thousand_idle_schedules_cost_under_one_percent_of_a_core() {
+    // The CPU time is that of the whole process.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let (cluster, control) = start(&["a", "b", "c"]).await;
     let percent = async || {
         let cpu = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap();

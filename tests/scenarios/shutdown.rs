@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use tests::{Cluster, Logs, Probe, ProbeCommand, Work, soon};
+use tests::{Cluster, Probe, ProbeCommand, Work, logs, soon};
 use tokio::runtime::Runtime;
 
 /// The number of clusters that run at once. That many overload the machine, so that threads are delayed at
@@ -29,6 +29,11 @@ async fn run_cluster(number: usize) {
 #[test]
 #[ignore = "slow: starts 480 clusters, which takes two minutes"]
 fn shutdown_never_hangs() {
+    // The log line does not name its node.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let threads: Vec<_> = (0..THREADS)
         .map(|lane| {
             thread::spawn(move || {
@@ -41,5 +46,5 @@ fn shutdown_never_hangs() {
     for lane in threads {
         lane.join().unwrap();
     }
-    assert_eq!(Logs::get().with(&["a shutdown stage timed out"]), Vec::<String>::new());
+    assert_eq!(logs().with(&["a shutdown stage timed out"]), Vec::<String>::new());
 }

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::process::{ChildStdout, Command, Stdio};
 
-use test_kit::Process;
+use test_kit::{Process, TimedReader};
 
 /// A node in a separate process, which is killed on drop.
 pub(crate) struct Node {
     pub(crate) address: SocketAddr,
     process: Process,
-    output: BufReader<ChildStdout>,
+    output: BufReader<TimedReader<ChildStdout>>,
 }
 
 impl Node {
@@ -29,7 +29,7 @@ impl Node {
         command.args([role, secret, name, advertised, peers]).arg(directory);
         let mut process = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
         let mut line = String::new();
-        let mut output = BufReader::new(process.stdout.take().unwrap());
+        let mut output = process.take_stdout();
         output.read_line(&mut line).unwrap();
         let address = line.trim().parse().unwrap_or_else(|_| panic!("{name} did not start: {line:?}"));
         Self { address, process, output }

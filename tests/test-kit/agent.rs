@@ -1,6 +1,6 @@
 //! Runs agents and CLI commands as child processes.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
@@ -9,11 +9,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde_json::Value;
-use tempfile::TempDir;
 
+use crate::directory::TestDirectory;
+use crate::isolation::set_home;
 use crate::output::CommandOutput;
 use crate::process::Process;
 use crate::wait::eventually;
+use crate::watchdog::start_watchdog;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,7 +32,9 @@ pub struct Launcher {
     /// The log filter of agents, if it is not `info`. Defaults to `PHALANX_LOG`.
     pub log_filter: Option<String>,
     wrapper: Vec<String>,
-    _temporary: Option<Arc<TempDir>>,
+    _temporary: Option<Arc<TestDirectory>>,
+    /// The parent of `HOME` and `TMPDIR`. It is separate from the working directory, which tests list and upload.
+    private: Option<Arc<TestDirectory>>,
 }
 
 impl Launcher {
@@ -42,8 +46,28 @@ impl Launcher {
 
     /// Creates a launcher for a new directory, which is deleted once the launcher and its agents are dropped.
     pub fn temporary(program: impl Into<PathBuf>) -> Self {
-        let directory = Arc::new(tempfile::tempdir().expect("the temporary directory should be writable"));
+        start_watchdog();
+        let directory = Arc::new(TestDirectory::new());
         Self { _temporary: Some(directory.clone()), ..Self::new(program, directory.path()) }
+            .with_private_home()
+    }
+
+    /// Gives all agents and commands a new `HOME` and `TMPDIR`, which are deleted once the launcher and its agents
+    /// are dropped.
+    pub fn with_private_home(self) -> Self {
+        let private = TestDirectory::new();
+        for name in ["home", "tmp"] {
+            fs::create_dir(private.path().join(name)).expect("the new directory should be writable");
+        }
+
+        // Under root, tasks may run as other users.
+        #[cfg(unix)]
+        for (name, mode) in [("", 0o755), ("tmp", 0o1777)] {
+            let permissions = std::os::unix::fs::PermissionsExt::from_mode(mode);
+            fs::set_permissions(private.path().join(name), permissions)
+                .expect("the directory should be ours");
+        }
+        Self { private: Some(Arc::new(private)), ..self }
     }
 
     /// Generates the cluster's secret in the file `secret`, and the matching credential in `worker`.
@@ -81,13 +105,26 @@ impl Launcher {
     /// Builds a command without standard input.
     pub fn command(&self, arguments: &[&str]) -> Command {
         let line: Vec<_> = self.wrapper.iter().map(AsRef::as_ref).chain([self.program.as_os_str()]).collect();
-        let mut command = Command::new(line[0]);
+        let mut command = self.other_program(line[0]);
+        command.args(&line[1..]).args(arguments);
+        command
+    }
+
+    /// Builds a command for another program, such as a script that calls the CLI. The command has the launcher's
+    /// directory and environment variables, and no standard input.
+    pub fn other_program(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+        let mut command = Command::new(program);
+        if let Some(private) = &self.private {
+            set_home(&mut command, &private.path().join("home"));
+            command.env("TMPDIR", private.path().join("tmp"));
+        }
+
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PHALANX_")) {
             command.env_remove(name);
         }
         command.env("XDG_RUNTIME_DIR", self.path("run")).env("XDG_CONFIG_HOME", self.path("settings"));
         command.env_remove("NOTIFY_SOCKET").env_remove("TRACEPARENT").envs(self.variables.iter().cloned());
-        command.args(&line[1..]).args(arguments).current_dir(&self.directory).stdin(Stdio::null());
+        command.current_dir(&self.directory).stdin(Stdio::null());
         command
     }
 
@@ -99,17 +136,17 @@ impl Launcher {
 
     /// Runs a command to completion.
     pub fn run(&self, arguments: &[&str]) -> CommandOutput {
-        CommandOutput::of(&mut self.command(arguments)).expect("the CLI should start")
+        CommandOutput::of(&mut self.command(arguments)).expect("the CLI should run")
     }
 
     /// Runs a command to completion with an additional environment variable.
     pub fn run_with(&self, (name, value): (&str, &str), arguments: &[&str]) -> CommandOutput {
-        CommandOutput::of(self.command(arguments).env(name, value)).expect("the CLI should start")
+        CommandOutput::of(self.command(arguments).env(name, value)).expect("the CLI should run")
     }
 
     /// Runs a command against the socket of `node`.
     pub fn cli(&self, node: &str, arguments: &[&str]) -> CommandOutput {
-        CommandOutput::of(&mut self.command_for(node, arguments)).expect("the CLI should start")
+        CommandOutput::of(&mut self.command_for(node, arguments)).expect("the CLI should run")
     }
 
     /// Starts an agent of the cluster `media` with the `local` preset. By default, the agent listens on a free

@@ -1,9 +1,29 @@
 //! The outcome of a command that has run to completion.
 
-use std::fmt;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
+use std::time::Duration;
+use std::{fmt, io};
 
 use serde_json::Value;
+
+use crate::process::output_within;
+use crate::wait::COMMAND_TIMEOUT;
+
+/// Runs a [`Command`] with a timeout that only catches hangs.
+pub trait TimedCommand {
+    /// Like [`Command::output`], but always captures both streams, and inherits stdin by default.
+    fn timed_output(&mut self) -> io::Result<Output>;
+}
+
+impl TimedCommand for Command {
+    fn timed_output(&mut self) -> io::Result<Output> {
+        capture(COMMAND_TIMEOUT, self)
+    }
+}
+
+fn capture(timeout: Duration, command: &mut Command) -> io::Result<Output> {
+    output_within(timeout, command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+}
 
 /// The exit code and output of a finished command.
 #[derive(Debug)]
@@ -17,9 +37,14 @@ pub struct CommandOutput {
 }
 
 impl CommandOutput {
-    /// Runs `command` to completion.
+    /// Runs `command` to completion, as [`TimedCommand::timed_output`] does.
     pub fn of(command: &mut Command) -> Result<Self, String> {
-        let output = command.output().map(Self::from);
+        Self::within(COMMAND_TIMEOUT, command)
+    }
+
+    /// Like [`Self::of`], with a custom timeout.
+    pub fn within(timeout: Duration, command: &mut Command) -> Result<Self, String> {
+        let output = capture(timeout, command).map(Self::from);
         output.map_err(|error| format!("cannot run {}: {error}", command.get_program().display()))
     }
 
@@ -62,6 +87,7 @@ impl fmt::Display for CommandOutput {
 
 /// Runs a shell script up to its first failing command, and returns its standard output.
 pub fn shell(script: &str) -> Result<String, String> {
-    let output = CommandOutput::of(Command::new("sh").args(["-euc", script]))?.with_code(0);
+    let output =
+        CommandOutput::of(Command::new("sh").args(["-euc", script]).stdin(Stdio::null()))?.with_code(0);
     output.map(|output| output.out).map_err(|error| format!("`{script}` failed: {error}"))
 }

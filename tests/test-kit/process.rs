@@ -2,14 +2,14 @@
 
 use std::fmt::Display;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufReader};
 use std::ops::{Deref, DerefMut};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::process::{Child, ChildStderr, ChildStdout, Command, ExitStatus, Output, Stdio};
 use std::time::Duration;
 
 use crate::output::shell;
-use crate::wait::{eventually, poll};
+use crate::wait::{COMMAND_TIMEOUT, TimedReader, eventually, on_thread, poll};
 
 /// A child process that is killed and reaped on drop. A wrapper such as `ip netns exec` must `exec` the
 /// program, so that signals reach it.
@@ -67,9 +67,28 @@ impl Process {
         })
     }
 
-    /// Waits for the process to exit, and returns the piped output that has not been read yet.
+    /// Like [`Child::wait`], but fails after a timeout that only catches hangs.
+    pub fn wait(&mut self) -> io::Result<ExitStatus> {
+        drop(self.stdin.take());
+        self.wait_for_exit(COMMAND_TIMEOUT).map_err(|error| io::Error::new(io::ErrorKind::TimedOut, error))
+    }
+
+    /// Waits for the process to exit, and returns the piped output that has not been read yet. Kills a process
+    /// that hangs, and fails.
     pub fn output(mut self) -> io::Result<Output> {
-        self.child.take().expect("the child is present").wait_with_output()
+        output_within(COMMAND_TIMEOUT, self.child.take().expect("the child is present"))
+    }
+
+    /// Takes the piped standard output.
+    #[track_caller]
+    pub fn take_stdout(&mut self) -> BufReader<TimedReader<ChildStdout>> {
+        BufReader::new(TimedReader::new(self.stdout.take().expect("stdout should be piped")))
+    }
+
+    /// Takes the piped standard error.
+    #[track_caller]
+    pub fn take_stderr(&mut self) -> BufReader<TimedReader<ChildStderr>> {
+        BufReader::new(TimedReader::new(self.stderr.take().expect("stderr should be piped")))
     }
 
     /// Kills the process with SIGKILL, unless it has already exited, and reaps it.
@@ -78,6 +97,23 @@ impl Process {
             let _ = child.kill();
             let _ = child.wait();
         }
+    }
+}
+
+/// Like [`Child::wait_with_output`], but kills the child and fails after `timeout`.
+pub(crate) fn output_within(timeout: Duration, child: Child) -> io::Result<Output> {
+    let id = child.id();
+    on_thread(timeout, move || child.wait_with_output()).unwrap_or_else(|| {
+        // The ID is still the child's, because the thread reaps it last.
+        let _ = shell(&format!("kill -KILL {id}"));
+        let message = format!("process {id} has not exited and closed its output within {timeout:?}");
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
+    })
+}
+
+impl From<Child> for Process {
+    fn from(child: Child) -> Self {
+        Self { child: Some(child), log: None }
     }
 }
 

@@ -1,9 +1,14 @@
 //! Polls a condition until it holds or a timeout expires.
 
+use std::io::{self, Read};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::time::{Duration, Instant};
 
 /// The default timeout. It is far longer than a busy machine needs, so it only catches hangs.
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The timeout of a command, which may do all the work of its test.
+pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The result of checking a condition: a `bool`, an `Option`, or a `Result` whose error describes the state
 /// that was observed instead.
@@ -84,6 +89,63 @@ pub fn within<O: Outcome>(timeout: Duration, what: &str, check: impl FnMut() -> 
 #[track_caller]
 pub fn eventually<O: Outcome>(what: &str, check: impl FnMut() -> O) -> O::Value {
     within(TIMEOUT, what, check)
+}
+
+/// Runs `work` on another thread, and abandons that thread after `timeout`.
+pub(crate) fn on_thread<T: Send + 'static>(
+    timeout: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let (sender, receiver) = sync_channel(1);
+    let thread = std::thread::spawn(move || drop(sender.send(work())));
+    match receiver.recv_timeout(timeout) {
+        Ok(value) => Some(value),
+        Err(RecvTimeoutError::Timeout) => None,
+        Err(RecvTimeoutError::Disconnected) => {
+            std::panic::resume_unwind(thread.join().expect_err("only a panic drops the sender"))
+        }
+    }
+}
+
+/// Makes a blocking call that has no timeout of its own, such as joining a thread. Panics if the call hangs.
+#[track_caller]
+pub fn blocking<T: Send + 'static>(what: &str, call: impl FnOnce() -> T + Send + 'static) -> T {
+    let Some(value) = on_thread(TIMEOUT, call) else {
+        panic!("timed out after {TIMEOUT:?} waiting until {what}")
+    };
+    value
+}
+
+/// A reader, such as a child's pipe, that panics if a read hangs. It never reads ahead.
+#[derive(Debug)]
+pub struct TimedReader<R>(Option<R>);
+
+impl<R> TimedReader<R> {
+    /// Wraps `reader`.
+    pub fn new(reader: R) -> Self {
+        Self(Some(reader))
+    }
+}
+
+impl<R: Read + Send + 'static> Read for TimedReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut reader = self.0.take().expect("no earlier read should have timed out");
+        let mut bytes = vec![0; buffer.len()];
+        let (count, reader, bytes) =
+            blocking("there is more to read", move || (reader.read(&mut bytes), reader, bytes));
+        self.0 = Some(reader);
+
+        let count = count?;
+        buffer[..count].copy_from_slice(&bytes[..count]);
+        Ok(count)
+    }
+}
+
+/// Awaits `work`, and panics after a timeout that only catches hangs.
+#[cfg(feature = "tokio")]
+pub async fn soon<T>(what: &str, work: impl Future<Output = T>) -> T {
+    let outcome = tokio::time::timeout(TIMEOUT, work).await;
+    outcome.unwrap_or_else(|_| panic!("timed out after {TIMEOUT:?} waiting until {what}"))
 }
 
 /// Like [`poll`], on tokio's clock. The timeout also cancels a check that hangs.

@@ -149,6 +149,11 @@ mod tests {
 
     #[tokio::test]
     async fn live_socket_is_kept_and_stale_socket_is_replaced() {
+        // A closed listener must refuse connections at once.
+        if test_kit::rerun_in_own_process() {
+            return;
+        }
+
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("media.sock");
         let live = Socket::bind(&path).await.unwrap();

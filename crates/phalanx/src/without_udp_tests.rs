@@ -118,6 +118,7 @@ fn environment() -> Environment {
 /// Checks requests, transfers and events in a cluster of two control nodes and a worker that accepts only the
 /// given TCP transport.
 async fn assert_cluster_works_over(transport: TransportKind) {
+    test_kit::start_watchdog();
     let mut config = Config::local();
     config.endpoint.listen_tls = transport == TransportKind::Tls;
     config.endpoint.listen_websocket = transport == TransportKind::WebSocket;

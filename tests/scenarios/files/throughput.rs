@@ -53,6 +53,11 @@ fn memory_mebibytes_max() -> u64 {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "by hand: writes four gigabytes to the disk"]
 async fn gigabyte_round_trip() {
+    // The peak memory is that of the whole process.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let fixture = Fixture::start("gigabyte").await;
     let (from, back, length) = (fixture.local("from"), fixture.local("back"), 1 << 30);
     let hash = {

@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use phalanx::TaskError;
 use phalanx_drivers::process::{Exit, InForce, Limits, Means, ProcessError, Program, Said, run};
+use test_kit::TestDirectory;
 use tests::{first, known_result, soon, until};
 
-use super::fixture::{Fixture, marker, policy, processes, shell};
+use super::fixture::{Fixture, kill, marker, policy, processes, shell};
 use super::worker_process::WorkerProcess;
 
 /// The mount point of the cgroup v1 hierarchies.
@@ -61,7 +61,7 @@ async fn in_force(fixture: &Fixture, program: &Program) -> InForce {
 #[ignore = "needs: cgroup v1"]
 async fn memory_process_and_cpu_limits_are_enforced() {
     let parent = Parent::new("held");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let policy = policy(directory.path()).cgroup(&parent.0);
     let fixture = Fixture::start("held-c", directory.path().to_owned(), [("held-w", policy)]).await;
 
@@ -110,7 +110,7 @@ async fn memory_process_and_cpu_limits_are_enforced() {
 #[ignore = "needs: cgroup v1"]
 async fn programs_run_in_cgroups_below_the_workers_own() {
     let parent = Parent::new("own");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("own-c", directory.path().to_owned(), []).await;
     let [memory, processes, cpu] =
         parent.directories().map(|directory| directory.join("cgroup.procs").display().to_string());
@@ -142,7 +142,7 @@ async fn programs_run_in_cgroups_below_the_workers_own() {
 #[ignore = "needs: cgroup v1"]
 async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
     let parent = Parent::new("cleared");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("cleared-c", directory.path().to_owned(), []).await;
     let start_worker =
         || WorkerProcess::start_in_cgroup(&fixture, "cleared-w", directory.path(), "keep", Some(&parent.0));
@@ -165,7 +165,7 @@ async fn processes_and_cgroups_of_dead_supervisor_are_removed() {
         if worker_is_away {
             worker.kill();
         }
-        assert!(Command::new("kill").args(["-KILL", parent_pid]).status().unwrap().success());
+        kill(parent_pid);
         if worker_is_away {
             until("the shell dies with its supervisor", async || processes(&leads).is_empty()).await;
             // Poll, because `setsid` can be in the middle of `exec`, when its command line is briefly empty.

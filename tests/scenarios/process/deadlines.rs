@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use phalanx::{OnDisconnect, TaskError, TaskState, WorkerHandle};
 use phalanx_drivers::process::{Exit, ProcessError, Program, Run, Stream, run};
+use test_kit::TestDirectory;
 use tests::{Cluster, first, known_result, soon, until};
 
 use super::fixture::{Fixture, WORKER, fixture, marker, policy, processes, shell};
@@ -24,7 +25,7 @@ async fn exit_status(worker: &WorkerHandle, program: &Program) -> (TaskState, St
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_shutdown_honors_task_stop_grace() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let mut fixture =
         Fixture::start("grace-c", directory.path().to_owned(), [("grace-w", policy(directory.path()))]).await;
     let program = fixture.run("grace-w", shell("trap '' TERM; echo ready; read x").open_stdin()).await;
@@ -63,7 +64,7 @@ async fn program_that_exceeds_timeout_fails_regardless_of_exit_status() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deadlines_are_enforced_while_worker_is_frozen_or_dead() {
-    let directories = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let directories = [(); 2].map(|()| TestDirectory::new());
     let mut config = Cluster::config();
     config.jobs.beat_interval = Duration::from_millis(200);
     let fixture = Fixture::start_with(config, "lease-c", directories[0].path().to_owned(), []).await;

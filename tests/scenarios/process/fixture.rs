@@ -1,7 +1,6 @@
 //! The fixture for the process tests: a cluster whose workers run programs, and a log of their events.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -9,6 +8,7 @@ use std::sync::mpsc::sync_channel;
 
 use phalanx::{Config, EventContext, EventHandler, NodeId, TaskId, WorkerHandle};
 use phalanx_drivers::process::{Policy, Process, Program, Programs, Run, Said, Stream, Supervisor, run};
+use test_kit::{TestDirectory, write_executable};
 use tests::{Cluster, soon};
 use tokio::runtime::Builder;
 use tokio::sync::watch;
@@ -133,8 +133,7 @@ pub(crate) fn policy_with_wrapper(directory: &Path, script: &str) -> Policy {
     let (wrapper, supervisor) = (directory.join("wrapper"), env!("CARGO_BIN_EXE_program-worker"));
     fs::create_dir_all(directory).unwrap();
     let script = format!("#!/bin/sh\ncd \"${{0%/*}}\"\nset -- '{supervisor}' \"$@\"\n{script}\n");
-    fs::write(&wrapper, script).unwrap();
-    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o700)).unwrap();
+    write_executable(&wrapper, script);
     Policy::new(directory.join("logs"), Supervisor::Program(wrapper))
         .allow_program("sh")
         .allow_root(directory)
@@ -212,17 +211,19 @@ pub(crate) const FEW: &str = "programs-few";
 
 /// Returns the fixture that the process tests share, starting it on first use.
 pub(crate) fn fixture() -> &'static Fixture {
+    test_kit::start_watchdog();
+
     static FIXTURE: OnceLock<Fixture> = OnceLock::new();
     FIXTURE.get_or_init(|| {
         let (sender, started) = sync_channel(1);
         let run = move || {
             let runtime = Builder::new_multi_thread().enable_all().build().unwrap();
-            let directory = tempfile::tempdir().unwrap();
-            let [general, capped, few] = ["general", "capped", "few"].map(|name| directory.path().join(name));
+            let directory = TestDirectory::new().keep_until_exit();
+            let [general, capped, few] = ["general", "capped", "few"].map(|name| directory.join(name));
             let capped = policy(&capped).log_bytes_max(2 << 20, 64 << 20).event_bytes_per_second_max(100_000);
             let policies =
                 [(WORKER, policy(&general)), (CAPPED, capped), (FEW, policy(&few).programs_max(2))];
-            let fixture = Fixture::start("programs-c", directory.path().to_owned(), policies);
+            let fixture = Fixture::start("programs-c", directory, policies);
             if sender.send(runtime.block_on(fixture)).is_ok() {
                 runtime.block_on(std::future::pending::<()>());
             }
@@ -249,4 +250,9 @@ pub(crate) fn processes(marker: &str) -> Vec<u32> {
         }
     }
     found
+}
+
+/// Kills a process with the shell's builtin, because minimal systems have no `kill` executable.
+pub(crate) fn kill(pid: &str) {
+    test_kit::shell(&format!("kill -KILL {pid}")).unwrap();
 }

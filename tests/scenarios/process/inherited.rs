@@ -2,6 +2,7 @@
 //! started.
 
 use phalanx_drivers::process::{Exit, run};
+use test_kit::TestDirectory;
 use tests::{first, soon};
 
 use super::fixture::{Fixture, policy_with_wrapper, shell};
@@ -17,7 +18,7 @@ const LIBC_SIGNALS: u64 = 0b11 << 31;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn programs_inherit_no_signal_state_or_descriptors() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("inherited-c", directory.path().to_owned(), []).await;
     let _worker = WorkerProcess::start_with_script(
         LEAKY_LAUNCHER,
@@ -46,7 +47,7 @@ async fn programs_inherit_no_signal_state_or_descriptors() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn exit_status_is_reported_if_the_supervisor_inherits_an_ignored_sigchld() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let policy = policy_with_wrapper(directory.path(), r#"exec env --ignore-signal=CHLD "$@""#);
     let fixture = Fixture::start("sigchld-c", directory.path().to_owned(), [("sigchld-w", policy)]).await;
     let program = fixture.shell("sigchld-w", "exit 3").await;
@@ -69,7 +70,7 @@ os.execv(sys.argv[1], sys.argv[1:])
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: python3"]
 async fn programs_cannot_open_the_workers_terminal() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("tty-c", directory.path().to_owned(), []).await;
     let _worker = WorkerProcess::start_with_script(
         TERMINAL_LAUNCHER,
@@ -90,7 +91,7 @@ async fn programs_cannot_open_the_workers_terminal() {
 /// A supervisor forks its launcher, unless it already has a second thread.
 #[tokio::test(flavor = "multi_thread")]
 async fn forked_and_spawned_programs_lead_a_group_and_have_only_the_standard_streams() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let workers = [("forked", r#"exec "$@""#), ("spawned", r#"exec env EARLY_THREAD=1 "$@""#)]
         .map(|(name, script)| (name, policy_with_wrapper(&directory.path().join(name), script)));
     let fixture = Box::pin(Fixture::start("launcher-c", directory.path().to_owned(), workers)).await;

@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use phalanx::{NodeId, TaskError};
 use phalanx_drivers::process::{Exit, LogState, ProcessError, Program, Run, Said, run};
+use test_kit::TestDirectory;
 use tests::{first, known_result, soon, until};
 
-use super::fixture::{Fixture, marker, processes, shell};
+use super::fixture::{Fixture, kill, marker, processes, shell};
 use super::worker_process::WorkerProcess;
 
 /// Prefixes a script with the function `here`, which succeeds while the test's directory exists. Loops check
@@ -78,7 +79,7 @@ fn assert_numbered(log: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kept_programs_survive_worker_restart_and_others_are_killed() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let real = fs::canonicalize(directory.path()).unwrap();
     let fixture = Fixture::start("again-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "again-w", directory.path(), "keep");
@@ -175,7 +176,7 @@ async fn kept_programs_survive_worker_restart_and_others_are_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn graceful_shutdown_leaves_kept_programs_and_stops_the_rest() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("order-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "order-w", directory.path(), "keep");
     let [keeps, stops] = [marker(), marker()];
@@ -206,7 +207,7 @@ async fn graceful_shutdown_leaves_kept_programs_and_stops_the_rest() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn program_is_not_kept_after_stop_or_if_policy_forbids_it() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("told-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "told-w", directory.path(), "keep");
     let [stopping, left, killed] = [marker(), marker(), marker()];
@@ -243,7 +244,7 @@ async fn program_is_not_kept_after_stop_or_if_policy_forbids_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn supervisor_that_dies_while_worker_is_down_ends_its_program() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("alone-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "alone-w", directory.path(), "keep");
     let sleeps = marker();
@@ -257,7 +258,7 @@ async fn supervisor_that_dies_while_worker_is_down_ends_its_program() {
     let parent = reported.trim().strip_prefix("parent ").unwrap();
     until("the `sleep` process runs", async || !processes(&sleeps).is_empty()).await;
     worker.kill();
-    assert!(Command::new("kill").args(["-KILL", parent]).status().unwrap().success());
+    kill(parent);
     until("no process is left", async || processes(&sleeps).is_empty()).await;
     let mut again = WorkerProcess::start(&fixture, "alone-w", directory.path(), "keep");
     let end = known_result("the task ends", async || program.finished().await).await;

@@ -1,13 +1,13 @@
 //! When a worker's process dies abruptly, only programs that asked to be kept survive.
 
-use std::process::Command;
 use std::time::Duration;
 
 use phalanx::TaskError;
 use phalanx_drivers::process::{Exit, LogState, Program, Run};
+use test_kit::TestDirectory;
 use tests::{first, soon, until};
 
-use super::fixture::{Fixture, marker, policy, processes, shell};
+use super::fixture::{Fixture, kill, marker, policy, processes, shell};
 use super::worker_process::WorkerProcess;
 
 /// Starts a program that ignores SIGTERM and has a child outside its process group and a grandchild.
@@ -27,7 +27,7 @@ async fn start(fixture: &Fixture, worker: &str, marker: &str) -> Program {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_worker_leaves_no_process() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("killed-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "killed-w", directory.path(), "kill");
     let sleeps = marker();
@@ -39,7 +39,7 @@ async fn killed_worker_leaves_no_process() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_worker_leaves_no_process_even_if_policy_allows_keeping() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let keeps = policy(directory.path()).allow_keeping();
     let mut fixture = Fixture::start("stops-c", directory.path().to_owned(), [("stops-w", keeps)]).await;
     let sleeps = marker();
@@ -51,7 +51,7 @@ async fn dropped_worker_leaves_no_process_even_if_policy_allows_keeping() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_supervisor_ends_its_program_and_fails_the_task() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let policy = policy(directory.path());
     let fixture = Fixture::start("super-c", directory.path().to_owned(), [("super-w", policy)]).await;
     let sleeps = marker();
@@ -63,8 +63,7 @@ async fn killed_supervisor_ends_its_program_and_fails_the_task() {
         .wait(&program, "the program prints its parent's PID", |events| events.len() == 2)
         .await;
     let parent = super::fixture::text(&events, phalanx_drivers::process::Stream::Stdout);
-    let killed = Command::new("kill").args(["-KILL", parent.trim()]).status().unwrap();
-    assert!(killed.success());
+    kill(parent.trim());
     let end = soon("the task ends", program.finished()).await;
     let expected =
         matches!(end, Err(TaskError::Failed(phalanx_drivers::process::ProcessError::SupervisorLost(_))));
@@ -78,7 +77,7 @@ async fn killed_supervisor_ends_its_program_and_fails_the_task() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_worker_kills_orphans_of_dead_supervisor() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = TestDirectory::new();
     let fixture = Fixture::start("orphans-c", directory.path().to_owned(), []).await;
     let mut worker = WorkerProcess::start(&fixture, "orphans-w", directory.path(), "keep");
     let (handle, [orphans, kept]) = (fixture.worker("orphans-w"), [marker(), marker()]);
@@ -102,7 +101,7 @@ async fn restarted_worker_kills_orphans_of_dead_supervisor() {
 
     worker.signal("STOP");
     let supervisor = super::fixture::text(&events, phalanx_drivers::process::Stream::Stdout);
-    assert!(Command::new("kill").args(["-KILL", supervisor.trim()]).status().unwrap().success());
+    kill(supervisor.trim());
     worker.kill();
     // Wait for the supervisor to exit, which releases its lock.
     until("the supervisor is gone", async || {

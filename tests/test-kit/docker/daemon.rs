@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::isolation::write_executable;
 use crate::process::Process;
 use crate::wait::{poll_async, until};
 
@@ -53,7 +54,7 @@ impl Daemon {
         fs::write(daemon.path("daemon.json"), "{}").unwrap();
         fs::write(daemon.path("containers.conf"), PODMAN).unwrap();
         // With this substitute for NVIDIA's toolkit, Docker lists requested GPUs in `NVIDIA_VISIBLE_DEVICES`.
-        fs::copy("/bin/true", daemon.path("nvidia-container-runtime-hook")).unwrap();
+        write_executable(daemon.path("nvidia-container-runtime-hook"), fs::read("/bin/true").unwrap());
         daemon.launch(&[]).await?;
         Ok(daemon)
     }

@@ -189,15 +189,23 @@ mod tests {
 
     #[tokio::test]
     async fn a_response_comes_from_the_queried_address() {
-        // The machine may lack IPv6.
-        let dual_stack = UdpSocket::bind("[::]:0").await;
-        for server in [UdpSocket::bind("0.0.0.0:0").await.unwrap()].into_iter().chain(dual_stack) {
-            enable_packet_info(&server).unwrap();
-            let queried = std::net::SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
-            let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-            client.send_to(b"query", queried).await.unwrap();
-            exchange_udp(&server, &mut [0; 8], |query| Some(query.to_vec())).await.unwrap();
-            assert_eq!(client.recv_from(&mut [0; 8]).await.unwrap(), (5, queried));
-        }
+        check_response_address("0.0.0.0:0").await;
+    }
+
+    #[tokio::test]
+    #[ignore = "needs: IPv6"]
+    async fn a_response_of_a_dual_stack_socket_comes_from_the_queried_address() {
+        check_response_address("[::]:0").await;
+    }
+
+    async fn check_response_address(listen: &str) {
+        let server = UdpSocket::bind(listen).await.unwrap();
+        enable_packet_info(&server).unwrap();
+        let queried = std::net::SocketAddr::from(([127, 0, 0, 2], server.local_addr().unwrap().port()));
+        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        client.send_to(b"query", queried).await.unwrap();
+        exchange_udp(&server, &mut [0; 8], |query| Some(query.to_vec())).await.unwrap();
+        let response = test_kit::soon("the response arrives", client.recv_from(&mut [0; 8])).await;
+        assert_eq!(response.unwrap(), (5, queried));
     }
 }

@@ -1,14 +1,17 @@
 //! The environment of a test, and CLI commands that run in the background.
 
-use std::net::UdpSocket;
+use std::fs::File;
+use std::net::{TcpStream, ToSocketAddrs, UdpSocket};
 use std::ops::{Deref, DerefMut};
-use std::process::{Child, Stdio};
+use std::os::fd::AsFd;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use phalanx::Secret;
 use rustix::process::Signal;
 #[allow(unused_imports, reason = "not every test executable uses all of these")]
 pub(crate) use test_kit::{Agent, CommandOutput, eventually, within};
-use test_kit::{Launcher, Process};
+use test_kit::{Launcher, Process, TIMEOUT, TimedReader};
 
 /// A temporary working directory for agents and commands. It contains the cluster's `secret`, the matching
 /// `worker` credential, and the unrelated secret `other`.
@@ -77,8 +80,13 @@ impl DerefMut for TestEnv {
 pub(crate) struct Running(Process);
 
 impl Running {
-    pub(crate) fn child(&mut self) -> &mut Child {
+    pub(crate) fn child(&mut self) -> &mut Process {
         &mut self.0
+    }
+
+    /// Returns an unbuffered reader of the standard output. [`Self::wait`] returns what it leaves unread.
+    pub(crate) fn stdout(&mut self) -> TimedReader<File> {
+        TimedReader::new(self.0.stdout.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap().into())
     }
 
     pub(crate) fn signal(&mut self, signal: Signal) {
@@ -91,9 +99,23 @@ impl Running {
     }
 }
 
+/// Opens a TCP connection whose reads and writes fail instead of hanging.
+pub(crate) fn connect_tcp(address: impl ToSocketAddrs) -> TcpStream {
+    let stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.set_write_timeout(Some(TIMEOUT)).unwrap();
+    stream
+}
+
 /// Returns a loopback address that never responds, and the UDP socket that reserves it.
 pub(crate) fn unresponsive_address() -> (UdpSocket, String) {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
     (socket, address)
+}
+
+/// Returns an argument for `sleep` that identifies the processes of one test on this machine.
+pub(crate) fn unique_seconds() -> String {
+    static NEXT: AtomicU32 = AtomicU32::new(0);
+    format!("86400.{}{:03}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed))
 }

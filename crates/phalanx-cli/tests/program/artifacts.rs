@@ -1,9 +1,10 @@
 //! Tests the artifacts of jobs, from their upload to their repair.
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::fs::{self};
+use std::os::unix::fs::symlink;
 
 use rustix::process::Signal;
+use test_kit::write_executable;
 
 use crate::agents::{Agent, TestEnv, eventually};
 use crate::workers::Cluster;
@@ -24,8 +25,7 @@ keep = true
 /// Writes the job's files. Its program copies its version and the size of an asset to `work/started`.
 fn write_job(env: &TestEnv, version: &str) {
     let script = format!("#!/bin/sh\necho {version} $(wc -c < \"$1\") > ../../started\nexec sleep 600\n");
-    fs::write(env.path("app/serve"), script).unwrap();
-    fs::set_permissions(env.path("app/serve"), Permissions::from_mode(0o755)).unwrap();
+    write_executable(env.path("app/serve"), script);
     fs::write(env.path("app/job.toml"), JOB).unwrap();
 }
 

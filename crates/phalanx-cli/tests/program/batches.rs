@@ -1,7 +1,7 @@
 //! Tests of `phalanx batch` against a control node and a worker.
 
 use std::fs::{self, File};
-use std::io::{BufRead, BufReader, Read};
+use std::io::{BufRead, Read};
 use std::process::Stdio;
 
 use rustix::process::Signal;
@@ -266,7 +266,7 @@ fn idle_queue_resumes_after_a_restore_has_ended_its_claim() {
 fn attach(env: &TestEnv, name: &str) -> (Running, impl Iterator<Item = String> + use<>) {
     let options = format!("run --open --name {name}");
     let mut run = env.start(&arguments(&options, &["sh", "-c", "echo $0", ":::", "first"]), Stdio::null());
-    let mut lines = BufReader::new(run.child().stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut lines = run.child().take_stdout().lines().map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "first");
     (run, lines)
 }
@@ -370,7 +370,7 @@ fn lines_are_printed_once_while_their_item_runs() {
     let (script, go) = (r"printf 'one\ntw'; until [ -e $0 ]; do sleep 0.05; done; echo o", env.path("go"));
     let command = ["sh", "-c", script, go.to_str().unwrap(), ":::", "a"];
     let mut running = env.start(&arguments("run --line-buffer --tag", &command), Stdio::null());
-    let (mut output, mut text) = (BufReader::new(running.child().stdout.take().unwrap()), String::new());
+    let (mut output, mut text) = (running.child().take_stdout(), String::new());
     output.read_line(&mut text).unwrap();
     fs::write(&go, "").unwrap();
     output.read_to_string(&mut text).unwrap();

@@ -1,18 +1,17 @@
 //! Tests that form and operate a cluster of several agents.
 
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Agent, TestEnv, eventually};
+use crate::agents::{Agent, TestEnv, connect_tcp, eventually};
 
 /// Sends an HTTP GET request, and returns the raw response.
 fn http(address: &str, path: &str) -> String {
-    let mut stream = TcpStream::connect(address).unwrap();
+    let mut stream = connect_tcp(address);
     write!(stream, "GET {path} HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

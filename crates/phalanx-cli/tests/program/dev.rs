@@ -1,13 +1,14 @@
 //! Tests of `phalanx dev`, of `phalanx batch run --local`, and of how commands select their cluster.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::io::BufRead;
+use std::os::unix::fs::symlink;
 use std::process::Stdio;
 
 use phalanx::BatchState;
 use phalanx_operator::{Client, CommandBatchBuilder};
 use rustix::process::{Pid, Signal, kill_process};
+use test_kit::write_executable;
 
 use crate::agents::{CommandOutput, Running, TestEnv, eventually};
 
@@ -24,8 +25,7 @@ fn machine() -> TestEnv {
     ];
     env.variables = variables;
     fs::create_dir(env.path("tmp")).unwrap();
-    fs::write(env.path("greet"), "#!/bin/sh\necho \"$GREETING $1\"\n").unwrap();
-    fs::set_permissions(env.path("greet"), fs::Permissions::from_mode(0o700)).unwrap();
+    write_executable(env.path("greet"), "#!/bin/sh\necho \"$GREETING $1\"\n");
     env
 }
 
@@ -70,7 +70,7 @@ fn dev_cluster_is_found_survives_kills_and_keeps_its_state() {
     nodes.iter().for_each(|pid| wait_until_gone(pid.as_raw_nonzero()));
     let (mut dev, nodes) = start(&env);
     kill_process(nodes[0], Signal::KILL).unwrap();
-    let mut errors = BufReader::new(dev.child().stderr.take().unwrap()).lines().map(Result::unwrap);
+    let mut errors = dev.child().take_stderr().lines().map(Result::unwrap);
     assert!(errors.any(|line| line.starts_with("control-1 has exited")));
     dev.signal(Signal::USR1);
     run(&env, "status --wait 60s").exits_with(0);

@@ -12,6 +12,7 @@ use std::process::Command;
 use proptest::prelude::*;
 use proptest::sample::select;
 use proptest::test_runner::{Config, TestRunner};
+use test_kit::TimedCommand;
 
 use crate::agents::TestEnv;
 
@@ -74,7 +75,7 @@ fn run_loop(root: &Path, items: &BTreeMap<PathBuf, &str>) -> Option<Vec<u8>> {
     for name in items.keys() {
         let [input, out] = ["in", "out"].map(|directory| root.join(directory).join(name));
         fs::create_dir_all(out.parent()?).unwrap();
-        let output = Command::new("sh").args(["-c", SCRIPT, "sh"]).args([input, out]).output().unwrap();
+        let output = Command::new("sh").args(["-c", SCRIPT, "sh"]).args([input, out]).timed_output().unwrap();
         printed.extend(output.status.success().then_some(output.stdout)?);
     }
     Some(printed)
@@ -101,7 +102,7 @@ fn silent_success_equals_a_sequential_loop() {
             }
             let line = format!("batch run --local -k -j 4 --each batch/in --out batch/out {flag} -- sh -c");
             let words: Vec<_> = line.split_whitespace().chain([SCRIPT, "sh", "{in}", "{out}"]).collect();
-            let run = env.command(&words).output().unwrap();
+            let run = env.command(&words).timed_output().unwrap();
             let messages = String::from_utf8_lossy(&run.stderr);
             let is_silent = run.status.success() && !messages.contains("warning");
             if is_silent {

@@ -20,7 +20,7 @@ fn follow(env: &TestEnv, options: &str, command: &[&str]) -> Running {
     let mut running = env.start(&via_control(&options, command), Stdio::null());
 
     let mut line = [0; 6];
-    running.child().stdout.as_mut().unwrap().read_exact(&mut line).unwrap();
+    running.stdout().read_exact(&mut line).unwrap();
     assert_eq!(&line, b"first\n");
     running
 }
@@ -79,7 +79,7 @@ fn start_of_the_next_attempt_is_marked_after_a_lost_worker() {
     cluster.worker.signal(Signal::KILL);
     cluster.worker.wait();
     let _successor = start_worker(&env, "worker-2", &cluster.listen);
-    running.child().stdout.as_mut().unwrap().read_exact(&mut [0; 6]).unwrap();
+    running.stdout().read_exact(&mut [0; 6]).unwrap();
 
     running.signal(Signal::TERM);
     let notes = running.wait().err;

@@ -28,6 +28,11 @@ fn open_to_others(dir: &Path) -> Vec<String> {
 
 #[test]
 fn agent_files_are_private_and_core_dumps_are_disabled() {
+    // The umask and the limit apply to the whole process.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     umask(Mode::empty());
     let cores = getrlimit(Resource::Core);
     setrlimit(Resource::Core, Rlimit { current: cores.maximum, ..cores }).unwrap();

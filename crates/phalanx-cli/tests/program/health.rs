@@ -9,7 +9,7 @@ use std::thread::spawn;
 
 use serde_json::Value;
 
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{TestEnv, eventually, unique_seconds};
 use crate::workers::Cluster;
 
 /// A job whose health check passes if the file named by `$FILE` exists. Each check appends a line to
@@ -119,7 +119,7 @@ fn processes_with(wanted: &str) -> usize {
 fn hanging_or_flooding_check_is_killed_with_its_children() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
-    let seconds = format!("86400.{}", std::process::id());
+    let seconds = unique_seconds();
     for command in [format!("sleep {seconds} & sleep {seconds}"), format!("sleep {seconds} & cat /dev/zero")]
     {
         let check = format!("command = [\"sh\", \"-c\", \"{command}\"]");

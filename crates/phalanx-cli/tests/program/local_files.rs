@@ -5,6 +5,8 @@ use std::io::Read;
 use std::os::unix::fs::MetadataExt;
 use std::process::Stdio;
 
+use test_kit::{Process, TimedReader};
+
 use crate::agents::{CommandOutput, TestEnv};
 
 /// The size of each input, which exceeds a chunk.
@@ -93,13 +95,14 @@ fn inputs_of_a_later_step_are_newer() {
 
 #[test]
 fn repeated_signal_ends_a_run_whose_reader_is_blocked() {
-    let (env, (mut reader, writer)) = (machine(), std::io::pipe().unwrap());
+    let (env, (reader, writer)) = (machine(), std::io::pipe().unwrap());
     let arguments = ["batch", "run", "--local", "--", "cat", ":::", "in/a"];
     let mut run =
         env.start_with(&arguments, Stdio::null(), writer.try_clone().unwrap().into(), writer.into());
+    let mut reader = TimedReader::new(reader);
     reader.read_exact(&mut [0; 1_000]).unwrap();
     let script = format!("while kill {}; do sleep 0.1; done 2> /dev/null", run.child().id());
-    let mut signals = std::process::Command::new("sh").args(["-c", &script]).spawn().unwrap();
+    let mut signals = Process::spawn(std::process::Command::new("sh").args(["-c", &script])).unwrap();
     assert!(run.child().wait().unwrap().code() > Some(128));
     signals.wait().unwrap();
     assert_eq!(fs::read_dir(env.path("tmp")).unwrap().count(), 0);

@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process_group};
-use test_kit::{Process, free_port};
+use test_kit::{Process, TestDirectory, free_port, set_home};
 
 use crate::agents::within;
 use crate::page::{Block, Location, Step, When, blocks, is_as_shown, pages};
@@ -67,7 +67,11 @@ pub(crate) fn mismatch(dir: &Path, number: usize, step: &Step, earlier: &str) ->
 }
 
 /// The shell that runs the script. Its whole process group is killed on drop.
-pub(crate) struct Shell(Process);
+pub(crate) struct Shell {
+    process: Process,
+    /// The shell's `HOME` and `TMPDIR`, apart from the directory that the pages list.
+    _private: TestDirectory,
+}
 
 impl Shell {
     pub(crate) fn start(dir: &Path, script: &str) -> Self {
@@ -79,26 +83,34 @@ impl Shell {
         for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("PHALANX_")) {
             command.env_remove(name);
         }
+
+        let private = TestDirectory::new();
+        let [home, temporary] = ["home", "tmp"].map(|name| private.path().join(name));
+        fs::create_dir(&home).unwrap();
+        fs::create_dir(&temporary).unwrap();
+        set_home(&mut command, &home);
+        command.env("TMPDIR", temporary);
+
         command.arg("script").current_dir(dir).env("PATH", path).env("XDG_RUNTIME_DIR", dir);
         command.env("XDG_STATE_HOME", dir.join("state"));
         command.env("DOCKER_HOST", format!("unix://{}", dir.join("no-docker.sock").display()));
         command.env("XDG_CONFIG_HOME", dir.join("settings"));
         command.env_remove("NOTIFY_SOCKET").stdin(Stdio::null()).process_group(0);
-        Self(Process::spawn(&mut command).unwrap())
+        Self { process: Process::spawn(&mut command).unwrap(), _private: private }
     }
 }
 
 impl Drop for Shell {
     fn drop(&mut self) {
         // Killing fails if the manual's commands have already stopped all agents.
-        let _ = kill_process_group(Pid::from_child(&self.0), Signal::KILL);
+        let _ = kill_process_group(Pid::from_child(&self.process), Signal::KILL);
     }
 }
 
 #[test]
 #[ignore = "needs: mosquitto_sub"]
 fn the_commands_of_the_pages_print_what_they_show() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = TestDirectory::new();
     let mut steps = Vec::new();
     let script = script(&mut steps).replace(MQTT_PORT, &free_port().to_string());
     let _shell = Shell::start(dir.path(), &script);

@@ -2,7 +2,7 @@
 //! report the conflict.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -44,7 +44,7 @@ fn cloned_worker_is_refused_until_the_original_is_gone() {
     let mut cluster = Cluster::start(&env);
     let mut task = env.start(&via_control(&["exec", "worker-1"], &["cat"]), Stdio::piped());
     let mut input = task.child().stdin.take().unwrap();
-    let mut output = BufReader::new(task.child().stdout.take().unwrap());
+    let mut output = task.child().take_stdout();
     let mut assert_echo = |line: &str| {
         input.write_all(line.as_bytes()).unwrap();
         let mut echoed = String::new();

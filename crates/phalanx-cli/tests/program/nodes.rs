@@ -140,7 +140,7 @@ fn a_drain_keeps_its_deadline_after_the_cli_is_killed() {
 fn start_drain(env: &TestEnv, deadline: &str) -> Running {
     let arguments = ["node", "drain", "worker-1", "--force", "--deadline", deadline, "-o", "json"];
     let mut running = env.start(&via_control(&arguments, &[]), Stdio::null());
-    running.child().stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    running.stdout().read_exact(&mut [0]).unwrap();
     running
 }
 

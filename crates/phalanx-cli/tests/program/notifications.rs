@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use rustix::process::Signal;
 use serde_json::Value;
+use test_kit::write_executable;
 
 use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
 
@@ -19,8 +19,7 @@ cat >> notices
 
 pub(crate) fn environment() -> TestEnv {
     let env = TestEnv::new();
-    env.write("notify", PROGRAM).unwrap();
-    fs::set_permissions(env.path("notify"), fs::Permissions::from_mode(0o755)).unwrap();
+    write_executable(env.path("notify"), PROGRAM);
     env
 }
 

@@ -17,7 +17,7 @@ const BYTES: usize = 20_000_000 + "first\nlast\n".len();
 fn start(env: &TestEnv, arguments: &[&str]) -> Running {
     let mut running = env.start(arguments, Stdio::null());
     let mut line = [0; 6];
-    running.child().stdout.as_mut().unwrap().read_exact(&mut line).unwrap();
+    running.stdout().read_exact(&mut line).unwrap();
     assert_eq!(&line, b"first\n");
     running
 }

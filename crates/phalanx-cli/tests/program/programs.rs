@@ -68,7 +68,7 @@ fn exec_forwards_standard_input() {
     assert!(result.out == text, "the output must equal the input");
     let mut open = env.start(&via_control(&["exec", "worker-1"], &["cat"]), Stdio::piped());
     let mut input = open.child().stdin.take().unwrap();
-    let mut output = BufReader::new(open.child().stdout.take().unwrap());
+    let mut output = open.child().take_stdout();
     for line in ["one\n", "two\n"] {
         input.write_all(line.as_bytes()).unwrap();
         let mut echoed = String::new();
@@ -85,7 +85,7 @@ fn exec_forwards_signals_and_exits_with_255_on_a_lost_connection() {
     let mut cluster = Cluster::start(&env);
     let script = "trap 'echo caught; exit 9' INT; echo ready; while :; do sleep 0.1; done";
     let mut running = start_script(&env, script);
-    let mut output = BufReader::new(running.child().stdout.take().unwrap());
+    let mut output = running.child().take_stdout();
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
     assert_eq!(line, "ready\n");
@@ -96,7 +96,7 @@ fn exec_forwards_signals_and_exits_with_255_on_a_lost_connection() {
 
     let script = "trap 'echo deaf' INT; echo ready; while :; do sleep 0.1; done";
     let mut running = start_script(&env, script);
-    let mut output = BufReader::new(running.child().stdout.take().unwrap());
+    let mut output = running.child().take_stdout();
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
     running.signal(Signal::INT);
@@ -113,7 +113,7 @@ fn exec_forwards_signals_and_exits_with_255_on_a_lost_connection() {
         Stdio::null(),
     );
     let mut line = String::new();
-    BufReader::new(running.child().stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(running.stdout()).read_line(&mut line).unwrap();
     cluster.control.signal(Signal::KILL);
     cluster.control.wait();
     let lost = running.wait().exits_with(255);
@@ -122,7 +122,7 @@ fn exec_forwards_signals_and_exits_with_255_on_a_lost_connection() {
 
 fn first_line(running: &mut Running) -> String {
     let mut line = String::new();
-    BufReader::new(running.child().stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+    BufReader::new(running.stdout()).read_line(&mut line).unwrap();
     line
 }
 
@@ -345,7 +345,7 @@ fn output_readers_report_a_killed_agent() {
     let follow = via_control(&["task", "run", "worker-1", "--keep", "--follow"], &["sh", "-c", script]);
     let [(mut kept, mut rest), (killed, _), (following, followed)] = [logs, exec, follow].map(|arguments| {
         let mut running = env.start(&arguments, Stdio::null());
-        let mut output = BufReader::new(running.child().stdout.take().unwrap());
+        let mut output = running.child().take_stdout();
         let mut line = String::new();
         output.read_line(&mut line).unwrap();
         assert_eq!(line, "first\n");
@@ -356,7 +356,7 @@ fn output_readers_report_a_killed_agent() {
     let killed = killed.wait().exits_with(255);
     assert!(killed.err.contains("the worker is not connected"), "{killed:?}");
 
-    let mut errors = BufReader::new(kept.child().stderr.take().unwrap());
+    let mut errors = kept.child().take_stderr();
     let (mut waits, mut ends, mut last) = (String::new(), String::new(), String::new());
     errors.read_line(&mut waits).unwrap();
     assert!(waits.contains("waiting up to 30 s for worker-1"), "{waits:?}");

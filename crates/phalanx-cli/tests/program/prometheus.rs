@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 
@@ -11,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use test_kit::{Process, free_port};
 
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{TestEnv, connect_tcp, eventually};
 use crate::cluster::probe_address;
 
 /// A Prometheus process, which is killed on drop.
@@ -47,7 +46,7 @@ impl Server {
     }
 
     fn query(&self, path: &str) -> Value {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
+        let mut stream = connect_tcp(&self.address);
         // HTTP/1.0 avoids a chunked response.
         write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
         let mut response = String::new();

@@ -2,10 +2,10 @@
 //! afterwards.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use test_kit::write_executable;
 
 use crate::agents::{Agent, TestEnv, within};
 
@@ -62,8 +62,7 @@ fn control(env: &TestEnv, [start, stop]: [&str; 2], flags: &[&str]) -> Agent {
     let dir = dir.to_str().unwrap().trim_end_matches('/');
     let [start, stop] = [("start", start), ("stop", stop)].map(|(name, script)| {
         let script = script.replace("PLACE", dir).replace("PROGRAM", env!("CARGO_BIN_EXE_phalanx"));
-        fs::write(env.path(name), script).unwrap();
-        fs::set_permissions(env.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+        write_executable(env.path(name), script);
         env.path(name).to_str().unwrap().to_owned()
     });
     let programs = ["--provision.start", &start, "--provision.stop", &stop];
@@ -119,8 +118,7 @@ fn scale_down_moves_replicas_first_and_ignores_per_node_jobs() {
 fn a_batch_that_only_a_future_worker_fits_waits_with_the_reason_of_the_provider() {
     let env = TestEnv::new();
     let status = env.path("status");
-    fs::write(&status, "#!/bin/sh\ncat \"${0%/*}\"/machines\n").unwrap();
-    fs::set_permissions(&status, fs::Permissions::from_mode(0o755)).unwrap();
+    write_executable(&status, "#!/bin/sh\ncat \"${0%/*}\"/machines\n");
     let start = "#!/bin/sh\necho $PHALANX_NODE pending sold out >> 'PLACE'/machines\n";
     let root = env.path("");
     let small = ["--drivers.process.programs", "echo", "--drivers.process.roots", root.to_str().unwrap()];

@@ -12,7 +12,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Agent, TestEnv, within};
+use crate::agents::{Agent, TestEnv, unique_seconds, within};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const WORKERS: [&str; 5] = ["worker-1", "worker-2", "worker-3", "worker-4", "worker-5"];
@@ -55,10 +55,9 @@ struct ProcessCounter {
 }
 
 impl ProcessCounter {
-    /// Starts counting. The argument of `sleep` includes this process's ID, so concurrent test runs do not
-    /// interfere.
+    /// Starts counting. The argument of `sleep` is unique, so other tests do not interfere.
     fn new() -> Self {
-        let seconds = format!("86400.{}", std::process::id());
+        let seconds = unique_seconds();
         let (fewest, should_stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let watched = (seconds.clone(), fewest.clone(), should_stop.clone());
         let watch = spawn(move || {

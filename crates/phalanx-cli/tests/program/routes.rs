@@ -1,6 +1,6 @@
 //! Runs `tests/routes/compare.py`, which checks that generated pipelines give the same answer by every route.
 
-use crate::agents::TestEnv;
+use crate::agents::{CommandOutput, TestEnv};
 use crate::page::project;
 use crate::workers::Cluster;
 
@@ -12,7 +12,7 @@ fn compare(mut env: TestEnv, route: &str) {
 
     let script = project().join("tests/routes/compare.py");
     let mut command = env.wrapped(&["python3", "-B", script.to_str().unwrap()]).command(&[&seed, route]);
-    assert!(command.status().unwrap().success());
+    CommandOutput::of(&mut command).unwrap().exits_with(0);
 }
 
 #[test]

@@ -8,6 +8,8 @@ use std::process::{ChildStdin, ChildStdout, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{ScopedJoinHandle, scope};
 
+use test_kit::TimedReader;
+
 use crate::agents::{Agent, Running, TestEnv, eventually};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
@@ -74,15 +76,15 @@ fn notice(agent: &Agent, kind: &str) -> Option<String> {
 struct Program {
     _command: Running,
     input: ChildStdin,
-    output: BufReader<ChildStdout>,
+    output: BufReader<TimedReader<ChildStdout>>,
 }
 
 impl Program {
     fn start(env: &TestEnv) -> Self {
         let command = ["exec", "worker-1", "--socket", "control-3.sock", "--", "cat"];
         let mut command = env.start(&command, Stdio::piped());
-        let (input, output) = (command.child().stdin.take().unwrap(), command.child().stdout.take().unwrap());
-        Self { _command: command, input, output: BufReader::new(output) }
+        let (input, output) = (command.child().stdin.take().unwrap(), command.child().take_stdout());
+        Self { _command: command, input, output }
     }
 
     fn assert_echo(&mut self, line: &str) {

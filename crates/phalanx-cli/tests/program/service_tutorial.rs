@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
-use test_kit::{free_port, within};
+use test_kit::{TestDirectory, TimedCommand, free_port, within};
 use tokio::time::Instant;
 
 use crate::manual::{Shell, mismatch, recorded};
@@ -28,7 +28,7 @@ fn save_files(dir: &Path, page: &str) {
 fn query(dir: &Path, arguments: &[&str]) -> Value {
     let mut command = Command::new(env!("CARGO_BIN_EXE_phalanx"));
     command.env_clear().args(arguments).args(["-o", "json", "--socket"]).arg(dir.join("control.sock"));
-    let output = command.output().unwrap();
+    let output = command.timed_output().unwrap();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 
@@ -53,7 +53,7 @@ fn check_withdrawal(dir: &Path, worker: &str) {
 #[test]
 #[ignore = "needs: haproxy"]
 fn no_request_is_lost_and_a_dead_worker_is_withdrawn() {
-    let (dir, name) = (tempfile::tempdir().unwrap(), "docs/tutorials/service.md");
+    let (dir, name) = (TestDirectory::new(), "docs/tutorials/service.md");
     let (dir, page) = (dir.path(), fs::read_to_string(project().join(name)).unwrap());
     let page =
         page.replace(":8600", &format!(":{}", free_port())).replace(":8080", &format!(":{}", free_port()));

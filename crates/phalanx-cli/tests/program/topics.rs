@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::thread;
 
 use serde_json::{Value, json};
+use test_kit::TimedCommand;
 
 use crate::agents::{Agent, TestEnv, eventually};
 
@@ -193,7 +194,7 @@ mod mosquitto {
     /// Runs a Mosquitto client to completion, and returns whether it succeeded and its combined output.
     fn run(program: &str, port: &str, arguments: &[&str]) -> (bool, String) {
         let mut command = Command::new(program);
-        let output = command.args(["-h", "127.0.0.1", "-p", port]).args(arguments).output().unwrap();
+        let output = command.args(["-h", "127.0.0.1", "-p", port]).args(arguments).timed_output().unwrap();
         (output.status.success(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 

@@ -1,7 +1,6 @@
 //! Runs `examples/variants`. Skipped if bwa, samtools or bcftools is not installed.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 
@@ -30,8 +29,8 @@ fn records(vcf: &str) -> Vec<&str> {
 
 fn check_reruns(env: &TestEnv, cli: impl Fn(&[&str]) -> CommandOutput) {
     let bash = |arguments: &[&str]| {
-        let mut bash = Command::new("bash");
-        bash.args(["-euo", "pipefail"]).args(arguments).current_dir(env.path(""));
+        let mut bash = env.other_program("bash");
+        bash.args(["-euo", "pipefail"]).args(arguments);
         CommandOutput::of(&mut bash).unwrap().exits_with(0).out
     };
     // Returns how many items of index, align, call and merge have run.

@@ -84,7 +84,10 @@ async fn restored_voter_of_a_pair_does_not_roll_back_its_learner() {
             sleep(Duration::from_secs(6)).await;
         }
         cluster.restore('a', &backup);
-        while cluster.put('a', "both", "2").await.is_err() {}
+        let write = async { while cluster.put('a', "both", "2").await.is_err() {} };
+        tokio::time::timeout(std::time::Duration::from_secs(3_600), write)
+            .await
+            .expect("the write should succeed");
         cluster.heal();
         cluster.settle().await;
         assert_eq!(cluster.contents('a').await, "both=2 first=1 new=1");

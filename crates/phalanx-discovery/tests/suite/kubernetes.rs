@@ -13,7 +13,7 @@ use phalanx_discovery::{
     ResolveError, Resolver, StrategyAddress,
 };
 use serde_json::{Value, json};
-use test_kit::poll_async;
+use test_kit::{TimedCommand, poll_async};
 use tokio::time::timeout;
 
 /// A resolver that knows only `fake.example`.
@@ -504,7 +504,9 @@ async fn the_environment_of_a_pod_names_the_server() {
         command.env_remove("KUBERNETES_SERVICE_HOST").env("KUBERNETES_SERVICE_PORT", fake.port.to_string());
         command.envs(host.map(|host| ("KUBERNETES_SERVICE_HOST", host)));
         // The fake server must keep running while the child process runs.
-        tokio::task::spawn_blocking(move || String::from_utf8(command.output().unwrap().stdout).unwrap())
+        tokio::task::spawn_blocking(move || {
+            String::from_utf8(command.timed_output().unwrap().stdout).unwrap()
+        })
     };
     let shown = run(Some("127.0.0.1")).await.unwrap();
     assert!(shown.contains("found [\"10.0.0.1:7000\"]"), "{shown}");
@@ -531,10 +533,10 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
     let kubectl = |arguments: &[&str]| {
         let mut command = std::process::Command::new("kubectl");
         command.arg("config").args(arguments).env("KUBECONFIG", &ours).env("HOME", home.path());
-        let done = command.output().unwrap_or_else(|error| {
+        let done = command.timed_output().unwrap_or_else(|error| {
             panic!(
                 "cannot run kubectl ({error}): install the Debian package kubernetes-client, as `cargo \
-                 xtask test` does"
+                 xtask install-tools` does"
             )
         });
         assert!(done.status.success(), "{done:?}");
@@ -546,7 +548,7 @@ async fn kubectl_sets_up_how_a_cluster_is_reached() {
         command.env(CHILD, "1").env("HOME", home.path()).env_remove("KUBERNETES_SERVICE_HOST");
         command.env_remove("KUBECONFIG").envs(kubeconfig.map(|paths| ("KUBECONFIG", paths)));
         // The fake server must keep running while the child process runs.
-        let ran = tokio::task::spawn_blocking(move || command.output().unwrap().stdout);
+        let ran = tokio::task::spawn_blocking(move || command.timed_output().unwrap().stdout);
         async { String::from_utf8(ran.await.unwrap()).unwrap() }
     };
     let (server, ca) = (format!("--server=https://127.0.0.1:{}", fake.port), fake.ca_file());

@@ -147,6 +147,11 @@ mod tests {
 
     #[tokio::test]
     async fn port_probe_passes_only_with_a_listener() {
+        // A closed listener must refuse connections at once.
+        if test_kit::rerun_in_own_process() {
+            return;
+        }
+
         // On Linux, 127.0.0.2 is an address of the machine that a connection to 127.0.0.1 does not reach, like a LAN address.
         let addresses = ["127.0.0.1:0"].into_iter().chain(cfg!(target_os = "linux").then_some("127.0.0.2:0"));
         for address in addresses {

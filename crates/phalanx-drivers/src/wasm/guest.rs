@@ -201,9 +201,7 @@ mod tests {
         let ticking = ticker.begin();
         let mut budget = Budget::new(3);
         assert_eq!([(); 5].map(|()| budget.take(&ticking)), [Some(2), Some(1), Some(0), None, None]);
-        while budget.take(&ticking).is_none() {
-            std::thread::yield_now();
-        }
+        test_kit::eventually("the budget is refilled", || budget.take(&ticking));
         assert_eq!(budget.left, 2);
     }
 }

@@ -113,14 +113,10 @@ mod tests {
         let end = ticking.after(TICK);
         let other = ticker.begin();
         drop(other);
-        while ticking.now() < end {
-            thread::yield_now();
-        }
+        test_kit::eventually("the ticker advances", || ticking.now() >= end);
         let shared = Arc::downgrade(&ticker.0);
         drop(ticker);
         drop(ticking);
-        while shared.strong_count() > 0 {
-            thread::yield_now();
-        }
+        test_kit::eventually("the thread exits", || shared.strong_count() == 0);
     }
 }

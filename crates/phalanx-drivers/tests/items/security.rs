@@ -1,10 +1,10 @@
 //! The policy, paths and limits hold for every item.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 
 use phalanx_drivers::process::Policy;
 use phalanx_jobs::items::{Cause, Command};
+use test_kit::write_executable;
 
 use crate::batch::{ID, command, failure, scripts, word};
 use crate::fixture::start;
@@ -105,8 +105,7 @@ async fn flooding_or_disk_filling_item_fails_alone() {
 async fn start_error_names_a_missing_interpreter() {
     let programs = tempfile::tempdir().unwrap();
     let script = format!("{}/script", programs.path().display());
-    fs::write(&script, "#!/no/such/interpreter\n").unwrap();
-    fs::set_permissions(&script, fs::Permissions::from_mode(0o700)).unwrap();
+    write_executable(&script, "#!/no/such/interpreter\n");
     let (batch, _directory) = start(command(&[&script]), |policy| policy.allow_program(script.as_str()));
     let end = batch.run("").await;
     assert!(failure(&end).1.contains("its interpreter is missing"), "{:?}", failure(&end));

@@ -85,6 +85,7 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
+        test_kit::start_watchdog();
         let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
         let directory = tempfile::tempdir().unwrap();
         // With this supervisor, every program fails at once.

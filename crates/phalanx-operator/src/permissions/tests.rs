@@ -209,6 +209,7 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Self {
+        test_kit::start_watchdog();
         let secret = Secret::generate(&SystemEntropy::new());
         let control =
             Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());

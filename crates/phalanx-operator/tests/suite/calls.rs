@@ -86,6 +86,7 @@ struct Cluster {
 impl Cluster {
     /// Starts two control nodes and a worker, so that calls through one of the control nodes are forwarded.
     async fn start() -> Self {
+        test_kit::start_watchdog();
         let secret = Secret::generate(&SystemEntropy::new());
         let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());

@@ -152,6 +152,7 @@ fn process_crash_is_detected_faster_than_a_silent_crash() {
             cluster.fault(Fault::Crash { node: "worker-1".to_owned(), silent, wipe: false }, 30 * SECOND);
             let begin = cluster.elapsed();
             while status(&control).await == Some(NodeStatus::Ready) {
+                assert!(cluster.elapsed() - begin < 3_600 * SECOND, "the crash should be noticed");
                 cluster.sleep(Duration::from_millis(100)).await;
             }
             assert!(cluster.worker(1).is_none(), "the worker should stay down until the episode ends");

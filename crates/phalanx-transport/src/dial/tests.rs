@@ -15,6 +15,7 @@ struct Fixture {
 }
 
 fn fixture(config: EndpointConfig) -> Fixture {
+    test_kit::start_watchdog();
     let (secret, network) = (Secret::generate(&SystemEntropy::new()), FaultyNetwork::new());
     network.block();
     let bind = |name| {

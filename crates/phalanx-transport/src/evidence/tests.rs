@@ -21,6 +21,7 @@ fn bind(name: &str, secret: &Secret, network: &dyn Network) -> Endpoint {
 }
 
 fn bind_as(role: Role, name: &str, secret: &Secret, network: &dyn Network) -> Endpoint {
+    test_kit::start_watchdog();
     let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role };
     let seams = Seams { network, ..Seams::real() };

@@ -14,7 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 /// Returns a local address whose port is closed.
 fn closed_port(ip: &str) -> SocketAddr {
     let socket = std::net::UdpSocket::bind(format!("{ip}:0")).unwrap();
-    socket.local_addr().unwrap()
+    let address = socket.local_addr().unwrap();
+    drop(socket);
+    test_kit::wait_until_unbound(address);
+    address
 }
 
 fn bind(listen: &str) -> Arc<dyn UdpSocket> {
@@ -41,8 +44,16 @@ async fn receive(socket: &dyn UdpSocket) -> (SocketAddr, Vec<u8>) {
 }
 
 #[tokio::test]
-async fn closed_port_is_reported_for_ipv4_and_ipv6() {
-    for (listen, ip) in [("127.0.0.1:0", "127.0.0.1"), ("[::1]:0", "[::1]"), ("[::]:0", "[::1]")] {
+async fn closed_port_is_reported_for_ipv4() {
+    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    send(&socket, gone, b"anybody there?").await;
+    assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone));
+}
+
+#[tokio::test]
+#[ignore = "needs: IPv6"]
+async fn closed_port_is_reported_for_ipv6() {
+    for (listen, ip) in [("[::1]:0", "[::1]"), ("[::]:0", "[::1]")] {
         let (socket, gone) = (bind(listen), closed_port(ip));
         send(&socket, gone, b"anybody there?").await;
         assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone), "{listen}");

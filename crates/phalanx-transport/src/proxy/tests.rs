@@ -93,6 +93,7 @@ impl Tcp for RestrictedNetwork {
 
 /// Creates two nodes of one cluster. The first is on `network` and knows the second as `stack_control.test`.
 fn nodes(network: &RestrictedNetwork) -> (Endpoint, Endpoint) {
+    test_kit::start_watchdog();
     let secret = Secret::generate(&SystemEntropy::new());
     let bind = |name, network: &dyn Network| {
         let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };

@@ -33,6 +33,7 @@ async fn over(transport: TransportKind) -> Ends {
 }
 
 async fn link(transport: TransportKind, acceptor_wire: WireRange) -> Ends {
+    test_kit::start_watchdog();
     let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy::new());
     let secret = Secret::generate(&*entropy);
     let bind = |name, role, wire| {

@@ -3,7 +3,7 @@
 
 // Test helpers may panic, like the tests themselves.
 
-use std::io::{BufRead, BufReader, Write};
+use std::io::{BufRead, Write};
 use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
@@ -28,6 +28,7 @@ const LOST_WITHIN: Duration = Duration::from_secs(8);
 const LINKS: usize = 20;
 
 fn bind(name: &str, secret: &Secret, listen: &str) -> Endpoint {
+    test_kit::start_watchdog();
     let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
     let (config, listen) = (EndpointConfig::default(), listen.parse().unwrap());
@@ -60,7 +61,7 @@ impl Peer {
         command.args(["killed::peer", "--exact", "--ignored", "--nocapture"]);
         command.env(PEER_SECRET_ENV, secret.expose());
         let mut process = Process::spawn(command.stdout(Stdio::piped())).unwrap();
-        let lines = BufReader::new(process.stdout.take().unwrap()).lines();
+        let lines = process.take_stdout().lines();
         let address = lines
             .map_while(Result::ok)
             .find_map(|line| line.strip_prefix("listening ").and_then(|address| address.parse().ok()))

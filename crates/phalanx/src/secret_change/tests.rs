@@ -22,6 +22,7 @@ const HEAT: Topic<u32> = Topic::json("plant/+/heat");
 job_class! { struct Doubling = "doubling", version 1 { request: u64 => u64, error: AnyError } }
 
 async fn control(name: &str, secrets: &Secrets, listen: &str, peers: &[SocketAddr]) -> Control {
+    test_kit::start_watchdog();
     let builder = Control::builder("changing", secrets).id(name).listen(listen).peers(peers.to_vec());
     builder.config(Config::local()).expected_controls(3).start().await.unwrap()
 }
@@ -39,6 +40,7 @@ async fn controls(secrets: &Secrets) -> Vec<Control> {
 }
 
 async fn worker(name: &str, secrets: &Secrets, peers: &[Control]) -> Worker {
+    test_kit::start_watchdog();
     let peers: Vec<_> = peers.iter().map(Control::local_addr).collect();
     let builder = Worker::builder("changing", secrets.worker_credentials()).id(name).listen("127.0.0.1:0");
     // Slow enough that some calls are in flight whenever a link closes.

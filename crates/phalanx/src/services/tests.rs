@@ -18,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the definitions of all metrics. A control node exports every one of them.
 async fn definitions() -> Vec<&'static Definition> {
+    test_kit::start_watchdog();
     let control = Control::builder("media", Secret::random()).listen("127.0.0.1:0").start().await.unwrap();
     control.node.metric_definitions().collect()
 }

@@ -7,8 +7,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 
 use serde_json::{Value, json};
-use tempfile::TempDir;
-use test_kit::Process;
+use test_kit::{Process, TestDirectory, TimedReader, set_home};
 
 use crate::agents::eventually;
 
@@ -36,19 +35,19 @@ const NAMED_ROLES: [&str; 10] =
 pub(crate) struct Browser {
     _process: Process,
     requests: ChildStdin,
-    responses: BufReader<ChildStdout>,
+    responses: BufReader<TimedReader<ChildStdout>>,
     request_id: u64,
     /// The DevTools session of the open page.
     session: Option<String>,
     /// The JavaScript exceptions and browser log entries, such as Content Security Policy violations, seen so
     /// far.
     pub(crate) errors: Vec<String>,
-    _profile: TempDir,
+    _profile: TestDirectory,
 }
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        let profile = tempfile::tempdir().unwrap();
+        let profile = TestDirectory::new();
         let program = std::env::var(BROWSER_VARIABLE).unwrap_or_else(|_| "chromium".to_owned());
         // Chromium reads requests from file descriptor 3 and writes responses to 4, so a shell redirects the
         // pipes there.
@@ -59,11 +58,14 @@ impl Browser {
             command.arg("--no-sandbox");
         }
         command.arg(format!("--user-data-dir={}", profile.path().display()));
+        // Chromium also writes to the home and temporary directories, and its helpers outlive it for a moment.
+        set_home(&mut command, profile.path());
+        command.env("TMPDIR", profile.path()).current_dir(profile.path());
         command.args(["--remote-debugging-pipe", "about:blank"]);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = Process::spawn(piped).unwrap();
         let requests = child.stdin.take().unwrap();
-        let responses = BufReader::new(child.stdout.take().unwrap());
+        let responses = child.take_stdout();
         let (session, errors) = (None, Vec::new());
         let mut browser =
             Self { _process: child, requests, responses, request_id: 0, session, errors, _profile: profile };

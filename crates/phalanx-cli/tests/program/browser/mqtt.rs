@@ -1,9 +1,10 @@
 //! Tests MQTT.js, the most common MQTT library for browsers, against a real agent.
 
 use std::fs;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use rcgen::{CertificateParams, KeyPair};
+use test_kit::{Process, TimedCommand};
 
 use crate::agents::{TestEnv, eventually};
 use crate::browser::site::Site;
@@ -24,7 +25,10 @@ fn is_installed(program: &str) -> bool {
 fn library(env: &TestEnv) -> Option<Vec<u8>> {
     let dir = env.path("library");
     fs::create_dir(&dir).unwrap();
-    let packed = Command::new("npm").args(["pack", "--silent", LIBRARY]).current_dir(&dir).output().unwrap();
+    // npm keeps the user's home, whose configuration may name a mirror.
+    let mut npm = Command::new("npm");
+    npm.args(["pack", "--silent", LIBRARY]).env("npm_config_cache", env.path("npm-cache"));
+    let packed = npm.current_dir(&dir).timed_output().unwrap();
     let archive = String::from_utf8(packed.stdout).unwrap();
     let unpacked = Command::new("tar").args(["xzf", archive.trim()]).current_dir(&dir).output().unwrap();
     if !(packed.status.success() && unpacked.status.success()) {
@@ -35,8 +39,8 @@ fn library(env: &TestEnv) -> Option<Vec<u8>> {
 
 /// Opens a page in a browser that can reach only this machine, and that prints the DOM when the page has
 /// loaded.
-fn open(browser: &str, env: &TestEnv, page: &str) -> Child {
-    let mut command = Command::new(browser);
+fn open(browser: &str, env: &TestEnv, page: &str) -> Process {
+    let mut command = env.other_program(browser);
     command.args([
         "--headless",
         "--no-sandbox",
@@ -49,11 +53,11 @@ fn open(browser: &str, env: &TestEnv, page: &str) -> Child {
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
     ]);
     command.arg(format!("--user-data-dir={}", env.path("browser").display()));
-    command.args(["--dump-dom", page]).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap()
+    Process::spawn(command.args(["--dump-dom", page]).stdout(Stdio::piped()).stderr(Stdio::null())).unwrap()
 }
 
-fn dumped_dom(browser: Child) -> String {
-    String::from_utf8(browser.wait_with_output().unwrap().stdout).unwrap()
+fn dumped_dom(browser: Process) -> String {
+    String::from_utf8(browser.output().unwrap().stdout).unwrap()
 }
 
 #[test]

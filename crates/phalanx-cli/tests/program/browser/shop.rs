@@ -1,7 +1,7 @@
 //! A small cluster of real agents with a sample job, and its dashboard.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Read, Write};
+use std::io::{BufRead, Read, Write};
 use std::net::TcpStream;
 use std::process::Stdio;
 
@@ -116,7 +116,7 @@ pub(crate) fn fragment(page: &str, key: &str, name: &str) -> String {
 /// Starts `phalanx ui`, and returns its process and the URL that it prints.
 pub(crate) fn dashboard(env: &TestEnv, socket: &str) -> (Running, String) {
     let mut dashboard = env.start(&["ui", "--no-open", "--socket", socket], Stdio::null());
-    let mut output = BufReader::new(dashboard.child().stdout.take().unwrap());
+    let mut output = dashboard.child().take_stdout();
     let mut link = String::new();
     output.read_line(&mut link).unwrap();
     assert!(

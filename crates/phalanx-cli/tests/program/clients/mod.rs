@@ -11,7 +11,7 @@ use std::time::Duration;
 use crate::agents::{Agent, TestEnv, eventually, within};
 use rustix::process::Signal;
 use serde_json::Value;
-use test_kit::{Process, free_port};
+use test_kit::{Process, TimedReader, free_port};
 
 /// How long the other nodes may keep routes to a node that has stopped or died.
 const ROUTE_REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,7 +30,7 @@ fn control(env: &TestEnv, node: &str, port: u16) -> Agent {
 struct Fleet {
     _process: Process,
     commands: ChildStdin,
-    replies: BufReader<ChildStdout>,
+    replies: BufReader<TimedReader<ChildStdout>>,
 }
 
 impl Fleet {
@@ -39,7 +39,7 @@ impl Fleet {
         let mut command = Command::new(PYTHON);
         command.arg(script).args(ports.iter().map(u16::to_string));
         let mut child = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
-        let (commands, replies) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
+        let (commands, replies) = (child.stdin.take().unwrap(), child.take_stdout());
         let mut fleet = Self { _process: child, commands, replies };
         assert_eq!(fleet.read_reply()["ready"], ready);
         fleet

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use rustix::process::Signal;
 use test_kit::{Process, free_port};
 
-use crate::agents::{Agent, TestEnv, eventually};
+use crate::agents::{Agent, TestEnv, connect_tcp, eventually};
 use crate::clients::{PYTHON, clients, control};
 
 const GROUP: &str = "$share/press/orders/#";
@@ -47,7 +47,7 @@ impl Consumer {
 
 /// Connects a client that joins the shared subscription and then stops reading.
 fn stalled_client(port: u16) -> TcpStream {
-    let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
+    let mut stream = connect_tcp(("127.0.0.1", port));
     let name = [&[0, 5][..], b"idler"].concat();
     let connect = [&[0x10, 17, 0, 4][..], b"MQTT", &[4, 2, 0, 0], &name].concat();
     let filter = [&[0, GROUP.len() as u8], GROUP.as_bytes()].concat();
@@ -63,7 +63,7 @@ fn stalled_client(port: u16) -> TcpStream {
 fn publish(port: u16, qos: &str, orders: &[String]) {
     let mut command = Command::new("mosquitto_pub");
     command.args(["-p", &port.to_string(), "-q", qos, "-t", "orders/1", "-l"]).stdin(Stdio::piped());
-    let mut child = command.spawn().unwrap();
+    let mut child = Process::spawn(&mut command).unwrap();
     writeln!(child.stdin.take().unwrap(), "{}", orders.join("\n")).unwrap();
     assert!(child.wait().unwrap().success());
 }

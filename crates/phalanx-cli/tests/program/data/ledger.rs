@@ -23,16 +23,19 @@ pub(crate) struct Ledger {
 
 /// Opens a data set through the first socket that responds, retrying until one does.
 pub(crate) async fn connect(sockets: &[PathBuf], set: &SetName) -> DataSet {
-    loop {
-        for socket in sockets {
-            if let Ok(client) = Client::connect_socket(socket.clone()).await
-                && let Ok(calls) = client.calls().await
-            {
-                return calls.data(set.clone());
+    let retry = async {
+        loop {
+            for socket in sockets {
+                if let Ok(client) = Client::connect_socket(socket.clone()).await
+                    && let Ok(calls) = client.calls().await
+                {
+                    return calls.data(set.clone());
+                }
             }
+            tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    };
+    test_kit::soon("a control node responds", retry).await
 }
 
 /// Returns the deterministic content of a writer's `number`th object. Every 16th is large enough to need a

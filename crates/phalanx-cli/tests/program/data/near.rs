@@ -3,13 +3,12 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::path::Path;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::agents::{Agent, CommandOutput, TestEnv, eventually};
+use crate::agents::{Agent, CommandOutput, TestEnv, connect_tcp, eventually};
 
 /// A control node and three workers, with a data set that has two replicas.
 struct Cluster<'a> {
@@ -78,7 +77,7 @@ fn probe_address(agent: &Agent) -> String {
 }
 
 fn transferred(agent: &Agent) -> u64 {
-    let mut stream = TcpStream::connect(probe_address(agent)).unwrap();
+    let mut stream = connect_tcp(probe_address(agent));
     write!(stream, "GET /metrics HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
+
+use test_kit::TimedCommand;
 
 use super::{JOB, Ui};
 use crate::agents::TestEnv;
@@ -11,7 +12,7 @@ use crate::workers::Cluster;
 /// Runs a program of the virtual environment that `cargo xtask test` installs, and returns its output.
 pub(super) fn run_python(env: &TestEnv, program: &str, arguments: &[&str]) -> String {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).with_file_name("python").join("bin").join(program);
-    let output = Command::new(&program).args(arguments).current_dir(env.path("")).output();
+    let output = env.other_program(&program).args(arguments).timed_output();
     let output =
         output.unwrap_or_else(|error| panic!("{}: {error}; run `cargo xtask test`", program.display()));
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

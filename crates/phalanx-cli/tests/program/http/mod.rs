@@ -18,7 +18,7 @@ mod tls;
 mod vault;
 
 use std::fs;
-use std::io::{BufRead, BufReader};
+use std::io::BufRead;
 use std::process::Stdio;
 
 use serde_json::{Value, json};
@@ -37,7 +37,7 @@ impl Ui {
     fn start(env: &TestEnv) -> Self {
         let mut running = env.start(&via_control(&["ui", "--no-open"], &[]), Stdio::null());
         let mut link = String::new();
-        BufReader::new(running.child().stdout.take().unwrap()).read_line(&mut link).unwrap();
+        running.child().take_stdout().read_line(&mut link).unwrap();
         Self { site: Site::from_link(&link), _running: running }
     }
 }

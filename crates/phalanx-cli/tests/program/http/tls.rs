@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::sync::Arc;
 
 use phalanx::TlsProvider;
@@ -12,7 +11,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 
 use super::client::Site;
 use super::protection::agent_with;
-use crate::agents::{TestEnv, eventually};
+use crate::agents::{TestEnv, connect_tcp, eventually};
 use crate::cluster::probe_address;
 
 const NAME: &str = "cluster.test";
@@ -85,8 +84,7 @@ fn expired_certificate_is_refused_at_reload_and_expiry_is_a_metric() {
     agent.wait_until_logged("expired at 2001");
     let wait_for_expiry = |unix_seconds: &str| {
         eventually("both listeners export the expiry", || {
-            let (mut stream, mut metrics) =
-                (TcpStream::connect(probe_address(&agent)).unwrap(), String::new());
+            let (mut stream, mut metrics) = (connect_tcp(probe_address(&agent)), String::new());
             write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
             stream.read_to_string(&mut metrics).unwrap();
             let lines = metrics.lines().filter(|line| line.starts_with("phalanx_tls_certificate_expiry"));

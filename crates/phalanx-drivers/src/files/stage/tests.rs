@@ -8,6 +8,7 @@ use std::path::Path;
 
 use proptest::prelude::*;
 use tempfile::TempDir;
+use test_kit::TimedCommand;
 
 use super::super::incoming::Incoming;
 use super::super::manifest::Limits;
@@ -341,14 +342,13 @@ fn ensure_unprivileged(test: &str) -> bool {
     let directory = tempfile::tempdir().unwrap();
     fs::set_permissions(&directory, fs::Permissions::from_mode(0o755)).unwrap();
     let (program, own) = (directory.path().join("test"), directory.path().join("own"));
-    fs::copy(std::env::current_exe().unwrap(), &program).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
+    test_kit::write_executable(&program, fs::read(std::env::current_exe().unwrap()).unwrap());
     fs::create_dir(&own).unwrap();
     std::os::unix::fs::chown(&own, Some(NOBODY), Some(NOBODY)).unwrap();
     let name = format!("{}::{test}", module_path!().split_once("::").unwrap().1);
     let mut command = std::process::Command::new(program);
     command.args(["--exact", &name]).env("TMPDIR", &own).current_dir(&own).uid(NOBODY).gid(NOBODY);
-    let output = command.output().unwrap();
+    let output = command.timed_output().unwrap();
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     assert!(
         output.status.success() && stdout.contains("1 passed"),

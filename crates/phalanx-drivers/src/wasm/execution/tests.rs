@@ -194,7 +194,7 @@ fn guest_ends_on_fuel_exhaustion_or_stop() {
     let start = start(compile(&machine, &endless()).unwrap(), b"", waiting.stop()).unwrap();
     let running = std::thread::spawn(move || run(&machine, start));
     drop(waiting);
-    assert_eq!(running.join().unwrap(), Err(WasmError::Stopped));
+    assert_eq!(test_kit::blocking("the guest stops", || running.join().unwrap()), Err(WasmError::Stopped));
 }
 
 #[test]

@@ -14,6 +14,7 @@ use crate::connection::OPERATIONS_SINCE;
 use crate::{Client, Door, Server, Socket, Visitor};
 
 async fn start(wire: u16) -> Control {
+    test_kit::start_watchdog();
     let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
     builder.speaking(wire).config(Config::local()).start().await.unwrap()
 }

@@ -1,5 +1,6 @@
 //! Tests of bulk connections: when they are used, the fallback to QUIC, and the rejection of third parties.
 
+use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::AtomicUsize;

@@ -1,14 +1,11 @@
 //! Tests of endpoints on real sockets: which peers are admitted or refused, and what each end reports.
 
-use std::io::{self, Write};
-use std::sync::{Mutex as StdMutex, PoisonError};
+use std::sync::Mutex as StdMutex;
 use std::time::Duration;
 
 use phalanx_base::{Boot, Entropy, Lane, NodeId, Role};
 use quinn::{Connection, ConnectionError, TokioRuntime};
-use tracing::subscriber::DefaultGuard;
-use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use test_kit::{Logs, soon};
 
 use super::*;
 use crate::close::{CloseReason, LinkLost};
@@ -23,41 +20,9 @@ mod secrets;
 mod shutdown;
 
 /// Captures this crate's log output at info level or above on the current thread.
-#[derive(Clone, Default)]
-struct Log(Arc<StdMutex<Vec<u8>>>);
-
-impl Log {
-    fn capture() -> (Self, DefaultGuard) {
-        let log = Self::default();
-        let subscriber = tracing_subscriber::fmt()
-            .with_env_filter(EnvFilter::new("phalanx_transport=info"))
-            .with_ansi(false)
-            .with_writer(log.clone())
-            .finish();
-        (log, tracing::subscriber::set_default(subscriber))
-    }
-
-    fn lines(&self) -> Vec<String> {
-        let bytes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        String::from_utf8_lossy(&bytes).lines().map(str::to_owned).collect()
-    }
-}
-
-impl Write for Log {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(bytes);
-        Ok(bytes.len())
-    }
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl<'a> MakeWriter<'a> for Log {
-    type Writer = Self;
-    fn make_writer(&'a self) -> Self {
-        self.clone()
-    }
+fn capture_log() -> Logs {
+    Logs::install("phalanx_transport=info");
+    Logs::of_thread()
 }
 
 /// An [`Admit`] implementation that returns a preset refusal, if any, and records its calls.
@@ -96,6 +61,7 @@ fn authenticator(
     credential: impl Into<Credential>,
     admit: Arc<dyn Admit>,
 ) -> Authenticator {
+    test_kit::start_watchdog();
     Authenticator {
         local,
         previous: OnceLock::new(),
@@ -145,14 +111,17 @@ async fn dial_refused(dialler: &Endpoint, acceptor: &Endpoint) -> DialError {
 }
 
 /// Drives the acceptor's handshakes until a line has been logged.
-async fn accept_until_logged(acceptor: &Endpoint, log: &Log) {
-    while log.lines().is_empty() {
-        tokio::select! {
-            biased;
-            link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
-            () = tokio::task::yield_now() => {}
+async fn accept_until_logged(acceptor: &Endpoint, log: &Logs) {
+    let accept = async {
+        while log.lines().is_empty() {
+            tokio::select! {
+                biased;
+                link = acceptor.accept() => panic!("unexpectedly admitted: {link:?}"),
+                () = tokio::task::yield_now() => {}
+            }
         }
-    }
+    };
+    soon("a line is logged", accept).await;
 }
 
 /// Runs a dial that must be refused. Returns the dialler's error, the acceptor's error and the one line that
@@ -163,7 +132,7 @@ async fn refusal(
     acceptor_credential: impl Into<Credential>,
     refuse: Option<Refusal>,
 ) -> (DialError, HandshakeError, String) {
-    let (log, _guard) = Log::capture();
+    let log = capture_log();
     let admit = Arc::new(RecordingAdmit { refuse, ..RecordingAdmit::default() });
     let acceptor = bind_with(EndpointConfig::default(), acceptor_node, acceptor_credential, admit.clone());
     let error = dial_refused(&dialler, &acceptor).await;
@@ -299,7 +268,7 @@ async fn admission_refusal_reaches_authenticated_dialler() {
 
 #[tokio::test]
 async fn dialling_self_is_reported() {
-    let (log, _guard) = Log::capture();
+    let log = capture_log();
     let node = bind(local("media", "a", Role::Control), secret());
     tokio::select! {
         biased;
@@ -376,7 +345,7 @@ async fn closed_with(acceptor: &Endpoint, connection: &Connection) -> u64 {
 
 #[tokio::test]
 async fn stalled_peer_is_limited_to_one_stream_and_times_out() {
-    let (log, _guard) = Log::capture();
+    let log = capture_log();
     let config =
         EndpointConfig { handshake_timeout: Duration::from_millis(200), ..EndpointConfig::default() };
     let acceptor = bind_with(config, local("media", "a", Role::Control), secret(), Arc::new(AdmitAll));

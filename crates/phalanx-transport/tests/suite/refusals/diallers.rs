@@ -103,9 +103,7 @@ async fn close_reason_is_reported_even_if_the_stream_ends_first() {
     let mut stream = victim.while_listening(raw.dial(victim.address())).await;
     begin(&mut stream, &victim, Progress::Hello).await;
     victim.while_listening(stream.finish_then_close(WRONG_SECRET)).await;
-    while victim.error_count() == 0 {
-        victim.while_listening(tokio::task::yield_now()).await;
-    }
+    victim.wait_for_errors(1).await;
     assert_eq!(victim.errors(), [HandshakeError::WrongSecret]);
 }
 

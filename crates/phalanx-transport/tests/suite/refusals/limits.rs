@@ -200,9 +200,7 @@ async fn handshake_slots_are_bounded_and_released() {
         }
     };
     victim.while_listening(all_closed).await;
-    while victim.error_count() < slots {
-        victim.while_listening(tokio::task::yield_now()).await;
-    }
+    victim.wait_for_errors(slots).await;
 }
 
 /// There are many more diallers than handshake slots, and none is refused.

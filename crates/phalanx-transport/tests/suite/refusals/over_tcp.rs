@@ -86,9 +86,7 @@ async fn invalid_handshake_is_refused_with_a_close_frame() {
         };
         let response = victim.while_listening(exchange).await;
         assert_eq!(response, [header(CLOSE, 4), vec![CALLED_INVALID, 0, 0, 0]].concat(), "{sent:?}");
-        while victim.error_count() <= count {
-            victim.while_listening(tokio::task::yield_now()).await;
-        }
+        victim.wait_for_errors(count + 1).await;
     }
     let malformed = HandshakeError::Malformed { expected: Step::Hello };
     assert_eq!(victim.errors(), [malformed.clone(), malformed.clone(), malformed]);
@@ -129,9 +127,7 @@ async fn relayed_handshake_is_refused_over_tcp() {
     let both = async { tokio::join!(dialler.endpoint.dial_over(address, TransportKind::Tls), attack) };
     let (outcome, ()) = Box::pin(listener.while_listening(both)).await;
     assert!(outcome.is_err(), "{outcome:?}");
-    while listener.error_count() == 0 {
-        listener.while_listening(tokio::task::yield_now()).await;
-    }
+    listener.wait_for_errors(1).await;
     listener.assert_no_admission();
     dialler.assert_no_admission();
     assert_eq!(listener.errors(), [HandshakeError::WrongSecret]);

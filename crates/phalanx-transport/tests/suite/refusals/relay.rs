@@ -34,9 +34,7 @@ async fn relayed_handshake_is_refused() {
     let both = async { tokio::join!(dialler.dial_fails(middle.address()), attack) };
     let (_error, passed) = listener.while_listening(both).await;
     assert_eq!(passed, 3, "two hellos and the dialler's proof");
-    while listener.error_count() == 0 {
-        listener.while_listening(tokio::task::yield_now()).await;
-    }
+    listener.wait_for_errors(1).await;
     listener.assert_no_admission();
     assert_eq!(listener.errors(), [HandshakeError::WrongSecret]);
 }

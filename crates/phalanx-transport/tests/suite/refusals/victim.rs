@@ -58,6 +58,7 @@ impl Victim {
     }
 
     pub(crate) fn at(listen: &str, name: &str, secret: &Secret, config: EndpointConfig) -> Self {
+        test_kit::start_watchdog();
         let (admit, address) = (Arc::new(RecordingAdmit::default()), listen.parse().unwrap());
         let endpoint =
             Endpoint::bind(config, local(name), secret.into(), address, &Seams::real(), admit.clone());
@@ -94,13 +95,21 @@ impl Victim {
         };
         self.while_listening(closed).await;
         // The attacker may see the close before the victim has reported the error.
-        while self.error_count() == before {
-            self.while_listening(tokio::task::yield_now()).await;
-        }
+        self.wait_for_errors(before + 1).await;
         self.assert_no_admission();
         let errors = self.admit.errors.lock().unwrap();
         assert_eq!(errors.len(), before + 1, "{errors:?}");
         errors[before].clone()
+    }
+
+    /// Drives incoming handshakes until at least `count` errors have been reported.
+    pub(crate) async fn wait_for_errors(&self, count: usize) {
+        let reported = async {
+            while self.error_count() < count {
+                tokio::task::yield_now().await;
+            }
+        };
+        self.while_listening(reported).await;
     }
 
     /// Dials an attacker and returns the dial's error. Panics if a link is established.
