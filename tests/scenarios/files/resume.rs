@@ -19,10 +19,32 @@ use super::{Fixture, MEGABYTE, content, make_directory, tree, write};
 
 /// Returns a copy of `client` and a `Notify` that fires once a transfer has reached `bytes`.
 pub(super) fn notify_at(client: &FilesClient, bytes: u64) -> (FilesClient, Arc<Notify>) {
+    notify_when(client, move |progress| progress.bytes >= bytes)
+}
+
+/// Like [`notify_at`] for an upload, which reports the bytes that it has sent. Any number of those may still be in
+/// the buffers of sockets, so this function counts the bytes in the worker's partial file instead.
+fn notify_at_arrival(fixture: &Fixture, bytes: u64) -> (FilesClient, Arc<Notify>) {
+    let root = fixture.served("");
+    notify_when(&fixture.client(), move |_| {
+        partial_file(&root).and_then(|path| path.metadata().ok()).is_some_and(|file| file.len() >= bytes)
+    })
+}
+
+/// Returns the path at which the only transfer into `directory` stages its first file.
+fn partial_file(directory: &Path) -> Option<PathBuf> {
+    let stage = fs::read_dir(directory.join(".phalanx-partials")).ok()?.next()?.ok()?;
+    Some(stage.path().join("0"))
+}
+
+fn notify_when(
+    client: &FilesClient,
+    is_reached: impl Fn(&Progress) -> bool + Send + Sync + 'static,
+) -> (FilesClient, Arc<Notify>) {
     let (reached, notified) = (Arc::new(Notify::new()), AtomicBool::new(false));
     let notify = reached.clone();
     let client = client.clone().progress(move |progress: Progress| {
-        if progress.bytes >= bytes && !notified.swap(true, Ordering::Relaxed) {
+        if is_reached(&progress) && !notified.swap(true, Ordering::Relaxed) {
             notify.notify_one();
         }
     });
@@ -43,9 +65,8 @@ pub(super) async fn drop_at(call: impl Future<Output = Result<Receipt, FilesClie
 
 const HALF: u64 = 16 << 20;
 
-/// An upper bound on a transfer's bytes in flight. It covers the flow-control windows of two links, the
-/// worker's queue, and a few chunks.
-const WINDOW: u64 = 6 << 20;
+/// The bytes that the worker has received when a test interrupts an upload. The sender is further ahead.
+const ARRIVED: u64 = 10 << 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transfer_resumes_after_dropped_call() {
@@ -54,15 +75,11 @@ async fn transfer_resumes_after_dropped_call() {
     let (from, back) = (fixture.local("from"), fixture.local("back"));
     write(&from, &bytes, 0o644);
 
-    let (client, reached) = notify_at(&fixture.client(), HALF);
+    let (client, reached) = notify_at_arrival(&fixture, ARRIVED);
     drop_at(client.put(&from, "data", "f"), &reached).await;
     assert!(!fixture.served("f").exists(), "the destination should not exist before the upload completes");
     let put = soon("the upload completes", fixture.client().put(&from, "data", "f")).await.unwrap();
-    let rest = put.bytes - HALF;
-    assert!(
-        put.bytes - put.resumed_bytes <= rest + WINDOW,
-        "only data that was in flight should be resent: {put:?}"
-    );
+    assert!(put.resumed_bytes >= ARRIVED, "only data that was in flight should be resent: {put:?}");
     assert!(put.resumed_bytes < put.bytes);
     assert!(fs::read(fixture.served("f")).unwrap() == bytes);
 
@@ -85,10 +102,7 @@ async fn transfer_restarts_if_partial_data_does_not_match() {
     let bytes = content("spoilt", 8 * MEGABYTE);
     let (from, back) = (fixture.local("from"), fixture.local("back"));
     write(&from, &bytes, 0o644);
-    let staged = |directory: &Path| -> PathBuf {
-        let partials = fs::read_dir(directory.join(".phalanx-partials")).unwrap();
-        partials.map(|entry| entry.unwrap().path().join("0")).next().unwrap()
-    };
+    let staged = |directory: &Path| partial_file(directory).unwrap();
     let (client, reached) = notify_at(&fixture.client(), 4 << 20);
     drop_at(client.put(&from, "data", "f"), &reached).await;
     // A corrupted partial file is discarded, and the next transfer starts from the beginning.
@@ -141,7 +155,10 @@ async fn transfer_resumes_after_owner_is_lost() {
         write(&from, &bytes, 0o644);
         write(&fixture.served("there"), &bytes, 0o644);
         let owner = fixture.cluster.ring_owner(&fixture.worker);
-        let (client, reached) = notify_at(&fixture.client(), HALF);
+        let (client, reached) = match direction {
+            "sent" => notify_at_arrival(&fixture, ARRIVED),
+            _ => notify_at(&fixture.client(), HALF),
+        };
         let calling = tokio::spawn(async move {
             match direction {
                 "sent" => client.put(&from, "data", "f").await,
@@ -155,7 +172,7 @@ async fn transfer_resumes_after_owner_is_lost() {
         assert_eq!(receipt.bytes, bytes.len() as u64);
         let arrived = if direction == "sent" { fixture.served("f") } else { fixture.local("back") };
         assert!(fs::read(arrived).unwrap() == bytes);
-        assert!(receipt.resumed_bytes >= HALF - WINDOW, "{direction}: {receipt:?}");
+        assert!(receipt.resumed_bytes >= ARRIVED, "{direction}: {receipt:?}");
         fixture.cluster.shutdown().await;
     }
 }
