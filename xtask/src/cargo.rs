@@ -19,12 +19,12 @@ const PACKAGE_VARIABLES: [&str; 6] =
 pub(crate) const WORKSPACE_HACK: &str = "workspace-hack";
 
 /// The arguments that build the `phalanx` executable exactly as the tests do.
-pub(crate) const BUILD_PROGRAM: &str = "build --workspace --all-features --profile test --bin phalanx";
+pub(crate) const BUILD_PROGRAM: &str = "build --workspace --profile test --bin phalanx";
 
 /// Returns the arguments that select `packages` with the features of the whole workspace.
 pub(crate) fn select(packages: &[&str]) -> String {
     let flags: String = packages.iter().map(|name| format!("--package {name} ")).collect();
-    format!("{flags}--package {WORKSPACE_HACK} --all-features")
+    format!("{flags}--package {WORKSPACE_HACK}")
 }
 
 /// Returns a command that runs the current toolchain's cargo in `directory`.

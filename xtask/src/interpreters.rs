@@ -3,7 +3,7 @@
 use std::fmt;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 /// A minor version of Python 3.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,35 +19,39 @@ impl Version {
         (Self::OLDEST.0..=Self::NEWEST.0).rev().map(Self)
     }
 
-    /// Returns an interpreter from `PATH` or pyenv. If they have none, micromamba installs one below `target`.
-    pub(crate) fn interpreter(self, target: &Path) -> Option<PathBuf> {
-        let name = format!("python{self}");
-        let prefix = target.join(format!("python-{self}"));
-        let installed = prefix.join("bin").join(&name);
-
-        let mut candidates = vec![PathBuf::from(&name), PathBuf::from("python3"), installed.clone()];
-        candidates.extend(pyenv_prefixes().iter().map(|prefix| prefix.join("bin").join(&name)));
-        if let Some(found) = candidates.into_iter().find(|python| self.matches(python)) {
-            return Some(found);
-        }
-
-        output(Command::new("micromamba").arg("--version"))?;
-
-        println!("==> python: micromamba create python={self}");
-        let mut create = Command::new("micromamba");
-        create.args(["create", "-y", "-p"]).arg(prefix).args([
-            "-c",
-            "conda-forge",
-            &format!("python={self}"),
-        ]);
-        output(create.stderr(Stdio::inherit()))?;
-        self.matches(&installed).then_some(installed)
+    /// Returns the version of an interpreter that can create a virtual environment.
+    ///
+    /// Runs the interpreter, because a shim of pyenv may refuse to start, and Debian packages `ensurepip` separately.
+    pub(crate) fn of(python: &Path) -> Option<Self> {
+        let script = "import ensurepip, sys; print(sys.version_info.minor)";
+        output(Command::new(python).args(["-I", "-c", script]))?.parse().ok().map(Self)
     }
 
-    /// Runs the interpreter, because a shim of pyenv may refuse to start, and Debian packages `ensurepip` separately.
-    fn matches(self, python: &Path) -> bool {
-        let script = "import ensurepip, sys; print('%d.%d' % sys.version_info[:2])";
-        output(Command::new(python).args(["-I", "-c", script])) == Some(self.to_string())
+    /// Returns an interpreter from `PATH` or pyenv, or the one that [`install`](Self::install) has put below `target`.
+    pub(crate) fn interpreter(self, target: &Path) -> Option<PathBuf> {
+        let name = format!("python{self}");
+        let prefixes = [self.prefix(target)].into_iter().chain(pyenv_prefixes());
+
+        let mut candidates = vec![PathBuf::from(&name), PathBuf::from("python3")];
+        candidates.extend(prefixes.map(|prefix| prefix.join("bin").join(&name)));
+        candidates.into_iter().find(|python| Self::of(python) == Some(self))
+    }
+
+    /// Installs this version below `target` with micromamba, unless the machine has it.
+    pub(crate) fn install(self, target: &Path) -> Result<(), String> {
+        if self.interpreter(target).is_some() {
+            return Ok(());
+        }
+
+        println!("==> micromamba create python={self}");
+        let mut create = Command::new("micromamba");
+        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]);
+        let created = crate::cargo::run(create.arg(self.prefix(target)).arg(format!("python={self}")));
+        created.map_err(|error| format!("Python {self} needs pyenv or micromamba: {error}"))
+    }
+
+    fn prefix(self, target: &Path) -> PathBuf {
+        target.join(format!("python-{self}"))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The workspace's development tasks, run as `cargo xtask TASK`.
 //!
-//! They include the checks that a change must pass (`test`, `tidy`) and the demo (`cluster-demo`). They are
+//! They include the checks that a change must pass (`test`, `lint`) and the demo (`cluster-demo`). They are
 //! written in Rust, so that they run wherever the project builds. This file only dispatches to a task.
 
 mod api;
@@ -31,14 +31,19 @@ use workspace::Workspace;
 const USAGE: &str = "cargo xtask TASK
 
   test [--quick [SELECTION] | --full | --extended] [--list] [--keep-going] [--only STEP]…
-      run all checks that a change must pass, and print their CPU time; stops at the first failure
+      run the tests that this machine can run, and name the others; changes nothing outside the checkout
         --quick       test and lint only the changed packages, or this selection:
                       [--package NAME]… [--lib] [--bin NAME]… [--test NAME]… [PART_OF_A_TEST_NAME]…
-        --full        also run the slow checks: ignored tests, simulations, mutants, the latest release
-        --extended    run only the longest checks: the large models and the older releases
+        --full        also run the lints and the slow checks: WebAssembly, simulations, mutants, upgrades
+        --extended    run only the longest checks: the large models, and compatibility with all releases
         --list        print the steps and their commands without running them
         --keep-going  run the remaining steps after a failure
         --only STEP   run only the steps whose name starts with this word; may be repeated
+  lint [--list] [--keep-going] [--only STEP]…
+      check the format, the conventions, the lints of Rust and Python, the documentation and the public API
+  install-tools [--full]
+      install the servers and Python versions without which some tests are skipped; needs root on Debian or Ubuntu
+        --full        also install those of `test --full`, such as Slurm
   tidy
       check the workspace's conventions, and list its longest files and functions
   cluster-demo [ARGUMENT]…
@@ -60,9 +65,9 @@ const USAGE: &str = "cargo xtask TASK
   bench [ARGUMENT]…
       compare the performance of Phalanx with alternatives (TCP, TLS, QUIC, gRPC, NATS, Erlang);
       cargo xtask bench --help lists its arguments
-  python [--no-build] [--oldest] [PYTEST_ARGUMENT]…
-      install a wheel of the debug executable in a virtual environment, and run ruff, mypy and pytest
-      on the newest available Python; --oldest runs a short test on the oldest supported one instead
+  python [--no-build] [--oldest | --lint] [PYTEST_ARGUMENT]…
+      install a wheel of the debug executable in a virtual environment, and run pytest on the newest available Python;
+      --oldest runs a short test on the oldest supported one instead, and --lint runs ruff and mypy
   fuzz [--seconds N] [TARGET]…
       fuzz the decoders of untrusted input, for ten seconds each by default
   instructions [--write]
@@ -75,16 +80,17 @@ const USAGE: &str = "cargo xtask TASK
         --profile PROFILE  build with this cargo profile (default: dist)
         --program PATH     package this prebuilt executable, which must have all features
         --check            install each package in a minimal Debian system and run a batch; needs root
-  compat REVISION [--program PATH] [--without-examples]
+  compat REVISION [--program PATH] [--without-examples] [--without-tests]
       check that the nodes, CLI and examples of an earlier version work with this one; takes minutes
         --program PATH      use this prebuilt executable of the earlier version
         --without-examples  skip the examples
+        --without-tests     skip the tests of the executable, which run only for the latest release
   package
       package and verify the published crates, and check a build without the lock file
   semver REVISION
       compare every published crate with a release; needs cargo-semver-checks
   record-api REVISION
-      record the public API of a release, which `cargo xtask test` then checks for breaking changes
+      record the public API of a release, which `cargo xtask lint` then checks for breaking changes
   help
       print this help
 ";
@@ -97,6 +103,8 @@ fn main() -> ExitCode {
     };
     let outcome = match task {
         "test" => test::run(rest),
+        "lint" => test::lint(rest),
+        "install-tools" => test::install::run(rest),
         "tidy" => tidy::run(rest),
         "cluster-demo" => cluster_demo::run(rest),
         "sim" => sim::run(rest),

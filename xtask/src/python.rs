@@ -1,5 +1,5 @@
 //! `cargo xtask python`: checks the Python package as users get it. Installs it with the debug executable
-//! in a virtual environment, and runs ruff, mypy and pytest there.
+//! in a virtual environment, and runs pytest there. With `--lint`, runs ruff and mypy instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const SHORT_REQUIREMENTS: [&str; 4] = ["cloudpickle", "hatchling", "pytest", "uv
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suite {
-    /// The lints and all tests, on the newest available Python.
+    /// All tests, or the lints, on the newest available Python.
     Complete,
     /// An import and a call, on the oldest supported Python.
     Oldest,
@@ -50,6 +50,15 @@ impl Suite {
         self.environments(workspace).into_iter().find(Environment::is_current)
     }
 
+    /// Prepares the suite's environment, and returns it.
+    fn environment(self, workspace: &Workspace) -> Result<Environment, String> {
+        self.prepare(workspace);
+        self.prepared(workspace).ok_or_else(|| {
+            "cannot create a virtual environment: run `cargo xtask install-tools`, which installs Python"
+                .to_owned()
+        })
+    }
+
     /// Returns the version on which the suite will run, if [`prepare`](Self::prepare) has succeeded.
     pub(crate) fn version(self, workspace: &Workspace) -> Option<Version> {
         self.prepared(workspace).map(|environment| environment.version)
@@ -61,7 +70,8 @@ impl Suite {
             if environment.is_current() {
                 return;
             }
-            match environment.create(self, &workspace.target) {
+            let Some(python) = environment.version.interpreter(&workspace.target) else { continue };
+            match environment.create(self, &python) {
                 Ok(()) => return,
                 Err(error) => println!("<== python {}: {error}\n", environment.version),
             }
@@ -77,9 +87,7 @@ struct Environment {
 }
 
 impl Environment {
-    fn create(&self, suite: Suite, target: &Path) -> Result<(), String> {
-        let python =
-            self.version.interpreter(target).ok_or("no such interpreter with venv and pip was found")?;
+    fn create(&self, suite: Suite, python: &Path) -> Result<(), String> {
         println!("==> python {}: pip install from {PYTHON_PACKAGE}/{REQUIREMENTS}", self.version);
         execute(Command::new(python).args(["-m", "venv", "--clear"]).arg(&self.directory))?;
 
@@ -131,6 +139,7 @@ pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
     while let [first, rest @ ..] = arguments {
         match first.as_str() {
             "--no-build" => builds = false,
+            "--lint" => return lint(&Workspace::load()?),
             "--oldest" => suite = Suite::Oldest,
             _ => break,
         }
@@ -147,10 +156,7 @@ pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
         return Err(format!("{} is missing: run `cargo xtask python`, which builds it", missing.display()));
     }
 
-    suite.prepare(&workspace);
-    let environment = suite.prepared(&workspace).ok_or(
-        "cannot create a virtual environment: install one of the Python versions above, or micromamba",
-    )?;
+    let environment = suite.environment(&workspace)?;
     println!("==> python: testing on Python {}", environment.version);
 
     // Compressing the debug executable would take long, so the wheel has a placeholder.
@@ -162,14 +168,21 @@ pub(crate) fn run(mut arguments: &[String]) -> Result<ExitCode, String> {
     replaced.map_err(|error| format!("cannot replace {}: {error}", installed.display()))?;
     execute(environment.module("pip check --disable-pip-version-check").current_dir(&package))?;
 
-    let mut pytest = environment.module("pytest --quiet --durations 5");
+    let mut pytest = environment.module("pytest --quiet -rfEs --durations 5");
     if suite == Suite::Oldest {
         pytest.arg(SHORT_TESTS);
-    } else {
-        execute(environment.module("ruff check --no-cache crates tests").current_dir(&workspace.root))?;
-        let cache = environment.directory.join("mypy-cache");
-        execute(environment.module("mypy --cache-dir").arg(cache).current_dir(&package))?;
     }
     execute(pytest.args(arguments).env("EXAMPLES_PROGRAM", example).current_dir(&package))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn lint(workspace: &Workspace) -> Result<ExitCode, String> {
+    let environment = Suite::Complete.environment(workspace)?;
+    execute(environment.module("ruff check --no-cache crates tests").current_dir(&workspace.root))?;
+
+    let mut mypy = environment.module("mypy --cache-dir");
+    execute(
+        mypy.arg(environment.directory.join("mypy-cache")).current_dir(workspace.root.join(PYTHON_PACKAGE)),
+    )?;
     Ok(ExitCode::SUCCESS)
 }

@@ -14,7 +14,7 @@ use crate::cargo::{cargo, run as run_command};
 const RUSTDOC_FLAGS: &str = "-Zunstable-options --output-format=json --document-private-items --document-hidden-items --cap-lints=allow";
 
 /// The structs that a release defined in one crate, which now re-exports them from another. The tool does not follow such
-/// re-exports. The `api` step of `cargo xtask test` checks that their members still exist, but not their signatures.
+/// re-exports. The `api` step of `cargo xtask lint` checks that their members still exist, but not their signatures.
 const MOVED: [&str; 5] = [
     "phalanx_operator::CacheForecast",
     "phalanx_operator::CommandBatch",

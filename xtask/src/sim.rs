@@ -223,7 +223,10 @@ fn find_by_tests(root: &Path, mutant: &TestedMutant) -> Result<(), String> {
         command.args(["test", "--quiet"]).args(mutant.target.split(' '));
         command.args(["--package", WORKSPACE_HACK]);
         build_with_mutants(&mut command, root);
-        command.args(["--", "--exact"]).args(mutant.tests).env("PHALANX_PLANTED", enabled);
+        command
+            .args(["--", "--include-ignored", "--exact"])
+            .args(mutant.tests)
+            .env("PHALANX_PLANTED", enabled);
         let output = command.output().map_err(|error| format!("cannot run cargo: {error}"))?;
         let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         let problem = match (enabled, output.status.success()) {

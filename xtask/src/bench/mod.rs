@@ -14,9 +14,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let Workspace { root, target, .. } = Workspace::load()?;
     if measures_only_given_program(arguments) {
         // These flags share the libraries of the tests.
-        cargo::run(
-            cargo(&root).args("build --workspace --all-features --profile test --bin bench".split(' ')),
-        )?;
+        cargo::run(cargo(&root).args("build --workspace --profile test --bin bench".split(' ')))?;
         return exec(
             without_package_variables(&mut Command::new(target.join("debug/bench"))).args(arguments),
         );

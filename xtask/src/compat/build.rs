@@ -6,6 +6,7 @@ use std::process::{Command, Stdio};
 
 use crate::Workspace;
 use crate::cargo::{cargo, run};
+use crate::test::executable::Executable;
 
 /// The examples that serve until they are stopped. They are compiled, but not run.
 const SERVER_EXAMPLES: [&str; 2] = ["devices", "resize"];
@@ -49,11 +50,30 @@ pub(super) fn source(workspace: &Workspace, revision: &str) -> Result<Source, St
     Ok(source)
 }
 
-/// Builds the `phalanx` executable of an earlier version, and returns its path.
-pub(super) fn old_program(source: &Source) -> Result<PathBuf, String> {
-    let Source { files, target } = source;
-    run(cargo(files).args(["build", "--locked", "--package", "phalanx-cli", "--target-dir"]).arg(target))?;
-    Ok(target.join("debug").join(format!("phalanx{}", std::env::consts::EXE_SUFFIX)))
+impl Source {
+    /// Returns the path at which cargo puts this version's `phalanx` executable.
+    pub(super) fn program(&self) -> PathBuf {
+        self.target.join("debug").join(format!("phalanx{}", std::env::consts::EXE_SUFFIX))
+    }
+
+    /// Builds the `phalanx` executable.
+    pub(super) fn build_program(&self) -> Result<(), String> {
+        run(self.cargo().args(["build", "--locked", "--package", "phalanx-cli"]))
+    }
+
+    /// Builds the `phalanx` executable and its tests, with the features that the current test build has.
+    pub(super) fn program_tests(&self) -> Result<Executable, String> {
+        let selection = "--locked --package phalanx-cli --features docker,otlp --test program";
+        Executable::build(self.cargo(), selection)?.pop().ok_or_else(|| "cargo has built no test".to_owned())
+    }
+
+    fn cargo(&self) -> Command {
+        let mut command = cargo(&self.files);
+        command.env("CARGO_TARGET_DIR", &self.target);
+        // Earlier versions enable both, which only costs time and space here.
+        command.env("CARGO_INCREMENTAL", "0").env("CARGO_PROFILE_DEV_DEBUG", "0");
+        command
+    }
 }
 
 /// Builds and runs the examples of an earlier version against the current crates. Each must compile unchanged

@@ -23,7 +23,8 @@ pub(super) struct Programs {
 impl Programs {
     pub(super) fn new(old: &Path, new: &Path) -> Self {
         let directory = std::env::temp_dir().join(format!("phalanx-compat-{}", std::process::id()));
-        Self { old: Launcher::new(old, &directory), new: Launcher::new(new, &directory) }
+        let launcher = |program| Launcher::new(program, &directory).with_private_home();
+        Self { old: launcher(old), new: launcher(new) }
     }
 
     pub(super) fn get(&self, is_new: bool) -> &Launcher {

@@ -2,12 +2,14 @@
 //!
 //! The task checks four guarantees of a release. Programs written against it compile and run with the
 //! current crates. Its workers and its CLI work with current control nodes. An upgrade keeps its jobs and other
-//! records. From 0.1.13 on, its control nodes also form one cluster with current nodes of either role.
+//! records. From 0.1.13 on, its control nodes also form one cluster with current nodes of either role. The latest
+//! release's own tests of its executable must also pass with the current one.
 
 mod build;
 mod cluster;
 mod migration;
 mod node;
+mod released_tests;
 mod upgrade;
 
 use std::path::PathBuf;
@@ -18,6 +20,9 @@ use cluster::{Programs, with_cluster};
 use migration::Plan;
 use upgrade::Order;
 
+/// The git revisions of the releases that the current version must be compatible with, oldest first.
+pub(crate) const RELEASED: [&str; 5] = ["1a76be2", "a87fc83", "65f1317", "401c7de0", "a06ba910"];
+
 /// The command-line options of `cargo xtask compat`.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Options {
@@ -27,6 +32,8 @@ struct Options {
     program: Option<PathBuf>,
     /// Whether to skip the earlier version's examples.
     without_examples: bool,
+    /// Whether to skip the latest release's tests.
+    without_tests: bool,
 }
 
 /// Runs the task. Stops at the first failed check.
@@ -34,13 +41,25 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
     let source = build::source(&workspace, &options.revision)?;
+    let current = crate::cargo::build_program(&workspace)?;
+
+    let [.., latest] = RELEASED;
+    let runs_tests = !options.without_tests && source.files == files(&workspace, latest)?;
+    if runs_tests {
+        println!("==> running the tests of {} with the current executable", options.revision);
+        released_tests::run(&workspace, &source, &current)?;
+    }
+
     let old = match &options.program {
         Some(program) => {
             program.canonicalize().map_err(|error| format!("cannot find {}: {error}", program.display()))?
         }
-        None => build::old_program(&source)?,
+        // The build of the tests includes the executable.
+        None if runs_tests => source.program(),
+        None => source.build_program().map(|()| source.program())?,
     };
-    let programs = Programs::new(&old, &crate::cargo::build_program(&workspace)?);
+    let programs = Programs::new(&old, &current);
+
     // A version without this command gossips its records, and its control nodes cannot mix with current ones.
     let is_rolling = programs.old_has_command("state");
     let orders =
@@ -78,6 +97,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
                 options.program = Some(path.into());
             }
             "--without-examples" => options.without_examples = true,
+            "--without-tests" => options.without_tests = true,
             revision if options.revision.is_empty() && !revision.starts_with('-') => {
                 options.revision = revision.to_owned();
             }

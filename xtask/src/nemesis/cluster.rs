@@ -36,7 +36,7 @@ impl Cluster {
         let (nodes, network) = ([&CONTROLS, workers].concat(), Network::temporary(1)?);
         let hosts =
             nodes.iter().map(|node| Ok((*node, network.add_host(0)?))).collect::<Result<_, String>>()?;
-        let launcher = Launcher::new(program, directory).with_secrets()?;
+        let launcher = Launcher::new(program, directory).with_private_home().with_secrets()?;
         let mut cluster = Self { launcher, nodes, agents: BTreeMap::new(), hosts, _network: network };
         for node in cluster.nodes.clone() {
             cluster.configure(node)?;

@@ -1,78 +1,52 @@
-//! Measures the CPU time of steps and tests. Unlike elapsed time, CPU time excludes the waits for other steps.
+//! Measures the CPU time of a command. Unlike elapsed time, CPU time excludes the waits for other steps.
 //!
 //! A command's time includes every descendant that its parent waited for, and so omits daemons and orphans.
 
-use std::fmt::Write;
+use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command as Process;
 
 use crate::Workspace;
 
-/// The number of tests in the report.
-const COSTLIEST: usize = 30;
+/// Runs its arguments after the first, and appends their user time and system time to the file in the first.
+const SCRIPT: &str = r#"TIMEFORMAT="%U %S"; { time "${@:2}" 2>&3 3>&-; } 3>&2 2>> "$1""#;
 
 /// A file in `target/cpu-time` to which commands append their CPU time.
-pub(super) struct CpuLog {
-    script: PathBuf,
-    path: PathBuf,
-}
+pub(crate) struct CpuLog(PathBuf);
 
 impl CpuLog {
-    pub(super) fn new(workspace: &Workspace, name: &str) -> Self {
-        Self {
-            script: workspace.root.join("xtask/src/test/cpu-time.sh"),
-            path: workspace.target.join("cpu-time").join(name),
-        }
+    /// Creates the log of the step `name`, or empties it.
+    pub(crate) fn new(workspace: &Workspace, name: &str) -> Result<Self, String> {
+        let directory = workspace.target.join("cpu-time");
+        let path = directory.join(name.replace([' ', ':'], "-"));
+
+        let written = fs::create_dir_all(directory).and_then(|()| fs::write(&path, ""));
+        written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+        Ok(Self(path))
     }
 
-    /// Returns the log that has a line for each test.
-    pub(super) fn of_tests(workspace: &Workspace) -> Self {
-        Self::new(workspace, "each-test")
-    }
-
-    /// Creates the file, or empties it.
-    pub(super) fn reset(&self) -> Result<(), String> {
-        let directory = self.path.parent().map_or(Ok(()), fs::create_dir_all);
-        let written = directory.and_then(|()| fs::write(&self.path, ""));
-        written.map_err(|error| format!("cannot write {}: {error}", self.path.display()))
-    }
-
-    /// Returns a command line that runs and measures its further arguments.
-    pub(super) fn wrapper(&self) -> [String; 3] {
-        ["bash".to_owned(), self.script.display().to_string(), self.path.display().to_string()]
+    /// Returns a command that runs and measures `program`.
+    pub(super) fn command(&self, program: impl AsRef<OsStr>) -> Process {
+        let mut process = Process::new("bash");
+        process.args(["-c", SCRIPT, "bash"]).arg(&self.0).arg(program);
+        process
     }
 
     /// Returns the seconds of all commands, or `None` if none was measured.
     pub(super) fn total(&self) -> Option<f64> {
-        entries(&fs::read_to_string(&self.path).ok()?).map(|(seconds, _)| seconds).reduce(|a, b| a + b)
-    }
-
-    /// Lists the costliest tests that took at least a second.
-    pub(super) fn report(&self) -> String {
-        report(&fs::read_to_string(&self.path).unwrap_or_default())
+        total(&fs::read_to_string(&self.0).ok()?)
     }
 }
 
-fn entries(log: &str) -> impl Iterator<Item = (f64, &str)> {
-    log.lines().filter_map(|line| {
-        let mut fields = line.splitn(3, ' ');
-        // The shell uses the locale's decimal separator.
-        let mut seconds = || fields.next()?.replace(',', ".").parse::<f64>().ok();
-        Some((seconds()? + seconds()?, fields.next()?.trim()))
-    })
-}
-
-fn report(log: &str) -> String {
-    let mut tests: Vec<_> = entries(log).filter(|(seconds, _)| *seconds >= 1.0).collect();
-    if tests.is_empty() {
-        return String::new();
-    }
-    tests.sort_by(|a, b| b.0.total_cmp(&a.0));
-    let mut text = "The costliest tests, by CPU time\n".to_owned();
-    for (seconds, name) in tests.into_iter().take(COSTLIEST) {
-        let _ = writeln!(text, "{seconds:>7.1} s  {name}");
-    }
-    text + "\n"
+fn total(log: &str) -> Option<f64> {
+    // The shell uses the locale's decimal separator.
+    let seconds = |field: &str| field.replace(',', ".").parse::<f64>().ok();
+    let of_line = |line: &str| {
+        let (user, system) = line.split_once(' ')?;
+        Some(seconds(user)? + seconds(system)?)
+    };
+    log.lines().filter_map(of_line).reduce(|a, b| a + b)
 }
 
 #[cfg(test)]
@@ -80,9 +54,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tests_are_ranked_by_user_and_system_time() {
-        let log = "2.0 0.1 lib busy\nline 4: Killed\n0.1 0.1 lib cheap\n1,5 1,5 suite forks\n";
-        let ranked = "    3.0 s  suite forks\n    2.1 s  lib busy\n\n";
-        assert_eq!(report(log).split_once('\n').unwrap().1, ranked);
+    fn user_and_system_time_add_up() {
+        assert_eq!(total("2.0 0.5\nline 4: Killed\n1,5 1,5\n"), Some(5.5));
+        assert_eq!(total(""), None);
     }
 }

@@ -1,32 +1,34 @@
-//! `cargo xtask test`: runs all checks that a change must pass. Continuous integration runs this task.
+//! `cargo xtask test` and `cargo xtask lint`, which together run all checks that a change must pass.
 //!
-//! `plan` defines the steps as data, so they can be listed without running them. `process` runs each step,
-//! and `tally` counts its tests. The last line of output gives the numbers of passed, failed and skipped
+//! `plan` defines the steps as data, so they can be listed without running them. `suite` runs the Rust tests, and
+//! `process` the other commands. The last line of output gives the numbers of passed, failed and skipped
 //! checks. Each test is one check, and so is each step that runs no tests.
 
 mod changed;
-mod cpu;
+pub(crate) mod cpu;
+mod deny;
+pub(crate) mod executable;
 mod features;
-mod machine;
-mod nextest;
+pub(crate) mod ignored;
+pub(crate) mod install;
+mod needs;
 mod plan;
 mod process;
-mod python;
 mod quick;
-mod servers;
-mod skipped;
 mod step;
+mod suite;
+mod summary;
 mod tally;
 
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
-use std::time::{Duration, Instant};
 
-use crate::Workspace;
+use crate::{Workspace, python};
 use changed::Change;
 use cpu::CpuLog;
 use step::{Action, Lane, Step};
+use summary::{Outcome, Record, summary, timed};
 use tally::Tally;
 
 /// The set of checks to run.
@@ -34,10 +36,12 @@ use tally::Tally;
 enum Scope {
     /// The tests and lints of the changed packages.
     Quick,
-    /// The checks that continuous integration runs.
+    /// The tests that every change must pass.
     #[default]
     Standard,
-    /// The standard checks, plus those that are too slow for every change.
+    /// The format, the conventions, the lints, the documentation and the public API.
+    Lint,
+    /// The standard tests and the lints, plus the checks that are too slow for every change.
     Full,
     /// The longest checks, which a release needs besides a full run.
     Extended,
@@ -56,67 +60,75 @@ struct Options {
     filter: quick::Filter,
 }
 
-/// The result of a step.
-#[derive(Debug)]
-enum Outcome {
-    Passed(Tally),
-    Failed(Tally, String),
-    Skipped(String),
-    /// The step was not run, because an earlier one failed.
-    NotRun,
+impl Options {
+    /// Returns whether the run can include a step with one of these names.
+    fn includes(&self, steps: &[&str]) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| steps.contains(&only.as_str()))
+    }
 }
 
-/// A step with its outcome and duration.
-#[derive(Debug)]
-struct Finished<'a> {
-    step: &'a Step,
-    outcome: Outcome,
-    time: Duration,
-    /// The CPU seconds of the step's command, if it has run one.
-    cpu: Option<f64>,
-}
-
-/// Runs the task: lists the steps, or runs them and prints a summary.
+/// Runs `cargo xtask test`.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
+    check(&parse(arguments)?)
+}
+
+/// Runs `cargo xtask lint`.
+pub(crate) fn lint(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
+    if options.scope != Scope::Standard {
+        return Err("lint takes only --list, --keep-going and --only; see `cargo xtask help`".to_owned());
+    }
+    check(&Options { scope: Scope::Lint, ..options })
+}
+
+/// Lists the steps, or runs them and prints a summary.
+fn check(options: &Options) -> Result<ExitCode, String> {
     let workspace = Workspace::load()?;
-    let runs_tests = options.only.is_empty()
-        || options.only.iter().any(|only| ["test", "lab", "expensive", "ignored"].contains(&only.as_str()));
-    if !options.list && runs_tests && options.scope != Scope::Quick {
-        servers::install();
-        python::install(&workspace.target, options.scope == Scope::Full);
+    if !options.list {
+        prepare_python(&workspace, options);
     }
-    let runs_python = options.only.is_empty() || options.only.iter().any(|only| only == "python");
-    if !options.list && runs_python && options.scope != Scope::Quick {
-        // A failure only skips the step.
-        crate::python::Suite::Complete.prepare(&workspace);
-        crate::python::Suite::Oldest.prepare(&workspace);
-    }
-    let tools = plan::Tools::find(&workspace, options.scope == Scope::Full);
+
+    let tools = plan::Tools::find(&workspace);
     let steps = match options.scope {
-        Scope::Quick => quick::steps(&workspace, &tools, &changes(&workspace, &options)?, &options.filter),
-        Scope::Standard => plan::steps(&workspace, &tools),
-        Scope::Full => plan::full(&workspace, &tools),
-        Scope::Extended => plan::extended(&workspace, &tools),
+        Scope::Quick => quick::steps(&tools, &changes(&workspace, options)?, &options.filter),
+        Scope::Standard => plan::standard(&workspace, &tools),
+        Scope::Lint => plan::lints(&tools),
+        Scope::Full => {
+            let runs_deny = !options.list && options.includes(&["deny"]);
+            let has_advisories = !runs_deny || deny::prepare(&workspace);
+            [plan::full(&workspace, &tools), deny::steps(&workspace, has_advisories).into()].concat()
+        }
+        Scope::Extended => plan::extended(),
     };
     let steps = chosen(steps, &options.only)?;
     if options.list {
         steps.iter().for_each(|step| println!("{step}"));
         return Ok(ExitCode::SUCCESS);
     }
-    let cpu = |step: &Step| CpuLog::new(&workspace, &step.name.replace([' ', ':'], "-"));
-    steps.iter().map(cpu).chain([CpuLog::of_tests(&workspace)]).try_for_each(|log| log.reset())?;
-    let (mut finished, time) =
-        timed(|| run_all(&steps, options.keep_going, |step| run_one(step, &cpu(step), &workspace)));
-    finished.iter_mut().for_each(|finished| finished.cpu = cpu(finished.step).total());
-    print!("{}", CpuLog::of_tests(&workspace).report());
-    let failed = finished.iter().any(|step| matches!(step.outcome, Outcome::Failed(..)));
+
+    let (records, time) = timed(|| run_all(&steps, options.keep_going, |step| run_one(step, &workspace)));
+    let failed = records.iter().any(Record::has_failed);
+
     // A full disk fails many steps at once, and the summary's exit codes do not reveal it.
-    if failed && let Some(megabytes) = machine::free_megabytes(&workspace.target) {
+    if failed && let Some(megabytes) = needs::machine::free_megabytes(&workspace.target) {
         println!("{megabytes} MB are free in {}\n", workspace.target.display());
     }
-    print!("{}", summary(&finished, time));
+    print!("{}", summary(&records, time));
     Ok(if failed { ExitCode::FAILURE } else { ExitCode::SUCCESS })
+}
+
+/// Creates the virtual environments that the run needs, in the target directory. A failure only skips their tests.
+fn prepare_python(workspace: &Workspace, options: &Options) {
+    let runs_tests = matches!(options.scope, Scope::Standard | Scope::Full);
+    if runs_tests && options.includes(&["test", "slow"]) {
+        needs::python::install(&workspace.target, options.scope == Scope::Full);
+    }
+    if (runs_tests || options.scope == Scope::Lint) && options.includes(&["python"]) {
+        python::Suite::Complete.prepare(workspace);
+    }
+    if runs_tests && options.includes(&["python"]) {
+        python::Suite::Oldest.prepare(workspace);
+    }
 }
 
 fn parse(arguments: &[String]) -> Result<Options, String> {
@@ -171,92 +183,56 @@ fn chosen(mut steps: Vec<Step>, only: &[String]) -> Result<Vec<Step>, String> {
     Ok(steps)
 }
 
-/// Runs `work`, and returns its result and duration.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "measures the real duration of a step, which no simulation replays"
-)]
-fn timed<T>(work: impl FnOnce() -> T) -> (T, Duration) {
-    let start = Instant::now();
-    (work(), start.elapsed())
-}
-
 /// Runs the steps, each in its lane. After a failure, further steps start only if `keep_going` is set.
-fn run_all(steps: &[Step], keep_going: bool, run: impl Fn(&Step) -> Outcome + Sync) -> Vec<Finished<'_>> {
+fn run_all(steps: &[Step], keep_going: bool, run: impl Fn(&Step) -> Vec<Record> + Sync) -> Vec<Record> {
     let stopped = AtomicBool::new(false);
-    let run_step = |step| {
+    let run_step = |step: &Step| {
         if stopped.load(Ordering::Relaxed) {
-            return Finished { step, outcome: Outcome::NotRun, time: Duration::ZERO, cpu: None };
+            return vec![Record::new(step.name.clone(), Outcome::NotRun)];
         }
-        let (outcome, time) = timed(|| run(step));
-        stopped.fetch_or(!keep_going && matches!(outcome, Outcome::Failed(..)), Ordering::Relaxed);
-        let finished = Finished { step, outcome, time, cpu: None };
-        println!("<== {}\n", finished.line());
-        finished
+        let records = run(step);
+        stopped.fetch_or(!keep_going && records.iter().any(Record::has_failed), Ordering::Relaxed);
+        records
     };
-    let run_lane = |lane| steps.iter().filter(|step| step.lane == lane).map(run_step).collect::<Vec<_>>();
-    let mut finished = run_lane(Lane::First);
+    let run_lane =
+        |lane| steps.iter().filter(|step| step.lane == lane).flat_map(run_step).collect::<Vec<_>>();
+
+    let mut records = run_lane(Lane::First);
     thread::scope(|scope| {
         let background = scope.spawn(|| run_lane(Lane::Background));
-        finished.extend(run_lane(Lane::Foreground));
-        finished.extend(background.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        records.extend(run_lane(Lane::Foreground));
+        records.extend(background.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     });
-    finished
+    records
 }
 
-fn run_one(step: &Step, cpu: &CpuLog, workspace: &Workspace) -> Outcome {
+fn run_one(step: &Step, workspace: &Workspace) -> Vec<Record> {
     println!("==> {step}");
-    let one = |result: Result<(), String>| result.map(|()| Tally::ONE_PASSED).map_err(Tally::one_failed);
-    let result = match &step.action {
-        Action::Skip(reason) => return Outcome::Skipped(reason.clone()),
-        Action::Api => one(crate::api::check(workspace)),
-        Action::Run(command) => one(process::run(command, step.lane, cpu, workspace).0),
-        Action::Tests(command) => process::evaluate(process::run(command, step.lane, cpu, workspace)),
-        Action::Script(command) => match process::run(command, step.lane, cpu, workspace) {
-            (Ok(()), Tally { passed: 0, .. }) => {
-                return Outcome::Skipped("needs root and real servers".to_owned());
+    let failed = |reason| vec![Record::new(step.name.clone(), Outcome::failed(reason))];
+    let cpu = match CpuLog::new(workspace, &step.name) {
+        Ok(cpu) => cpu,
+        Err(reason) => return failed(reason),
+    };
+    let execute = |command| process::run(command, step.lane, &cpu, workspace);
+
+    let (outcome, time) = match &step.action {
+        Action::Suite(suite) => return suite.run(workspace).unwrap_or_else(failed),
+        Action::Skip(reason) => timed(|| Outcome::Skipped { count: 1, reason: reason.clone() }),
+        Action::Api => timed(|| Outcome::of(crate::api::check(workspace))),
+        Action::Run(command) => timed(|| Outcome::of(execute(command).0)),
+        Action::Tests(command) => timed(|| process::evaluate(execute(command))),
+        Action::Script(command) => timed(|| match execute(command) {
+            (Ok(()), Tally { passed: 0, skipped: count, .. }) => {
+                let reason = "needs real servers (run as root, after cargo xtask install-tools)".to_owned();
+                Outcome::Skipped { count, reason }
             }
             ran => process::evaluate(ran),
-        },
+        }),
     };
-    match result {
-        Ok(tally) => Outcome::Passed(tally),
-        Err((tally, reason)) => Outcome::Failed(tally, reason),
-    }
-}
 
-impl Finished<'_> {
-    fn tally(&self) -> Tally {
-        match &self.outcome {
-            Outcome::Passed(tally) | Outcome::Failed(tally, _) => *tally,
-            Outcome::Skipped(_) | Outcome::NotRun => Tally { skipped: 1, ..Tally::default() },
-        }
-    }
-
-    /// Returns the step's line in the summary.
-    fn line(&self) -> String {
-        let name = &self.step.name;
-        let cpu = self.cpu.map_or(String::new(), |seconds| format!("{seconds:.1} s CPU"));
-        let time = format!("{:>6.1} s {cpu:>13}", self.time.as_secs_f64());
-        let count = match &self.step.action {
-            Action::Tests(_) | Action::Script(_) => format!("  {}", self.tally()),
-            _ => String::new(),
-        };
-        match &self.outcome {
-            Outcome::Passed(_) => format!("passed   {time}  {name}{count}"),
-            Outcome::Failed(_, reason) => format!("FAILED   {time}  {name}{count}: {reason}"),
-            Outcome::Skipped(reason) => format!("{:33}{name}: {reason}", "SKIPPED"),
-            Outcome::NotRun => format!("{:33}{name}", "not run"),
-        }
-    }
-}
-
-/// Returns the summary: one line per step, and the totals on the last line.
-fn summary(finished: &[Finished<'_>], time: Duration) -> String {
-    let lines: String = finished.iter().map(|step| step.line() + "\n").collect();
-    let sum = finished.iter().map(Finished::tally).fold(Tally::default(), Tally::plus);
-    let cpu = finished.iter().filter_map(|step| step.cpu).fold(0.0, |sum, seconds| sum + seconds);
-    format!("Summary, after {:.1} s and {cpu:.1} s of CPU time\n{lines}{sum}\n", time.as_secs_f64())
+    let record = Record { name: step.name.clone(), outcome, time, cpu: cpu.total() };
+    println!("<== {record}\n");
+    vec![record]
 }
 
 #[cfg(test)]

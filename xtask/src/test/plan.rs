@@ -3,23 +3,21 @@
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
-use super::cpu::CpuLog;
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
-use super::nextest;
-use super::skipped::{self, SkippedTests};
+use super::ignored::Tier;
 use super::step::Lane::{self, Background, First, Foreground};
 use super::step::{Action, Command, Step};
+use super::suite::Suite;
 use crate::Workspace;
 use crate::cargo::{self, cargo, cargo_program};
+use crate::compat::RELEASED;
 use crate::interpreters::Version;
-use crate::python::Suite;
+use crate::python;
 use crate::workspace::Package;
 
 /// The optional tools that are installed on this machine.
 #[derive(Debug, Clone)]
 pub(super) struct Tools {
-    nextest: bool,
-    deny: bool,
     semver_checks: bool,
     /// The reason why `cargo xtask nemesis` cannot run on this machine, if there is one.
     nemesis_skip_reason: Option<&'static str>,
@@ -30,24 +28,18 @@ pub(super) struct Tools {
     /// The version on which `cargo xtask python` runs, if it can.
     python: Option<Version>,
     has_oldest_python: bool,
-    /// The tests that cannot run on this machine.
-    skipped: Vec<SkippedTests>,
 }
 
 impl Tools {
-    /// Probes for each tool, and for the tests that must be skipped.
-    pub(super) fn find(workspace: &Workspace, is_full: bool) -> Self {
-        let Workspace { root, target, .. } = workspace;
+    /// Probes for each tool.
+    pub(super) fn find(workspace: &Workspace) -> Self {
         Self {
-            nextest: succeeds(cargo(root).args(["nextest", "--version"])),
-            deny: succeeds(cargo(root).args(["deny", "--version"])),
-            semver_checks: succeeds(cargo(root).args(["semver-checks", "--version"])),
+            semver_checks: succeeds(cargo(&workspace.root).args(["semver-checks", "--version"])),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
             lab_skip_reason: crate::lab::missing_prerequisite(),
             macos_skip_reason: crate::cross::missing_prerequisite(crate::cross::MACOS),
-            python: Suite::Complete.version(workspace),
-            has_oldest_python: Suite::Oldest.version(workspace).is_some(),
-            skipped: skipped::find(target, is_full),
+            python: python::Suite::Complete.version(workspace),
+            has_oldest_python: python::Suite::Oldest.version(workspace).is_some(),
         }
     }
 }
@@ -57,40 +49,53 @@ fn succeeds(command: &mut Process) -> bool {
     quiet.status().is_ok_and(|status| status.success())
 }
 
-/// The clippy arguments for all code, including tests. All features are enabled, as in the test build, so
-/// that the two builds share procedural macros and other host artifacts. The function `alone` checks other
-/// feature sets crate by crate.
+/// The clippy arguments for all code, including tests. The function `alone` checks other feature sets crate by crate.
 const CLIPPY: &str = "clippy --workspace --all-targets --all-features -- -D warnings";
 
-/// The arguments that select all tests and the programs they start. `clippy` checks the other targets.
-const ALL_TESTS: &str = "--workspace --all-features --tests";
+/// The packages and features of a standard run. They are those of plain `cargo test --workspace`, so the two share a build.
+const STANDARD: &str = "--workspace";
+
+/// The packages and features of a full run, which adds Wasmtime.
+const ALL_FEATURES: &str = "--workspace --all-features";
+
+/// The packages that have very slow tests, which need optimization.
+const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
 
 /// Returns the steps that check the sources without compiling them.
 pub(super) fn style() -> [Step; 2] {
     [step(First, "fmt", run("fmt --all --check")), step(First, "tidy", run("xtask tidy"))]
 }
 
-/// Returns the steps of a standard test run, such as the format check, the lints and the tests.
-pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
-    let mut steps = Vec::from(style());
-    steps.extend([
-        step(First, "deny", deny(tools)),
-        step(First, "build", run(&format!("test --no-run {ALL_TESTS}"))),
-        step(Foreground, "test", Action::Tests(tests(workspace, tools, ALL_TESTS, EXPENSIVE))),
-    ]);
-    steps.extend(skipped(tools, Foreground));
-    let doctests = Command::cargo("test --workspace --all-features --doc --no-fail-fast");
-    steps.extend([
+/// Returns the steps of `cargo xtask test`.
+pub(super) fn standard(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
+    let mut steps = tests(workspace, tools, STANDARD);
+    let reason = "they build a compiler (cargo xtask test --full)";
+    steps.push(step(First, "test of WebAssembly modules", Action::Skip(reason.to_owned())));
+    steps
+}
+
+/// Returns the steps that build `selection`, and run the standard tests with that build.
+fn tests(workspace: &Workspace, tools: &Tools, selection: &str) -> Vec<Step> {
+    let doctests = Command::cargo(&format!("test {selection} --doc --no-fail-fast --quiet"));
+    let mut steps = vec![
+        step(First, "build", run(&format!("test --no-run {selection} --tests"))),
+        step(Foreground, "test", Action::Suite(Suite::new(&format!("{selection} --tests"), Tier::Standard))),
         // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
         step(Foreground, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
         step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
         step(Foreground, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
         step(Foreground, "machines", machines(workspace, "--ci")),
-    ]);
-    steps.extend(python_steps(tools));
-    steps.extend([
-        // The doctests come first because they release cargo's lock at once, which `test` needs to start.
         step(Background, "doctest", Action::Tests(doctests)),
+    ];
+    steps.extend(python_steps(tools));
+    steps
+}
+
+/// Returns the steps of `cargo xtask lint`.
+pub(super) fn lints(tools: &Tools) -> Vec<Step> {
+    let mut steps = Vec::from(style());
+    steps.extend([
+        step(Foreground, "python lints", python_lints(tools)),
         step(Background, "clippy", run(CLIPPY)),
         step(Background, "doc", Action::Run(documentation())),
         step(Background, "api", Action::Api),
@@ -98,62 +103,36 @@ pub(super) fn steps(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps
 }
 
-/// Returns a step for each group of tests that cannot run here, so that the summary names it.
-pub(super) fn skipped(tools: &Tools, lane: Lane) -> impl Iterator<Item = Step> {
-    tools.skipped.iter().map(move |SkippedTests { tests, reason }| {
-        step(lane, &format!("test of {tests}"), Action::Skip(reason.clone()))
-    })
-}
-
-/// A nextest filter for the tests that only a full run includes, because they take the most CPU time.
-pub(super) const EXPENSIVE: &str = "binary(=seeds) and not test(/^two_seeds/) or \
-                         package(cluster-demo) and test(/::(cluster_survives|wasm_module|containers_exit)/) or \
-                         test(/^forming::(nodes_that_start_together|partitions_of_every_shape)/)";
-
-/// The git revisions of the releases that the current version must be compatible with.
-const RELEASED: [&str; 4] = ["1a76be2", "a87fc83", "65f1317", "401c7de0"];
-
-/// A nextest filter for the ignored tests that are run only by hand, optimized: measurements, the test
-/// that takes screenshots, and those that would use a large part of a full run's CPU time.
-const BY_HAND: &str = "test(/^(benchmarks|figures|browser::pictures|scale)::/) or test(/gigabyte|hundred_races|croniter|idle_schedules/) or \
-                       test(=ownership_model::move_survives_a_control_node_crash)";
-
-/// A nextest filter for the tests that run one at a time in network namespaces.
-const NETWORK: &str = "test(/^namespaces::/)";
-
-/// The packages whose ignored tests only compute, and are too slow without optimization.
-const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
-
-/// Returns the steps of a full run. These are the standard steps, plus those too slow for every change:
-/// ten minutes of faults on real processes, ignored tests, simulations, mutants, fuzzing and compatibility
-/// with the latest release.
+/// Returns the steps of a full run. These are the standard tests with all features, the lints, and the checks that are too
+/// slow for every change: ten minutes of faults on real processes, slow tests, simulations, mutants, fuzzing and
+/// compatibility with the latest release.
 pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
-    let mut steps = steps(workspace, tools);
-    steps.push(step(Foreground, "expensive", expensive(workspace, tools)));
-    steps.push(step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")));
+    let mut steps = tests(workspace, tools, ALL_FEATURES);
+    steps.extend(lints(tools));
+
+    let slow = Suite::new(&format!("{ALL_FEATURES} --tests"), Tier::Slow);
     let registers = nemesis(workspace, tools, "--seed 2 --seconds 120 --workload registers");
-    steps.push(step(Foreground, "nemesis registers", registers));
-    steps.push(step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")));
+    steps.extend([
+        step(Foreground, "slow", Action::Suite(slow)),
+        step(Foreground, "nemesis long", nemesis(workspace, tools, "--seed 1 --seconds 600")),
+        step(Foreground, "nemesis registers", registers),
+        step(Foreground, "nemesis batch long", nemesis(workspace, tools, "--workload batch")),
+    ]);
     for name in ["lab queue", "lab in-place", "lab call-files"] {
         steps.push(step(Foreground, name, with_program(workspace, tools.lab_skip_reason, name)));
     }
-    steps.push(step(Foreground, "machines all", machines(workspace, "")));
-    let models = MODELS.map(|name| format!("package({name})")).join(" or ");
+
     let [.., latest] = RELEASED;
+    let macos = tools.macos_skip_reason.clone().map_or(run("xtask check-macos"), Action::Skip);
     steps.extend([
-        step(Foreground, "ignored", ignored(workspace, tools, ALL_TESTS, &format!("{models} or {NETWORK}"))),
-        step(Foreground, "ignored network", ignored(workspace, tools, ALL_TESTS, &format!("not {NETWORK}"))),
-        compat(latest),
+        step(Foreground, "machines all", machines(workspace, "")),
+        step(Foreground, &format!("compat {latest}"), run(&format!("xtask compat {latest} --without-tests"))),
         step(Foreground, "inputs", Action::Run(fuzz_briefly())),
         step(Background, "sim", run("xtask sim --seeds 200 --minutes 5")),
         step(Background, "mutants", run("xtask sim --mutants")),
         step(Background, "semver", semver(tools)),
         step(Background, "package", run("xtask package")),
-        step(
-            Background,
-            "macos",
-            tools.macos_skip_reason.clone().map_or(run("xtask check-macos"), Action::Skip),
-        ),
+        step(Background, "macos", macos),
         // Users build these two with their default features, and without the rest of the workspace.
         step(Background, "default phalanx", run("clippy --package phalanx -- -D warnings")),
         step(Background, "default phalanx-cli", run("clippy --package phalanx-cli -- -D warnings")),
@@ -162,14 +141,12 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     steps
 }
 
-/// Returns the steps of an extended run: the long models, and compatibility with the older releases.
-pub(super) fn extended(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
-    let models = MODELS.map(|name| {
-        let selection = format!("--release {} --tests", cargo::select(&[name]));
-        step(Foreground, &format!("models {name}"), ignored(workspace, tools, &selection, "none()"))
-    });
-    let [older @ .., _] = RELEASED;
-    older.map(compat).into_iter().chain(models).collect()
+/// Returns the steps of an extended run: compatibility with every release, and the long models.
+pub(super) fn extended() -> Vec<Step> {
+    let models = Suite::new(&format!("--release {} --tests", cargo::select(&MODELS)), Tier::VerySlow);
+    let mut steps = Vec::from(RELEASED.map(compat));
+    steps.push(step(Foreground, "models", Action::Suite(models)));
+    steps
 }
 
 fn compat(revision: &str) -> Step {
@@ -182,48 +159,6 @@ pub(super) fn step(lane: Lane, name: &str, action: Action) -> Step {
 
 pub(super) fn run(arguments: &str) -> Action {
     Action::Run(Command::cargo(arguments))
-}
-
-/// Returns the command that runs the tests that `selection` builds, except those in the filter `except`.
-///
-/// Skipping tests requires nextest. Without it, a test whose server is missing fails with advice on what to
-/// install.
-pub(super) fn tests(workspace: &Workspace, tools: &Tools, selection: &str, except: &str) -> Command {
-    match tools.nextest {
-        true => nextest_run(workspace, tools, selection, except),
-        false => Command::cargo(&format!("test {selection} --no-fail-fast")),
-    }
-}
-
-/// Returns the action that runs the tests that the `test` step leaves out.
-fn expensive(workspace: &Workspace, tools: &Tools) -> Action {
-    if !tools.nextest {
-        return Action::Skip("without cargo-nextest, the `test` step has run these tests".to_owned());
-    }
-    Action::Tests(nextest_run(workspace, tools, ALL_TESTS, &format!("not ({EXPENSIVE})")))
-}
-
-/// Returns the action that runs the ignored tests that `selection` builds, except those in the filter `except`.
-fn ignored(workspace: &Workspace, tools: &Tools, selection: &str, except: &str) -> Action {
-    if !tools.nextest {
-        return Action::Skip("cargo-nextest is not installed".to_owned());
-    }
-    let arguments = format!("{selection} --profile ignored --run-ignored ignored-only");
-    Action::Tests(nextest_run(workspace, tools, &arguments, &format!("{except} or {BY_HAND}")))
-}
-
-/// Returns a nextest command that leaves out the tests in the filter `except`, and those that cannot run here.
-fn nextest_run(workspace: &Workspace, tools: &Tools, arguments: &str, except: &str) -> Command {
-    let skipped: String =
-        tools.skipped.iter().map(|skipped| format!(" or {}", skipped.tests.filter())).collect();
-    let mut command = Command::cargo(&format!("nextest run {arguments} --no-fail-fast"));
-    command.arguments.extend([
-        format!("--tool-config-file={}", nextest::tool_configuration(&workspace.root)),
-        format!("--config=target.'cfg(unix)'.runner={:?}", CpuLog::of_tests(workspace).wrapper()),
-        format!("--test-threads={}", nextest::threads()),
-        format!("--filterset=not ({except}{skipped})"),
-    ]);
-    command
 }
 
 fn nemesis(workspace: &Workspace, tools: &Tools, arguments: &str) -> Action {
@@ -251,16 +186,18 @@ fn machines(workspace: &Workspace, selection: &str) -> Action {
     })
 }
 
-/// Returns the action that checks the Python package.
-pub(super) fn python(tools: &Tools, arguments: &str) -> Action {
-    match tools.python {
-        Some(_) => python_tests(arguments),
-        None => Action::Skip(format!(
-            "ruff, mypy and pytest are not installed (they need Python {} to {} with venv and pip)",
-            Version::OLDEST,
-            Version::NEWEST
-        )),
-    }
+/// Returns the action that builds the executable and tests the Python package.
+pub(super) fn python(tools: &Tools) -> Action {
+    if tools.python.is_some() { python_tests("") } else { without_python() }
+}
+
+/// Returns the action that runs ruff and mypy.
+pub(super) fn python_lints(tools: &Tools) -> Action {
+    if tools.python.is_some() { run("xtask python --lint") } else { without_python() }
+}
+
+fn without_python() -> Action {
+    Action::Skip("Python with venv is missing (cargo xtask install-tools), or pip has failed".to_owned())
 }
 
 fn python_tests(arguments: &str) -> Action {
@@ -269,17 +206,17 @@ fn python_tests(arguments: &str) -> Action {
 
 /// Returns a step for each version of Python that is tested or should have been, so that the summary names it.
 fn python_steps(tools: &Tools) -> Vec<Step> {
-    let skip = Action::Skip("not available from PATH, pyenv or micromamba, or pip has failed".to_owned());
     let mut steps = Vec::new();
 
     if tools.python != Some(Version::NEWEST) {
-        steps.push(step(Foreground, &format!("python {}", Version::NEWEST), skip.clone()));
+        steps.push(step(Foreground, &format!("python {}", Version::NEWEST), without_python()));
     }
     if let Some(version) = tools.python {
         steps.push(step(Foreground, &format!("python {version}"), python_tests("--no-build")));
     }
     if tools.python != Some(Version::OLDEST) {
-        let action = if tools.has_oldest_python { python_tests("--no-build --oldest") } else { skip };
+        let action =
+            if tools.has_oldest_python { python_tests("--no-build --oldest") } else { without_python() };
         steps.push(step(Foreground, &format!("python {}", Version::OLDEST), action));
     }
     steps
@@ -339,57 +276,38 @@ fn semver(tools: &Tools) -> Action {
     }
 }
 
-fn deny(tools: &Tools) -> Action {
-    if tools.deny {
-        run("deny check licenses bans sources")
-    } else {
-        Action::Skip("cargo-deny is not installed (cargo install --locked cargo-deny)".to_owned())
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
     pub(crate) const ALL: Tools = Tools {
-        nextest: true,
-        deny: true,
         semver_checks: true,
         lab_skip_reason: None,
         macos_skip_reason: None,
         nemesis_skip_reason: None,
         python: Some(Version::NEWEST),
         has_oldest_python: true,
-        skipped: Vec::new(),
     };
     pub(crate) const NONE: Tools = Tools {
-        nextest: false,
-        deny: false,
         semver_checks: false,
         lab_skip_reason: Some("no tap"),
         macos_skip_reason: None,
         nemesis_skip_reason: Some("no iptables"),
         python: None,
         has_oldest_python: false,
-        skipped: Vec::new(),
     };
 
     fn listed(tools: &Tools) -> Vec<String> {
-        let mut jobs = package("phalanx-jobs", &["phalanx-base"]);
-        jobs.features.insert("default".to_owned(), vec!["tokio".to_owned()]);
-        jobs.features.insert("tokio".to_owned(), vec!["dep:tokio".to_owned()]);
-        let workspace = workspace(vec![jobs, package("phalanx-base", &[])]);
-        steps(&workspace, tools).iter().map(Step::to_string).collect()
+        let steps = [standard(&workspace(Vec::new()), tools), lints(tools)].concat();
+        steps.iter().map(Step::to_string).collect()
     }
 
     #[test]
-    fn cheap_steps_come_first() {
-        let names: Vec<String> =
-            listed(&ALL).iter().map(|line| line[..line.find(':').unwrap_or(0)].to_owned()).collect();
-        let expected = "fmt,tidy,deny,build,test,nemesis,nemesis batch,lab,machines,python 3.15,python 3.10,\
-             doctest,clippy,doc,api";
-        assert_eq!(names.join(","), expected);
+    fn standard_tests_share_the_build_of_plain_cargo_test() {
+        let steps = standard(&workspace(Vec::new()), &ALL);
+        assert_eq!(steps[0].to_string(), "build: cargo test --no-run --workspace --tests");
+        assert!(steps.iter().all(|step| !step.to_string().contains("--all-features")));
     }
 
     #[test]
@@ -406,63 +324,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn tests_run_without_nextest() {
-        let line = "test: cargo test --workspace --all-features --tests --no-fail-fast".to_owned();
-        assert!(listed(&NONE).contains(&line));
-        assert!(!listed(&ALL).contains(&line));
+    fn every_release_is_checked_by_an_extended_run() {
+        assert!(RELEASED.into_iter().all(|revision| extended().contains(&compat(revision))));
     }
 
     #[test]
-    fn tests_without_their_server_are_skipped_by_name() {
-        let etcd = skipped::Tests::Module("etcd");
-        let skipped = vec![SkippedTests { tests: etcd, reason: "etcd is missing".to_owned() }];
-        let lines = listed(&Tools { skipped, ..ALL });
-        assert!(lines.contains(&"test of etcd: SKIP, etcd is missing".to_owned()), "{lines:?}");
-        assert!(
-            lines.iter().any(|line| line
-                .contains(&format!("--filterset=not ({EXPENSIVE} or kind(test) and test(/^etcd::/))"))),
-            "{lines:?}"
-        );
-    }
-
-    #[test]
-    fn every_release_is_checked_by_a_full_or_an_extended_run() {
-        let workspace = workspace(Vec::new());
-        let steps = [full(&workspace, &ALL), extended(&workspace, &ALL)].concat();
-        assert!(RELEASED.into_iter().all(|revision| steps.contains(&compat(revision))));
-    }
-
-    #[test]
-    fn full_run_includes_the_standard_steps() {
+    fn full_run_includes_the_standard_steps_and_the_lints() {
         let workspace = workspace(vec![package("phalanx-base", &[])]);
-        let (standard, full) = (steps(&workspace, &ALL), full(&workspace, &ALL));
-        assert_eq!(full[..standard.len()], standard);
-        let names: Vec<&str> = full[standard.len()..].iter().map(Step::first_word).collect();
-        assert_eq!(
-            names,
-            [
-                "expensive",
-                "nemesis",
-                "nemesis",
-                "nemesis",
-                "lab",
-                "lab",
-                "lab",
-                "machines",
-                "ignored",
-                "ignored",
-                "compat",
-                "inputs",
-                "sim",
-                "mutants",
-                "semver",
-                "package",
-                "macos",
-                "default",
-                "default",
-                "alone"
-            ]
-        );
+        let full = full(&workspace, &ALL);
+        let names: Vec<&str> = full.iter().map(Step::first_word).collect();
+
+        for step in [standard(&workspace, &ALL), lints(&ALL)].concat() {
+            assert!(names.contains(&step.first_word()), "{step}");
+        }
+        let added = "slow compat inputs sim mutants semver package macos default alone";
+        assert!(added.split(' ').all(|name| names.contains(&name)), "{names:?}");
     }
 
     #[test]
@@ -488,10 +364,11 @@ pub(super) mod tests {
 
     #[test]
     fn missing_tool_is_named() {
-        let skipped: Vec<String> = listed(&NONE).into_iter().filter(|line| line.contains("SKIP")).collect();
-        assert_eq!(skipped.len(), 6);
-        assert!(skipped[0].contains("cargo-deny"), "{skipped:?}");
-        assert_eq!(skipped[2..4], ["nemesis batch: SKIP, no iptables", "lab: SKIP, no tap"]);
-        assert!(!listed(&ALL).iter().any(|line| line.contains("SKIP")));
+        let skipped =
+            |tools| listed(tools).into_iter().filter(|line| line.contains("SKIP")).collect::<Vec<_>>();
+
+        assert_eq!(skipped(&NONE).len(), 7);
+        assert_eq!(skipped(&NONE)[1..3], ["nemesis batch: SKIP, no iptables", "lab: SKIP, no tap"]);
+        assert!(matches!(&skipped(&ALL)[..], [only] if only.contains("WebAssembly")));
     }
 }

@@ -5,6 +5,7 @@ use std::process::{Command as Process, ExitStatus, Stdio};
 
 use super::cpu::CpuLog;
 use super::step::{Command, Lane};
+use super::summary::Outcome;
 use super::tally::Tally;
 use crate::Workspace;
 use crate::cargo::{cargo_program, without_package_variables};
@@ -40,12 +41,9 @@ fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -
         Some((first, rest)) if first == "sh" => (first.into(), rest),
         _ => (cargo_program(), &command.arguments[..]),
     };
-    let mut process = Process::new(&program);
-    if cfg!(unix) {
-        process = Process::new("nice");
-        process.args(["-n", if lane == Lane::Background { NICENESS } else { "0" }]);
-        process.args(cpu.wrapper()).arg(program);
-    }
+
+    let mut process = cpu.command("nice");
+    process.args(["-n", if lane == Lane::Background { NICENESS } else { "0" }]).arg(program);
     without_package_variables(&mut process).current_dir(&workspace.root).stdin(Stdio::null());
     process.args(arguments).envs(command.env.iter().cloned());
     if stderr().is_terminal() {
@@ -57,12 +55,14 @@ fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -
 
 /// Decides whether a test run passed. A run that failed without a failed test, for example on a compile
 /// error, counts as one failure.
-pub(super) fn evaluate((status, tally): (Result<(), String>, Tally)) -> Result<Tally, (Tally, String)> {
+pub(super) fn evaluate((status, tally): (Result<(), String>, Tally)) -> Outcome {
     match status {
-        Ok(()) if tally.failed > 0 => Err((tally, "tests failed".to_owned())),
-        Ok(()) if tally.passed == 0 => Err((Tally { failed: 1, ..tally }, "no test ran".to_owned())),
-        Ok(()) => Ok(tally),
-        Err(reason) => Err((Tally { failed: tally.failed.max(1), ..tally }, reason)),
+        Ok(()) if tally.failed > 0 => Outcome::Failed(tally, "tests failed".to_owned()),
+        Ok(()) if tally.passed == 0 => {
+            Outcome::Failed(Tally { failed: 1, ..tally }, "no test ran".to_owned())
+        }
+        Ok(()) => Outcome::Passed(tally),
+        Err(reason) => Outcome::Failed(Tally { failed: tally.failed.max(1), ..tally }, reason),
     }
 }
 
@@ -108,16 +108,14 @@ mod tests {
     #[test]
     fn run_without_tests_fails() {
         let ignored = Tally { skipped: 7, ..Tally::default() };
-        let (tally, reason) = evaluate((Ok(()), ignored)).expect_err("nothing was tested");
-        assert_eq!(tally, Tally { passed: 0, failed: 1, skipped: 7 });
-        assert_eq!(reason, "no test ran");
+        let expected = Outcome::Failed(Tally { passed: 0, failed: 1, skipped: 7 }, "no test ran".to_owned());
+        assert_eq!(evaluate((Ok(()), ignored)), expected);
     }
 
     #[test]
     fn compile_error_counts_as_a_failure() {
-        let (tally, _) =
-            evaluate((Err("exit code 101".to_owned()), Tally::default())).expect_err("the run failed");
-        assert_eq!(tally.failed, 1);
+        let outcome = evaluate((Err("exit code 101".to_owned()), Tally::default()));
+        assert!(matches!(outcome, Outcome::Failed(Tally { failed: 1, .. }, _)));
     }
 
     #[test]
@@ -125,21 +123,20 @@ mod tests {
         let both = Tally { passed: 5, failed: 2, skipped: 0 };
         assert_eq!(
             evaluate((Err("exit code 100".to_owned()), both)),
-            Err((both, "exit code 100".to_owned()))
+            Outcome::Failed(both, "exit code 100".to_owned())
         );
-        assert!(evaluate((Ok(()), both)).is_err(), "a failed test fails the run, whatever the exit code");
-        assert!(evaluate((Ok(()), Tally::ONE_PASSED)).is_ok());
+        assert!(matches!(evaluate((Ok(()), both)), Outcome::Failed(..)), "the exit code does not matter");
+        assert_eq!(evaluate((Ok(()), Tally::ONE_PASSED)), Outcome::Passed(Tally::ONE_PASSED));
     }
 
     #[test]
     fn exit_status_and_cpu_time_are_reported_in_every_lane() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
-        let cpu = CpuLog::new(&workspace, "self-test");
         for lane in [Lane::Foreground, Lane::Background] {
-            cpu.reset().unwrap();
+            let cpu = CpuLog::new(&workspace, "self-test").unwrap();
             assert_eq!(run(&Command::cargo("--version"), lane, &cpu, &workspace), (Ok(()), Tally::default()));
             assert!(run(&Command::cargo("--no-such-flag"), lane, &cpu, &workspace).0.is_err());
-            assert_eq!(cpu.total().is_some(), cfg!(unix));
+            assert!(cpu.total().is_some());
         }
     }
 }

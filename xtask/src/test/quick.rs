@@ -1,10 +1,11 @@
 //! The steps of a quick run: the tests of a few packages, and then their lints.
 
 use super::changed::Change;
-use super::plan::{self, EXPENSIVE, Tools, run, step};
+use super::ignored::Tier;
+use super::plan::{self, Tools, run, step};
 use super::step::Lane::First;
 use super::step::{Action, Command, Step};
-use crate::Workspace;
+use super::suite::Suite;
 use crate::cargo::{self, BUILD_PROGRAM};
 use crate::workspace::Package;
 
@@ -22,15 +23,9 @@ pub(super) struct Filter {
 
 /// Returns the steps for `changes`. A step that runs no test fails. Without a filter, each package has its own
 /// step, so that the tests of one cannot hide that another ran none.
-pub(super) fn steps(
-    workspace: &Workspace,
-    tools: &Tools,
-    changes: &[Change<'_>],
-    filter: &Filter,
-) -> Vec<Step> {
+pub(super) fn steps(tools: &Tools, changes: &[Change<'_>], filter: &Filter) -> Vec<Step> {
     let packages: Vec<&Package> = changes.iter().filter_map(Change::package).collect();
     let names: Vec<&str> = packages.iter().map(|package| package.name.as_str()).collect();
-    let test = |names: &[&str], filter: &Filter| Action::Tests(tests(workspace, tools, names, filter));
     let mut steps = Vec::new();
     if names.contains(&NEEDS_PROGRAM) {
         steps.push(step(First, "build", run(BUILD_PROGRAM)));
@@ -49,30 +44,28 @@ pub(super) fn steps(
                     let names = vec!["manual::".to_owned(), "page::".to_owned()];
                     test(&["phalanx-cli"], &Filter { names, targets: Vec::new() })
                 }
-                Change::Python => plan::python(tools, ""),
+                Change::Python => plan::python(tools),
             };
             steps.push(step(First, &format!("test {change}"), action));
         }
-        steps.extend(plan::skipped(tools, First));
     }
     steps.extend(plan::style());
+    if changes.iter().any(|change| matches!(change, Change::Python)) {
+        steps.push(step(First, "python lints", plan::python_lints(tools)));
+    }
     steps.extend((!packages.is_empty()).then(|| step(First, "clippy", clippy(&packages, &names))));
     steps
 }
 
-fn tests(workspace: &Workspace, tools: &Tools, packages: &[&str], filter: &Filter) -> Command {
+fn test(packages: &[&str], filter: &Filter) -> Action {
     let targets = if filter.targets.is_empty() { "--tests".to_owned() } else { filter.targets.join(" ") };
-    let except = if filter.names.is_empty() { EXPENSIVE } else { "none()" };
-    let mut command =
-        plan::tests(workspace, tools, &format!("{} {targets}", cargo::select(packages)), except);
-    command.arguments.push("--".to_owned());
-    command.arguments.extend(filter.names.iter().cloned());
-    command
+    let selection = format!("{} {targets}", cargo::select(packages));
+    Action::Suite(Suite { selection, tier: Tier::Standard, names: filter.names.clone() })
 }
 
 /// Names the targets, because `--all-targets` would include `workspace-hack` and so check every library.
 fn clippy(packages: &[&Package], names: &[&str]) -> Action {
-    let mut arguments = format!("clippy {} --tests", cargo::select(names));
+    let mut arguments = format!("clippy {} --all-features --tests", cargo::select(names));
     if packages.iter().any(|package| package.is_library()) {
         arguments += " --lib";
     }
@@ -95,17 +88,17 @@ mod tests {
     fn planned(tools: &Tools, filter: &Filter) -> Vec<Step> {
         let workspace = workspace(vec![package("a", &[]), package("b", &[])]);
         let changes: Vec<_> = workspace.packages.iter().map(Change::Package).collect();
-        steps(&workspace, tools, &changes, filter)
+        steps(tools, &changes, filter)
     }
 
     #[test]
-    fn each_package_must_run_tests_with_all_features_before_the_lints() {
+    fn each_package_must_run_tests_before_the_lints() {
         for tools in [ALL, NONE] {
             let steps = planned(&tools, &Filter::default());
             let names: Vec<&str> = steps.iter().map(|step| step.name.as_str()).collect();
             assert_eq!(names, ["test a", "test b", "fmt", "tidy", "clippy"]);
-            assert!(matches!(steps[0].action, Action::Tests(_)));
-            assert!(steps[0].to_string().contains("--package a --package workspace-hack --all-features"));
+            assert!(matches!(steps[0].action, Action::Suite(_)));
+            assert!(steps[0].to_string().contains("--package a --package workspace-hack --tests"));
         }
     }
 
@@ -113,7 +106,7 @@ mod tests {
     fn filter_may_match_in_any_package() {
         let filter = Filter { targets: vec!["--lib".to_owned()], names: vec!["retry".to_owned()] };
         let line = planned(&ALL, &filter)[0].to_string();
-        assert!(line.contains("--package a --package b") && line.ends_with("-- retry"), "{line}");
+        assert!(line.contains("--package a --package b") && line.contains("-- retry"), "{line}");
         assert!(line.contains("--lib") && !line.contains("--tests"), "{line}");
     }
 }

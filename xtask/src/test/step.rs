@@ -2,7 +2,9 @@
 
 use std::fmt;
 
-/// One step of `cargo xtask test`.
+use super::suite::Suite;
+
+/// One step of `cargo xtask test` or `cargo xtask lint`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Step {
     /// The step's name. `--only` matches its first word.
@@ -30,9 +32,11 @@ pub(super) enum Action {
     Api,
     /// Runs a command that must succeed.
     Run(Command),
+    /// Builds and runs Rust tests. Running no test is a failure.
+    Suite(Suite),
     /// Runs a command that must succeed, and counts its tests. Running no test is a failure.
     Tests(Command),
-    /// Runs a test script, which skips the tests whose servers it cannot install.
+    /// Runs a test script, which skips the tests whose servers are missing.
     Script(Command),
     /// Skips the step for the given reason, such as a missing tool.
     Skip(String),
@@ -67,6 +71,7 @@ impl fmt::Display for Step {
         match &self.action {
             Action::Api => f.write_str("compare the output of `doc` with the released API"),
             Action::Run(command) | Action::Tests(command) | Action::Script(command) => command.fmt(f),
+            Action::Suite(suite) => suite.fmt(f),
             Action::Skip(reason) => write!(f, "SKIP, {reason}"),
         }
     }

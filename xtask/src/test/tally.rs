@@ -14,12 +14,6 @@ impl Tally {
     /// The tally of a successful step that runs no tests.
     pub(super) const ONE_PASSED: Tally = Tally { passed: 1, failed: 0, skipped: 0 };
 
-    /// Returns a tally of one failure, together with `reason`. This is the result of a step that failed and
-    /// that runs no tests.
-    pub(super) fn one_failed(reason: String) -> (Self, String) {
-        (Tally { passed: 0, failed: 1, skipped: 0 }, reason)
-    }
-
     /// Returns the sum of both tallies.
     #[must_use]
     pub(super) fn plus(self, other: Tally) -> Self {
@@ -30,12 +24,10 @@ impl Tally {
         }
     }
 
-    /// Parses a line of runner output: the summary of nextest or pytest, or the result of one `cargo test`
+    /// Parses a line of runner output: the summary of pytest, or the result of one `cargo test`
     /// binary. Any other line yields zero counts.
     pub(super) fn of_line(line: &str) -> Self {
         let line = without_colours(line);
-        // Ignore an indented result line. Nextest echoes it for a failed test, which its own summary already
-        // counts.
         if let Some((_, counts)) =
             line.strip_prefix("test result: ").and_then(|result| result.split_once(". "))
         {
@@ -48,8 +40,7 @@ impl Tally {
         {
             return of_counts(counts.split(','));
         }
-        let summary = line.trim().strip_prefix("Summary [").and_then(|summary| summary.split_once(" run: "));
-        summary.map(|(_, counts)| of_counts(without_remarks(counts).split(','))).unwrap_or_default()
+        Tally::default()
     }
 }
 
@@ -59,7 +50,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// Adds up counts such as `3 passed`, `1 timed out` and `2 ignored`, and ignores anything else.
+/// Adds up counts such as `3 passed` and `2 ignored`, and ignores anything else.
 fn of_counts<'a>(parts: impl Iterator<Item = &'a str>) -> Tally {
     let mut tally = Tally::default();
     for part in parts {
@@ -67,18 +58,12 @@ fn of_counts<'a>(parts: impl Iterator<Item = &'a str>) -> Tally {
         let Ok(number) = number.parse::<usize>() else { continue };
         match what {
             "passed" => tally.passed += number,
-            "failed" | "error" | "errors" | "timed out" | "exec failed" => tally.failed += number,
+            "failed" | "error" | "errors" => tally.failed += number,
             "skipped" | "ignored" => tally.skipped += number,
             _ => {}
         }
     }
     tally
-}
-
-/// Removes text in parentheses, such as nextest's `(1 slow, 1 flaky)`.
-fn without_remarks(text: &str) -> String {
-    let outside = text.split('(').map(|part| part.rsplit(')').next().unwrap_or(part));
-    outside.map(str::trim_end).collect()
 }
 
 /// Removes terminal colour escape sequences.
@@ -105,26 +90,6 @@ mod tests {
         assert_eq!(Tally::of_line(line), tally(1, 2, 0));
         let line = "test result: \u{1b}[32mok\u{1b}[m. 12 passed; 0 failed; 0 ignored; 0 measured";
         assert_eq!(Tally::of_line(line), tally(12, 0, 0));
-        let shown_by_nextest = "    test result: FAILED. 0 passed; 1 failed; 0 ignored; 0 measured";
-        assert_eq!(Tally::of_line(shown_by_nextest), tally(0, 0, 0));
-    }
-
-    #[test]
-    fn nextest_output_is_parsed() {
-        assert_eq!(
-            Tally::of_line("     Summary [   0.018s] 3 tests run: 3 passed, 1 skipped"),
-            tally(3, 0, 1)
-        );
-        assert_eq!(
-            Tally::of_line("     Summary [   0.018s] 1 test run: 1 passed, 0 skipped"),
-            tally(1, 0, 0)
-        );
-        let line = "Summary [ 61.0s] 9/12 tests run: 5 passed (1 slow, 2 leaky), 2 failed, 1 timed out (1 slow), \
-                    1 exec failed, 4 skipped";
-        assert_eq!(Tally::of_line(line), tally(5, 4, 4));
-        let line = "\u{1b}[32;1m     Summary\u{1b}[0m [   0.018s] \u{1b}[1m3\u{1b}[0m tests run: \
-                    \u{1b}[1m3\u{1b}[0m \u{1b}[32;1mpassed\u{1b}[0m, \u{1b}[1m0\u{1b}[0m \u{1b}[33;1mskipped\u{1b}[0m";
-        assert_eq!(Tally::of_line(line), tally(3, 0, 0));
     }
 
     #[test]
@@ -135,9 +100,7 @@ mod tests {
 
     #[test]
     fn other_lines_count_nothing() {
-        for line in
-            ["", "running 3 tests", "test a ... ok", "3 passed", "Summary [ nothing", "test result: odd"]
-        {
+        for line in ["", "running 3 tests", "test a ... ok", "3 passed", "test result: odd"] {
             assert_eq!(Tally::of_line(line), Tally::default(), "{line}");
         }
     }

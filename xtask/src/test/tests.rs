@@ -1,5 +1,7 @@
 //! Tests of `cargo xtask test`, with fake step outcomes instead of processes.
 
+use std::time::Duration;
+
 use super::*;
 use crate::test::step::Command;
 
@@ -12,8 +14,12 @@ fn passed() -> Outcome {
 }
 
 fn failed() -> Outcome {
-    let (tally, reason) = Tally::one_failed("exit code 1".to_owned());
-    Outcome::Failed(tally, reason)
+    Outcome::failed("exit code 1".to_owned())
+}
+
+/// Runs `steps` with the given outcomes.
+fn run_all(steps: &[Step], keep_going: bool, outcome: impl Fn(&Step) -> Outcome + Sync) -> Vec<Record> {
+    super::run_all(steps, keep_going, |step| vec![Record::new(step.name.clone(), outcome(step))])
 }
 
 fn arguments(text: &str) -> Vec<String> {
@@ -53,7 +59,7 @@ fn first_failure_ends_the_run() {
         if step.name == "b" { failed() } else { passed() }
     });
     let summary = summary(&finished, Duration::ZERO);
-    assert!(summary.contains("FAILED") && summary.contains("b: exit code 1"), "{summary}");
+    assert!(summary.contains("FAILED") && summary.contains(": exit code 1"), "{summary}");
     assert!(summary.ends_with("\n1 passed, 1 failed, 1 skipped\n"), "{summary}");
 }
 
@@ -70,7 +76,7 @@ fn each_test_and_each_other_step_counts_once() {
     let steps = [step("fmt"), tests, step("deny")];
     let finished = run_all(&steps, false, |step| match step.name.as_str() {
         "test" => Outcome::Passed(Tally { passed: 40, failed: 0, skipped: 2 }),
-        "deny" => Outcome::Skipped("cargo-deny is not installed".to_owned()),
+        "deny" => Outcome::Skipped { count: 1, reason: "cargo-deny is not installed".to_owned() },
         _ => passed(),
     });
     let summary = summary(&finished, Duration::ZERO);

@@ -7,7 +7,7 @@ use crate::cargo::{self, WORKSPACE_HACK};
 pub(super) fn check(workspace: &Workspace) -> Result<Vec<Violation>, String> {
     let tree = |selection: &str| {
         // With a target, cargo lists the dependencies of procedural macros separately, as it builds them.
-        let options = "--all-features --target host-tuple --prefix depth";
+        let options = "--target host-tuple --prefix depth";
         cargo::tree(workspace, &format!("{selection} {options}"), " {p} [{f}]")
     };
     Ok(compare(&tree("--workspace")?, &tree(&format!("--package {WORKSPACE_HACK}"))?))

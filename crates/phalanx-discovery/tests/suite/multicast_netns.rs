@@ -26,8 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Runs `ip` with these arguments, and panics if it fails.
 fn ip(arguments: &str) {
     let output = Command::new("ip").args(arguments.split(' ')).output();
-    let output =
-        output.expect("cannot run `ip`: install the Debian package iproute2, as `cargo xtask test` does");
+    let output = output.expect("cannot run `ip`: install the Debian package iproute2");
     assert!(
         output.status.success(),
         "`ip {arguments}` failed: {}; this test needs root to create network namespaces, so skip the \

@@ -68,7 +68,7 @@ impl NameServer {
         // Debian installs name servers in a directory that is not in an ordinary user's `PATH`.
         command.env("PATH", format!("{}:/usr/sbin", std::env::var("PATH").unwrap_or_default()));
         let process = Process::logged(&mut command, directory.path().join("log")).unwrap_or_else(|error| {
-            panic!("{error}; install the Debian package {package}, or run `cargo xtask test`")
+            panic!("{error}; install the Debian package {package}, or run `cargo xtask install-tools`")
         });
         let server = Self { process, directory, address };
         until("the name server responds", async || server.answers(ready).await).await;

@@ -2,115 +2,107 @@
 //!
 //! Each capability is probed, because permissions, kernels and sandboxes differ.
 
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command as Process, Stdio};
 
-use super::skipped::Tests;
+use super::servers::is_installed;
 
-/// A capability that not every machine has, and the tests that need it.
+/// A capability that not every machine has, and that `cargo xtask install-tools` alone does not provide.
 #[derive(Debug)]
-struct Capability {
+pub(super) struct Capability {
+    /// The name under which a test declares the need.
+    name: &'static str,
     is_available: fn() -> bool,
-    /// The reason that is reported when the tests are skipped.
     skip_reason: &'static str,
-    tests: &'static [Tests],
 }
 
 const CAPABILITIES: &[Capability] = &[
     Capability {
+        name: "IPv6",
+        is_available: || UdpSocket::bind("[::1]:0").is_ok(),
+        skip_reason: "the loopback interface has no IPv6 address",
+    },
+    Capability {
+        name: "network namespaces",
         is_available: can_make_namespaces,
-        skip_reason: "cannot create a network namespace (run as root)",
-        tests: &[Tests::Module("multicast_netns"), Tests::Module("namespaces")],
+        skip_reason: "cannot create a network namespace (run as root, after cargo xtask install-tools)",
     },
     Capability {
+        name: "NAT",
         is_available: can_translate_addresses,
-        skip_reason: "cannot create a NAT router (run as root; Debian: apt-get install iptables)",
-        tests: &[Tests::Within("namespaces::advertised_address::behind_routers")],
+        skip_reason: "cannot create a NAT router (run as root, after cargo xtask install-tools)",
     },
     Capability {
+        name: "docker",
         is_available: can_run_containers,
-        skip_reason: "cannot run containers (run as root)",
-        tests: &[Tests::Module("docker")],
+        skip_reason: "cannot run a Docker daemon (run as root, after cargo xtask install-tools)",
     },
     Capability {
-        is_available: has_podman,
+        name: "podman",
+        is_available: || is_installed("podman"),
         skip_reason: "podman is missing (Debian: apt-get install podman)",
-        tests: &[Tests::Within("docker::podman::")],
     },
     Capability {
+        name: "mounts",
         is_available: can_mount,
         skip_reason: "cannot mount a file system (run as root)",
-        tests: &[
-            Tests::Module("disks"),
-            Tests::Within("files::resume::a_full_disk"),
-            Tests::Within("isolation::item_runs_again"),
-        ],
     },
     Capability {
+        name: "loop devices",
         is_available: can_mount_images,
         skip_reason: "cannot mount an ext4 image (run as root, with loop devices; Debian: apt-get install e2fsprogs)",
-        tests: &[Tests::Within("disks::power_cut::")],
     },
     Capability {
+        name: "Landlock",
         is_available: has_landlock,
         skip_reason: "cannot use Landlock (needs Linux 5.19, and perl to detect it)",
-        tests: &[Tests::Within("isolation::landlock"), Tests::Within("resources::landlock")],
     },
     Capability {
+        name: "cgroup v1",
         is_available: can_create_cgroups,
         skip_reason: "cannot create a version 1 cgroup (run as root)",
-        tests: &[
-            Tests::Within("process::cgroups::"),
-            Tests::Within("processes::memory_need_is_a_limit_under_cgroups"),
-            Tests::Within("docker::limits::a_limit_that_the_daemon_cannot_hold"),
-        ],
     },
     Capability {
+        name: "pids cgroup",
         is_available: can_count_processes,
         skip_reason: "cannot create a cgroup with the pids controller (run as root)",
-        tests: &[Tests::Within("process::permissions::in_control_groups")],
     },
     Capability {
+        name: "root",
         is_available: is_root,
-        skip_reason: "cannot run programs as another user (run as root)",
-        tests: &[
-            Tests::Within("process::permissions::as_another_user"),
-            Tests::Within("cache::items_of_another_user"),
-            Tests::Within("security::items_run_as_the_configured_user"),
-        ],
+        skip_reason: "cannot act as another user, or override file permissions (run as root)",
     },
     Capability {
-        is_available: is_root,
-        skip_reason: "cannot write to a read-only file (run as root)",
-        tests: &[
-            Tests::Within("cache::damaged_or_deleted_cache"),
-            Tests::Within("cache::change_to_a_shared_file"),
-            Tests::Within("cache::only_the_sole_user_of_a_damaged_copy"),
-        ],
-    },
-    Capability {
-        is_available: has_systemd,
+        name: "systemd-analyze",
+        is_available: || is_installed("systemd-analyze"),
         skip_reason: "systemd-analyze is missing (Debian: apt-get install systemd)",
-        tests: &[Tests::Within("deploy::units::systemd_finds_nothing_wrong")],
     },
     Capability {
+        name: "systemd as init",
         is_available: can_boot_systemd,
         skip_reason: "cannot run systemd as PID 1 of a namespace (run as root; Debian: apt-get install systemd)",
-        tests: &[Tests::Within("deploy::boot::")],
     },
     Capability {
+        name: "node",
         is_available: has_node,
         skip_reason: "node is missing (Debian: apt-get install nodejs)",
-        tests: &[Tests::Within("deploy::boot::programs_that_compile")],
+    },
+    Capability {
+        name: "npm",
+        is_available: || is_installed("npm"),
+        skip_reason: "npm is missing (Debian: apt-get install npm)",
     },
 ];
 
-/// Returns the tests that this machine cannot run, each with the reason.
-pub(super) fn unsupported_tests() -> impl Iterator<Item = (Tests, String)> {
-    let unsupported_tests = CAPABILITIES.iter().filter(|capability| !(capability.is_available)());
-    unsupported_tests.flat_map(|capability| {
-        capability.tests.iter().map(|tests| (*tests, capability.skip_reason.to_owned()))
-    })
+pub(super) fn find(name: &str) -> Option<&'static Capability> {
+    CAPABILITIES.iter().find(|capability| capability.name == name)
+}
+
+impl Capability {
+    pub(super) fn obstacle(&self) -> Option<String> {
+        if (self.is_available)() { None } else { Some(self.skip_reason.to_owned()) }
+    }
 }
 
 fn can_make_namespaces() -> bool {
@@ -163,24 +155,16 @@ fn can_create_cgroup_in(hierarchy: &str) -> bool {
 }
 
 /// Returns the free space of the file system that holds `directory`.
-pub(super) fn free_megabytes(directory: &Path) -> Option<u64> {
+pub(in crate::test) fn free_megabytes(directory: &Path) -> Option<u64> {
     let output = Process::new("df").arg("-Pk").arg(directory).output().ok()?;
     let table = String::from_utf8(output.stdout).ok()?;
     let kibibytes: u64 = table.lines().nth(1)?.split_whitespace().nth(3)?.parse().ok()?;
     Some(kibibytes * 1024 / 1_000_000)
 }
 
-pub(super) fn is_root() -> bool {
+pub(in crate::test) fn is_root() -> bool {
     let id = Process::new("id").arg("-u").stdin(Stdio::null()).output();
     id.is_ok_and(|id| id.stdout.trim_ascii() == b"0")
-}
-
-fn has_systemd() -> bool {
-    succeeds(Process::new("systemd-analyze").arg("--version"))
-}
-
-fn has_podman() -> bool {
-    succeeds(Process::new("podman").arg("--version"))
 }
 
 /// Returns whether Node.js is in one of the directories where agents look up programs that are allowed by
@@ -219,7 +203,10 @@ fn can_run_containers() -> bool {
     ];
     let has_groups = Path::new("/sys/fs/cgroup/devices").exists() // cgroup v1
         || Path::new("/sys/fs/cgroup/cgroup.controllers").exists(); // cgroup v2
-    has_groups && succeeds(Process::new("unshare").args(unshare))
+    is_installed("dockerd")
+        && is_installed("busybox")
+        && has_groups
+        && succeeds(Process::new("unshare").args(unshare))
 }
 
 fn succeeds(command: &mut Process) -> bool {

@@ -1,0 +1,130 @@
+//! Runs the latest release's own tests of the `phalanx` executable against the current executable.
+//!
+//! Those tests stand for the scripts that users have written, whereas the current tests change with the code.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use super::build::Source;
+use crate::Workspace;
+use crate::test::cpu::CpuLog;
+use crate::test::executable::Limits;
+use crate::test::ignored::{Conditions, Tier};
+
+/// Why a released test may fail with the current executable. No other difference is compatible.
+#[derive(Debug, Clone, Copy)]
+#[allow(dead_code, reason = "a release need not have a difference of each kind")]
+enum Difference {
+    /// The test compares a message, a table or the version number, none of which a script may rely on.
+    Wording,
+    /// The test expects a wrong result. The changelog names the correction with this text.
+    Correction(&'static str),
+}
+
+/// The tests of the latest release that fail with the current executable. Empty the list after each release.
+const DIFFERENCES: &[(&str, Difference)] = &[];
+
+/// A released test may be slow, or may need a process to itself, so few run at once.
+const LIMITS: Limits = Limits { threads: 4, timeout: Duration::from_hours(1) };
+
+/// Builds the tests of `source`, and runs those of the standard tier with the executable `current`.
+pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Result<(), String> {
+    let executable = source.program_tests()?;
+    let is_standard = |reason: &str| Conditions::parse(reason).is_ok_and(|it| it.tier == Tier::Standard);
+    let tests =
+        executable.tests()?.into_iter().filter(|(_, ignored)| ignored.as_deref().is_none_or(is_standard));
+    let tests: Vec<String> = tests.map(|(name, _)| name).collect();
+    let cpu = CpuLog::new(workspace, "compat tests")?;
+    let failing = |tests: &[String]| -> Vec<String> {
+        executable.run(tests, &LIMITS, &cpu).not_passed(tests).into_iter().cloned().collect()
+    };
+
+    // A failure may come from the load of the other tests, so each is confirmed alone.
+    let suspects = with_program(source, current, || failing(&tests))?;
+    let mut different = Vec::new();
+    let mut skipped = 0;
+    for name in suspects {
+        let test = [name.clone()];
+        let with_current = with_program(source, current, || executable.run(&test, &LIMITS, &cpu))?;
+        if with_current.not_passed(&test).is_empty() {
+            println!("{name} has failed beside the other tests, but passes alone");
+        } else if failing(&test).is_empty() {
+            print!("{}", with_current.failures());
+            different.push(name);
+        } else {
+            println!(
+                "SKIPPED {name}: fails with the released executable too, probably for lack of root or a server"
+            );
+            skipped += 1;
+        }
+    }
+
+    let same = tests.len() - different.len() - skipped;
+    println!("of the released tests, {same} pass, {} differ, and {skipped} cannot run here", different.len());
+    if same == 0 {
+        return Err("no released test has passed".to_owned());
+    }
+
+    let changelog = fs::read_to_string(workspace.root.join("CHANGELOG.md"));
+    judge(&different, DIFFERENCES, &changelog.map_err(|error| format!("cannot read CHANGELOG.md: {error}"))?)
+}
+
+/// Calls `work` while `program` is at the path that is compiled into the released tests.
+fn with_program<T>(source: &Source, program: &Path, work: impl FnOnce() -> T) -> Result<T, String> {
+    let path = source.program();
+    let aside = path.with_extension("released");
+    let failed = |error| format!("cannot replace {}: {error}", path.display());
+
+    // The file is a hard link into cargo's cache, so it must not be overwritten.
+    fs::rename(&path, &aside).map_err(failed)?;
+    fs::copy(program, &path).map_err(failed)?;
+    let result = work();
+    fs::rename(&aside, &path).map_err(failed)?;
+    Ok(result)
+}
+
+/// Checks that each test in `different` has an acceptable reason in `known`.
+fn judge(different: &[String], known: &[(&str, Difference)], changelog: &str) -> Result<(), String> {
+    let unreleased = changelog.split("\n## ").nth(1).unwrap_or_default();
+
+    let mut problems = Vec::new();
+    for name in different {
+        match known.iter().find(|(known, _)| known == name) {
+            Some((_, Difference::Wording)) => {}
+            Some((_, Difference::Correction(text))) if unreleased.contains(text) => {}
+            Some((_, Difference::Correction(text))) => {
+                problems.push(format!("{name}: the changelog's first section lacks {text:?}"));
+            }
+            None => problems.push(format!("{name}: passes only with the released executable")),
+        }
+    }
+
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "{}\nRestore the released behavior. If only wording has changed, or a wrong result is corrected, add the test to \
+         DIFFERENCES in {}",
+        problems.join("\n"),
+        file!()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_wording_and_corrections_in_the_changelog_are_accepted() {
+        let changelog = "# Changelog\n\n## 2\n\n- Sums are right.\n\n## 1\n\n- Counts are right.\n";
+        let known = [
+            ("table", Difference::Wording),
+            ("sum", Difference::Correction("Sums are right")),
+            ("count", Difference::Correction("Counts are right")),
+        ];
+        let accepts = |name: &str| judge(&[name.to_owned()], &known, changelog).is_ok();
+
+        assert_eq!(["table", "sum", "count", "exit_code"].map(accepts), [true, true, false, false]);
+    }
+}
