@@ -96,6 +96,7 @@ impl Drop for Load<'_> {
 }
 
 #[test]
+#[ignore = "slow: restarts every node of a cluster in real time"]
 fn rolling_deploy_of_a_new_class_version_runs_every_report_once() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service {

@@ -26,7 +26,7 @@ fn unplugged_for(hold: Duration) -> (Cluster, Snapshot) {
 }
 
 #[test]
-#[ignore = "needs: network namespaces"]
+#[ignore = "slow: an outage in real time; needs: network namespaces"]
 fn node_rejoins_after_20_seconds_of_isolation() {
     let _lock = TestLock::acquire();
     unplugged_for(Duration::from_secs(20));

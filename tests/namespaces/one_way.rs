@@ -29,7 +29,7 @@ fn mute_and_heal(also: impl Fn(&Cluster) -> Result<(), String>) -> Vec<Vec<Strin
 }
 
 #[test]
-#[ignore = "needs: network namespaces"]
+#[ignore = "slow: an outage in real time; needs: network namespaces"]
 fn muted_node_loses_its_majority_and_rejoins_without_false_failures() {
     let _lock = TestLock::acquire();
     let events = mute_and_heal(|cluster| {

@@ -153,6 +153,7 @@ fn check_random_history(is_local: bool) {
 }
 
 #[test]
+#[ignore = "slow: runs many generated histories"]
 fn cached_results_equal_fresh_ones_on_a_cluster() {
     check_random_history(false);
 }

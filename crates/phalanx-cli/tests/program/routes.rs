@@ -16,11 +16,13 @@ fn compare(mut env: TestEnv, route: &str) {
 }
 
 #[test]
+#[ignore = "needs: python3"]
 fn local_run_equals_a_sequential_loop() {
     compare(TestEnv::new(), "--local");
 }
 
 #[test]
+#[ignore = "needs: python3"]
 fn run_on_a_cluster_equals_a_sequential_loop() {
     let env = TestEnv::new();
     let _cluster = Cluster::start_with_bash(&env);
@@ -29,6 +31,7 @@ fn run_on_a_cluster_equals_a_sequential_loop() {
 }
 
 #[test]
+#[ignore = "needs: python3"]
 fn run_in_place_equals_a_sequential_loop() {
     let env = TestEnv::new();
     let _cluster = Cluster::start_with_bash(&env);

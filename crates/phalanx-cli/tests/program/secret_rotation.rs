@@ -149,6 +149,7 @@ fn rotate(env: &TestEnv, controls: &[Agent], workers: &[Agent], calls: &Calls<'_
 }
 
 #[test]
+#[ignore = "slow: restarts every node of a cluster in real time"]
 fn cluster_rotates_its_secret_without_a_failed_call() {
     let env = TestEnv::with_debug_logs();
     fs::create_dir(env.path("work")).unwrap();

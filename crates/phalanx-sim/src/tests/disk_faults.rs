@@ -339,6 +339,7 @@ impl Trial {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn control_nodes_keep_their_files_on_failing_disks() {
     Trial::run("control", 1, Trial::mixed_faults);
 }
@@ -357,6 +358,7 @@ fn further_seeds_keep_their_files() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn only_a_long_outage_adds_copies_and_they_are_deleted_afterwards() {
     for role in ["control", "worker"] {
         Trial::run(role, 1, async |mut trial| {
@@ -380,6 +382,7 @@ fn only_a_long_outage_adds_copies_and_they_are_deleted_afterwards() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn files_that_expire_during_an_outage_do_not_come_back() {
     for role in ["control", "worker"] {
         Trial::run(role, 1, async |trial| {

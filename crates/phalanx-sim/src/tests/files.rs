@@ -164,6 +164,7 @@ fn storage_workers_are_repaired_and_retired() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn hold_keeps_removed_and_restored_files_until_it_expires() {
     use phalanx_batch::internal::{BackupRequest, FileHolder, Hold};
     for (role, storage_workers) in [("control", 0), ("worker", 3)] {

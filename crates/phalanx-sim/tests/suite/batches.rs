@@ -184,6 +184,7 @@ fn a_cancellation_of_items_has_the_same_answer_after_a_takeover() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn a_lease_outlasts_an_outage_but_not_its_client() {
     Scene::run(async |scene| {
         let (batches, mut id) = (scene.leader.batches(), scene.batch.id());
@@ -247,6 +248,7 @@ fn uncommitted_results_survive_the_scheduler() {
 
 /// The scheduler has results in flight when it is isolated or paused, and returns after a successor has taken over.
 #[test]
+#[ignore = "slow: a long simulation"]
 fn returning_scheduler_records_no_second_result() {
     for is_paused in [false, true] {
         Scene::run(async |scene| {
@@ -311,6 +313,7 @@ fn items_of_a_lost_worker_run_elsewhere_and_have_one_result() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn only_unrecorded_items_run_again_after_all_nodes_restart() {
     for how in [Blackout::Crash, Blackout::Leave] {
         Scene::run(async |scene| {

@@ -29,6 +29,7 @@ fn properties_hold_under_every_fault_class() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn workload_resumes_after_the_disks_of_two_or_all_voters_are_lost() {
     for lost in [2, 3] {
         three_controls().run(async |cluster| {

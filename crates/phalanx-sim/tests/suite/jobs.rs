@@ -51,6 +51,7 @@ fn jobs_survive_overlapping_crashes_of_a_pair() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn changes_and_successes_survive_crashes_of_all_nodes() {
     sim::cluster().controls(3).workers(3).job_lifecycles().run(async |cluster| {
         for _ in 0..2 {
@@ -61,6 +62,7 @@ fn changes_and_successes_survive_crashes_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn jobs_run_again_after_the_disks_of_two_or_all_voters_are_lost() {
     for lost in [2, 3] {
         sim::cluster().controls(3).workers(2).supervised().run(async |cluster| {

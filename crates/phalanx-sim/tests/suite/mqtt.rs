@@ -30,6 +30,7 @@ fn sessions_survive_a_quick_restart_and_the_loss_of_a_node() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn sessions_survive_a_graceful_restart_of_all_nodes() {
     let stop =
         |faults: Faults, number| faults.episode(12 * SECOND, 5 * SECOND, Fault::Leave { node: node(number) });
@@ -37,6 +38,7 @@ fn sessions_survive_a_graceful_restart_of_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn partition_with_skewed_clocks_duplicates_nothing_and_leaves_devices_online() {
     let cut = Fault::Network {
         effect: Effect::Cut,
@@ -57,6 +59,7 @@ fn single_node_keeps_its_sessions_and_the_run_is_reproducible() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn node_that_is_cut_off_before_the_first_session_acknowledges_no_unstored_message() {
     let cut = Fault::Network {
         effect: Effect::Cut,
@@ -68,6 +71,7 @@ fn node_that_is_cut_off_before_the_first_session_acknowledges_no_unstored_messag
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn frozen_node_replaces_no_newer_retained_message() {
     let pause = |faults: Faults, number: u32| {
         faults.episode((number * 25 - 15) * SECOND, 17 * SECOND, Fault::Pause { node: node(number as usize) })

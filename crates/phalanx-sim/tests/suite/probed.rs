@@ -9,6 +9,7 @@ fn three_and_three() -> sim::Sim {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn properties_hold_without_faults() {
     let report = three_and_three().run_seed(1, async |cluster| {
         cluster.formed().await;

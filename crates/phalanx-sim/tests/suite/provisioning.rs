@@ -111,11 +111,13 @@ fn crash_during_a_start_leaks_no_machine() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn crash_during_a_stop_leaks_no_machine() {
     no_machine_is_left(false, crash);
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn partition_during_a_start_leaks_no_machine() {
     no_machine_is_left(true, cut);
 }

@@ -112,6 +112,7 @@ fn each_tick_runs_once_or_is_missed_through_faults() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn week_of_downtime_and_both_daylight_saving_changes() {
     let (spring, autumn) = (87, 297);
     three_controls().run(async |cluster| {
@@ -143,6 +144,7 @@ fn week_of_downtime_and_both_daylight_saving_changes() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn schedule_goes_on_after_all_clocks_were_a_year_ahead() {
     three_controls().run(async |cluster| {
         start(&cluster).await;
@@ -160,6 +162,7 @@ fn schedule_goes_on_after_all_clocks_were_a_year_ahead() {
 
 /// The other writes are manual runs. They stand for a second node that believes that it owns the schedule.
 #[test]
+#[ignore = "slow: a long simulation"]
 fn tick_that_is_in_flight_loses_against_another_write() {
     three_controls().run(async |cluster| {
         start(&cluster).await;

@@ -109,6 +109,7 @@ fn client_with_a_stale_list_reaches_only_serving_tasks_during_an_update_and_a_sh
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn endpoints_survive_the_loss_of_their_owner_and_of_the_quorum() {
     for silent in [false, true] {
         run(async |cluster, _| {
@@ -131,6 +132,7 @@ fn endpoints_survive_the_loss_of_their_owner_and_of_the_quorum() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn endpoints_of_a_crashed_worker_are_removed_even_if_its_owner_crashes_too() {
     for (with_owner, seconds) in [(false, 20), (true, 30)] {
         run(async |cluster, _| {

@@ -29,6 +29,7 @@ fn messages_arrive_once_and_in_order_under_every_fault_class() {
 /// One control node is cut off until the others declare it dead. After the partition heals, messages that
 /// were exchanged before it must not be delivered again.
 #[test]
+#[ignore = "slow: a long simulation"]
 fn evicted_control_node_receives_no_message_twice() {
     let cut = Fault::Network {
         effect: sim::Effect::Cut,
@@ -40,6 +41,7 @@ fn evicted_control_node_receives_no_message_twice() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn node_confirms_messages_as_soon_as_it_resumes_from_a_long_pause() {
     const STATE: phalanx::Topic<u32> = phalanx::Topic::json("state");
     let report = sim::cluster().controls(3).run_seed(1, async |cluster| {

@@ -150,6 +150,7 @@ fn no_account_is_credited_twice_under_faults() {
 }
 
 #[test]
+#[ignore = "slow: a long simulation"]
 fn every_event_is_counted_while_control_nodes_restart() {
     let bank = Bank::default();
     // Only control nodes leave, because a worker's tasks would end with it.

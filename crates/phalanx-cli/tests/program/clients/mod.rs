@@ -128,7 +128,7 @@ fn clients_receive_all_acknowledged_messages_and_routes_to_dead_nodes_are_remove
 }
 
 #[test]
-#[ignore = "needs: paho, mosquitto_sub"]
+#[ignore = "slow: waits for a failover in real time; needs: paho, mosquitto_sub"]
 fn sessions_follow_their_clients_when_one_node_dies_and_one_leaves() {
     let env = TestEnv::new();
     let ports = [(); 3].map(|()| free_port());
