@@ -54,6 +54,11 @@ impl Reruns {
         })
     }
 
+    /// Returns whether a round later than `round` has reopened an item.
+    pub(crate) fn is_reopened_after(&self, index: u64, round: u32) -> bool {
+        self.rounds_of(index).any(|own| own > round)
+    }
+
     /// Returns whether the item of `result` had succeeded before.
     pub(crate) fn is_repetition(&self, result: &ItemResult) -> bool {
         self.rounds_of(result.index).any(|round| round <= result.round)
@@ -61,7 +66,7 @@ impl Reruns {
 
     /// Turns a success that was reopened into a failed attempt without any files.
     pub(crate) fn revoke(&self, result: &mut ItemResult) {
-        if result.end.failure.is_none() && self.rounds_of(result.index).any(|round| round > result.round) {
+        if result.end.failure.is_none() && self.is_reopened_after(result.index, result.round) {
             result.end =
                 ItemFailure::new(Cause::Storage, "the attempt succeeded, but its files were lost").into();
             result.is_final = false;

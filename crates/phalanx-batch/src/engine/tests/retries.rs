@@ -130,3 +130,29 @@ fn retry_waits_for_the_cancelled_attempt_to_exit() {
         assert_eq!((world.starts[1].at - world.starts[0].at + ms(100)).as_secs(), 11);
     }
 }
+
+#[test]
+fn item_with_lost_files_runs_again_although_its_worker_repeats_the_old_success() {
+    let mut world = World::new(0, 1, 3.0, |_, start| succeed(if start.index == 2 { 5_000 } else { 1_000 }));
+    let id = world.submit("ann", 3, |_| {});
+    world.run_for(ms(500));
+
+    // Two successes are recorded while the worker is cut off, so it gets no receipt and keeps them.
+    world.has_quorum = false;
+    world.run_for(ms(1_000));
+    world.workers[0].is_cut = true;
+    world.has_quorum = true;
+    world.run_for(ms(400));
+    assert_eq!(world.batches[&id].progress.totals.succeeded, 2);
+
+    world.workers[0].is_cut = false;
+    world.change(id, |header| {
+        header.round = 1;
+        header.reruns.push(1, &[0].into());
+    });
+    world.finish();
+
+    // Item 2 was not reopened, so its success counts although its ticket is of the earlier round.
+    let started = Vec::from_iter(world.starts.iter().map(|start| start.index));
+    assert_eq!(started, [0, 1, 2, 0]);
+}

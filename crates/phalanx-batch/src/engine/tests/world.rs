@@ -302,7 +302,10 @@ impl World {
         }
         for stored in self.batches.values() {
             let is_current = |result: &&ItemResult| {
-                result.end.failure.is_none() || result.round >= stored.header.first_round(result.index)
+                if result.end.failure.is_none() {
+                    return !stored.header.reruns.is_reopened_after(result.index, result.round);
+                }
+                result.round >= stored.header.first_round(result.index)
             };
             let finals = stored.results.iter().filter(|result| result.is_final).filter(is_current);
             let mut indexes: Vec<u64> = finals.map(|result| result.index).collect();

@@ -195,7 +195,14 @@ impl Batch {
         let spec = &self.header.spec;
         let tally = &self.journal.live;
 
-        // A success counts however late it is. A failure does not if its attempt was already counted, such as by a loss.
+        // A runner repeats a result until it gets the receipt. If a retry has reopened the item since this grant because
+        // its files were lost, this may be the very success that has lost them.
+        if self.header.reruns.is_reopened_after(index, ticket.round) {
+            return;
+        }
+
+        // Any other success counts however late it is. A failure does not if its attempt was already counted, such as by
+        // a loss.
         let rounds = self.header.first_round(index)..=tally.round;
         let is_counted = !rounds.contains(&ticket.round) || ticket.attempt <= tally.attempts(index);
         if tally.done.contains(index) || (end.failure.is_some() && is_counted) {
