@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -152,3 +153,8 @@ def failover_cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[DevCluster]:
     with run_cluster(controls=3, workers=2) as running:
         select(running.environment, monkeypatch)
         yield running
+
+
+@pytest.fixture
+def uv() -> str:
+    return shutil.which("uv") or pytest.skip("uv is not installed")

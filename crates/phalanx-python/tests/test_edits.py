@@ -128,7 +128,7 @@ def test_modules_keep_their_data_programs_and_metadata(tmp_path: Path) -> None:
     assert run(tmp_path, script).stderr == ""
 
 
-@pytest.mark.skipif(not shutil.which("uv"), reason="uv is not installed")
+@pytest.mark.usefixtures("uv")
 def test_rebuilt_wheel_gives_the_new_code_or_an_error(tmp_path: Path) -> None:
     script = """
         import sys; sys.path.append("site")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import subprocess
 import sys
 import textwrap
@@ -13,7 +12,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest  # type: ignore[import-not-found, unused-ignore]
 from conftest import DevCluster
 
 from phalanx._program import find_program
@@ -61,11 +59,6 @@ def worker(cluster: DevCluster, name: str, *flags: str) -> Iterator[Path]:
             yield root
         finally:
             process.terminate()
-
-
-@pytest.fixture
-def uv() -> str:
-    return shutil.which("uv") or pytest.skip("uv is not installed")
 
 
 def test_imported_packages_and_own_modules_follow(cluster: DevCluster, tmp_path: Path, uv: str) -> None:
