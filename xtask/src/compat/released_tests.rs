@@ -22,8 +22,9 @@ enum Difference {
     Correction(&'static str),
 }
 
-/// The tests of the latest release that fail with the current executable. Empty the list after each release.
-const DIFFERENCES: &[(&str, Difference)] = &[];
+/// The tests of the latest release that fail with the current executable. After each release, keep only the
+/// test of the version number.
+const DIFFERENCES: &[(&str, Difference)] = &[("standalone::version_lists_the_features", Difference::Wording)];
 
 /// A released test may be slow, or may need a process to itself, so few run at once.
 const LIMITS: Limits = Limits { threads: 4, timeout: Duration::from_hours(1) };
@@ -36,26 +37,23 @@ pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Res
         executable.tests()?.into_iter().filter(|(_, ignored)| ignored.as_deref().is_none_or(is_standard));
     let tests: Vec<String> = tests.map(|(name, _)| name).collect();
     let cpu = CpuLog::new(workspace, "compat tests")?;
-    let failing = |tests: &[String]| -> Vec<String> {
-        executable.run(tests, &LIMITS, &cpu).not_passed(tests).into_iter().cloned().collect()
-    };
+    let run = |tests: &[String]| executable.run(tests, &LIMITS, &cpu);
 
-    // A failure may come from the load of the other tests, so each is confirmed alone.
-    let suspects = with_program(source, current, || failing(&tests))?;
+    let together = with_program(source, current, || run(&tests))?;
+    print!("{}", together.failures());
+
+    // A failure may come from the other tests in the process, so each is confirmed alone.
     let mut different = Vec::new();
     let mut skipped = 0;
-    for name in suspects {
-        let test = [name.clone()];
-        let with_current = with_program(source, current, || executable.run(&test, &LIMITS, &cpu))?;
-        if with_current.not_passed(&test).is_empty() {
+    for name in together.not_passed(&tests) {
+        let test = std::slice::from_ref(name);
+        let passes = || run(test).not_passed(test).is_empty();
+        if with_program(source, current, passes)? {
             println!("{name} has failed beside the other tests, but passes alone");
-        } else if failing(&test).is_empty() {
-            print!("{}", with_current.failures());
-            different.push(name);
+        } else if passes() {
+            different.push(name.clone());
         } else {
-            println!(
-                "SKIPPED {name}: fails with the released executable too, probably for lack of root or a server"
-            );
+            println!("SKIPPED {name}: fails with the released executable too; see above for what it lacks");
             skipped += 1;
         }
     }

@@ -1,6 +1,7 @@
 //! A test executable that cargo has built: lists its tests, and runs some of them as `cargo test` would.
 
 use std::collections::BTreeMap;
+use std::env;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command as Process, Stdio};
@@ -126,6 +127,7 @@ impl Executable {
         process.args(["--include-ignored", "--exact"]).args(tests);
         process.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
         set_home(process.env("TMPDIR", temporary.path()), home.path());
+        keep_toolchain(&mut process);
 
         let status =
             process.stdin(Stdio::null()).stdout(append()?).stderr(append()?).status().map_err(failed)?;
@@ -144,6 +146,16 @@ impl Executable {
             ));
         }
         Ok(())
+    }
+}
+
+/// Lets a process with another `HOME` find the user's toolchain and crates, because some tests run cargo or rustc.
+fn keep_toolchain(process: &mut Process) {
+    let Some(home) = env::home_dir() else { return };
+    for (name, default) in [("CARGO_HOME", ".cargo"), ("RUSTUP_HOME", ".rustup")] {
+        if env::var_os(name).is_none() {
+            process.env(name, home.join(default));
+        }
     }
 }
 

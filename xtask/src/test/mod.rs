@@ -199,9 +199,10 @@ fn run_all(steps: &[Step], keep_going: bool, run: impl Fn(&Step) -> Vec<Record> 
 
     let mut records = run_lane(Lane::First);
     thread::scope(|scope| {
-        let background = scope.spawn(|| run_lane(Lane::Background));
-        records.extend(run_lane(Lane::Foreground));
-        records.extend(background.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        let lanes = [Lane::Foreground, Lane::Side, Lane::Background];
+        for lane in lanes.map(|lane| scope.spawn(move || run_lane(lane))) {
+            records.extend(lane.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+        }
     });
     records
 }

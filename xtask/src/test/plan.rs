@@ -5,7 +5,7 @@ use std::process::{Command as Process, Stdio};
 
 use super::features::{FeatureSet, brings_compiler, distinct_sets};
 use super::ignored::Tier;
-use super::step::Lane::{self, Background, First, Foreground};
+use super::step::Lane::{self, Background, First, Foreground, Side};
 use super::step::{Action, Command, Step};
 use super::suite::Suite;
 use crate::Workspace;
@@ -81,10 +81,10 @@ fn tests(workspace: &Workspace, tools: &Tools, selection: &str) -> Vec<Step> {
         step(First, "build", run(&format!("test --no-run {selection} --tests"))),
         step(Foreground, "test", Action::Suite(Suite::new(&format!("{selection} --tests"), Tier::Standard))),
         // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
-        step(Foreground, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
-        step(Foreground, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
-        step(Foreground, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
-        step(Foreground, "machines", machines(workspace, "--ci")),
+        step(Side, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
+        step(Side, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
+        step(Side, "lab", with_program(workspace, tools.lab_skip_reason, "lab check")),
+        step(Side, "machines", machines(workspace, "--ci")),
         step(Background, "doctest", Action::Tests(doctests)),
     ];
     steps.extend(python_steps(tools));
@@ -209,15 +209,15 @@ fn python_steps(tools: &Tools) -> Vec<Step> {
     let mut steps = Vec::new();
 
     if tools.python != Some(Version::NEWEST) {
-        steps.push(step(Foreground, &format!("python {}", Version::NEWEST), without_python()));
+        steps.push(step(Side, &format!("python {}", Version::NEWEST), without_python()));
     }
     if let Some(version) = tools.python {
-        steps.push(step(Foreground, &format!("python {version}"), python_tests("--no-build")));
+        steps.push(step(Side, &format!("python {version}"), python_tests("--no-build")));
     }
     if tools.python != Some(Version::OLDEST) {
         let action =
             if tools.has_oldest_python { python_tests("--no-build --oldest") } else { without_python() };
-        steps.push(step(Foreground, &format!("python {}", Version::OLDEST), action));
+        steps.push(step(Side, &format!("python {}", Version::OLDEST), action));
     }
     steps
 }

@@ -23,7 +23,7 @@ pub(super) fn run(
     let mut held = Vec::new();
     let process = process(command, lane, cpu, workspace);
     let result = match lane {
-        Lane::Background => run_counting(process, &mut held),
+        Lane::Side | Lane::Background => run_counting(process, &mut held),
         Lane::First | Lane::Foreground => run_counting(process, stdout()),
     };
     let _ = stdout().write_all(&held);

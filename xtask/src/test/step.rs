@@ -13,14 +13,16 @@ pub(super) struct Step {
     pub(super) lane: Lane,
 }
 
-/// When a step runs. The steps of one lane run in order. The last two lanes run at the same time, so that
-/// compilers use the processors while tests wait for timeouts.
+/// When a step runs. The steps of one lane run in order. All lanes but the first run at the same time, so that
+/// the processors stay busy while tests wait for timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Lane {
     /// Before all other steps.
     First,
     /// Steps that run real clusters and often wait, and tests that would time out at a lower priority.
     Foreground,
+    /// Steps that run one real cluster at a time, beside the Rust tests. They print their output when they end.
+    Side,
     /// Steps that only compute. They run at a lower priority, and print their output when they end.
     Background,
 }

@@ -88,12 +88,12 @@ fn each_test_and_each_other_step_counts_once() {
 }
 
 #[test]
-fn foreground_and_background_run_at_the_same_time() {
-    let steps = [Lane::Background, Lane::Foreground].map(|lane| Step { lane, ..step("a") });
-    let both_started = std::sync::Barrier::new(2);
+fn lanes_run_at_the_same_time() {
+    let steps = [Lane::Background, Lane::Side, Lane::Foreground].map(|lane| Step { lane, ..step("a") });
+    let all_started = std::sync::Barrier::new(3);
     let finished = run_all(&steps, false, |step| {
-        both_started.wait();
+        all_started.wait();
         if step.lane == Lane::Background { failed() } else { passed() }
     });
-    assert!(summary(&finished, Duration::ZERO).ends_with("\n1 passed, 1 failed, 0 skipped\n"));
+    assert!(summary(&finished, Duration::ZERO).ends_with("\n2 passed, 1 failed, 0 skipped\n"));
 }

@@ -193,12 +193,10 @@ fn may_use(from: &str, to: &str) -> bool {
         SIMULATIONS => to == SIMULATOR,
         ALONE => to == FACADE,
         EXAMPLES => [FACADE, SIMULATOR, OPERATOR].contains(&to) || BELOW_EXAMPLES.contains(&to),
-        SCENARIOS | BENCHMARKS => {
+        SCENARIOS | BENCHMARKS | WORKSPACE_HACK => {
             is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB, PROGRAM].contains(&to)
         }
-        PAGES | FUZZ | WORKSPACE_HACK => {
-            is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB].contains(&to)
-        }
+        PAGES | FUZZ => is_library_below_facade(to) || [FACADE, SIMULATOR, OPERATOR, WEB].contains(&to),
         upper if UPPER.contains(&upper) => to == BASE || BELOW_UPPER.contains(&to),
         _ => to == BASE,
     }
