@@ -1,11 +1,10 @@
 //! Locates the `phalanx` binary that was built with the tests. Cargo provides a binary's path only to tests
 //! in the same package.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use test_kit::CommandOutput;
 
@@ -15,8 +14,7 @@ const BUILD_TIMEOUT: Duration = Duration::from_secs(3_600);
 const OVERRIDE_VARIABLE: &str = "PHALANX_TEST_PROGRAM";
 
 /// Returns the path of the `phalanx` binary: `PHALANX_TEST_PROGRAM` if it is set, or else the binary in
-/// cargo's target directory. Builds that binary if it is missing or older than one of its sources, because
-/// `cargo test -p tests` does not.
+/// cargo's target directory. Has cargo build or update that binary first, because `cargo test -p tests` does not.
 ///
 /// # Panics
 /// Panics if the build fails.
@@ -30,11 +28,7 @@ pub fn program() -> PathBuf {
     let locate = || {
         let test = std::env::current_exe().expect("the test executable's path should be available");
         let directory = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
-        let program = directory.join("phalanx");
-        if !is_current(&program) {
-            build(directory)?;
-        }
-        Ok(program)
+        build(directory).map(|()| directory.join("phalanx"))
     };
     PROGRAM.get_or_init(locate).clone().unwrap_or_else(|error| panic!("cannot build phalanx: {error}"))
 }
@@ -57,26 +51,4 @@ fn build(directory: &Path) -> Result<(), String> {
         }
     }
     CommandOutput::within(BUILD_TIMEOUT, &mut cargo)?.with_code(0).map(drop)
-}
-
-fn is_current(program: &Path) -> bool {
-    let Some(built) = modified(program) else { return false };
-
-    // `cargo test` rebuilds the binary without updating the list, which may then name a source that was deleted earlier.
-    let list = program.with_extension("d");
-    let is_list_current = modified(&list).is_some_and(|listed| listed >= built);
-    !sources(&list).iter().any(|source| modified(source).map_or(is_list_current, |changed| changed > built))
-}
-
-fn modified(path: &Path) -> Option<SystemTime> {
-    fs::metadata(path).and_then(|metadata| metadata.modified()).ok()
-}
-
-/// Parses a binary's sources from cargo's dep-info file, which has the form `binary: source source…` with
-/// spaces in paths escaped.
-fn sources(list: &Path) -> Vec<PathBuf> {
-    let text = fs::read_to_string(list).unwrap_or_default();
-    let Some((_, sources)) = text.trim().split_once(": ") else { return Vec::new() };
-    let sources = sources.replace("\\ ", "\0");
-    sources.split(' ').map(|source| PathBuf::from(source.replace('\0', " "))).collect()
 }

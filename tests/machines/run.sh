@@ -3,8 +3,9 @@
 # instead. ../README.md describes how to write a test.
 HERE=$(dirname "$(readlink -f "$0")")
 REPOSITORY=$(readlink -f "$HERE/../..")
-PROGRAM=$(readlink -f "${PROGRAM:-$REPOSITORY/target/debug/phalanx}")
-TOOLS=${TOOLS:-$REPOSITORY/target/machines}
+TARGET=$(readlink -m "${CARGO_TARGET_DIR:-$REPOSITORY/target}")
+PROGRAM=$(readlink -f "${PROGRAM:-$TARGET/debug/phalanx}")
+TOOLS=${TOOLS:-$TARGET/machines}
 export HERE REPOSITORY TOOLS
 ISOLATE='unshare --net --mount --uts --pid --fork --kill-child --mount-proc'
 
@@ -68,16 +69,18 @@ run() (
     for variable in $(env | sed -nE 's/^((PHALANX|SLURM|SBATCH|XDG)_\w*)=.*/\1/p'); do unset "$variable"; done
     [ -z "$(header conda)" ] || PATH=$TOOLS/conda/bin:$PATH
     [ -z "$(header pip)" ] || PATH=$TOOLS/venv/bin:$PATH
-    PATH=$directory/bin:$PATH:/usr/sbin:/sbin timeout --signal KILL 1200 $ISOLATE \
+    PATH=$directory/bin:$PATH:/usr/sbin:/sbin timeout --foreground --signal KILL 1200 $ISOLATE \
         sh -c 'mount --bind "$1" bin/phalanx && . "$HERE/servers/common.sh" && . "$0"' "$test" "$PROGRAM"
 )
 
 if [ "$1" = --install ]; then
     shift
-    for test in "$HERE"/*_*.sh; do
+    needed=$(for test in "$HERE"/*_*.sh; do
         name=$(basename "$test" .sh)
         is_selected "$@" && packages
-    done | sort -u | missing | install
+    done)
+    [ -n "$needed" ] || { echo "no test matches $*"; exit 1; }
+    echo "$needed" | sort -u | missing | install
     exit
 fi
 
@@ -93,6 +96,7 @@ for test in "$HERE"/*_*.sh; do
         continue
     fi
     directory=$(mktemp -d "${TMPDIR:-/tmp}/px.XXXXXX") start=$(date +%s)
+    trap '[ -n "$KEEP" ] || rm -rf "$directory"; exit 130' INT
     if run < /dev/null; then
         echo "passed $name in $(($(date +%s) - start)) s"
         passed=$((passed + 1))

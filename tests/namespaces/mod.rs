@@ -2,8 +2,8 @@
 //!
 //! Each node runs in its own namespace, connected by kernel bridges and veth pairs. No process is stopped or
 //! paused; only packets are dropped. The tests run one at a time because they measure time. See the timings
-//! with `cargo test -p tests namespaces:: -- --nocapture`, and add `--ignored` to run the tests that
-//! take minutes.
+//! with `cargo test -p tests namespaces:: -- --ignored --nocapture`, which includes the tests that take
+//! minutes.
 //!
 //! These tests need Linux, root and Debian's iproute2 package.
 

@@ -45,7 +45,7 @@ mod schedules;
 mod scheduling;
 mod shutdown;
 mod state;
-#[cfg(all(target_os = "linux", feature = "wasm"))]
+#[cfg(target_os = "linux")]
 mod task_stops;
 mod tasks;
 mod traces;

@@ -8,22 +8,11 @@ use phalanx::{
     RestartPolicy, TaskId, TaskState,
 };
 use phalanx_drivers::process::{Policy, Process, Programs, Run, Supervisor, Tell};
-use phalanx_drivers::wasm::{Entry, Grant, Signer, Wasm, WasmClient, WasmHost, WasmPolicy, WasmWork};
 use tests::{Cluster, first, soon, until};
 
 const GRACE: Duration = Duration::from_secs(20);
 
 const WORKERS: [&str; 2] = ["stops-w1", "stops-w2"];
-
-/// A WebAssembly module that waits for commands until it is stopped, and then returns successfully with no
-/// output.
-const GUEST: &str = r#"(module
-    (import "phalanx" "command_wait" (func $command_wait (param i32) (result i32)))
-    (memory (export "memory") 1)
-    (func (export "phalanx_alloc") (param i32) (result i32) (i32.const 1024))
-    (func (export "run") (param i32 i32) (result i64)
-        (loop $next (br_if $next (i32.ne (call $command_wait (i32.const 60000)) (i32.const -5))))
-        (i64.const 0)))"#;
 
 /// A shell script that exits successfully on SIGTERM.
 const SCRIPT: &str = "trap 'exit 0' TERM; while :; do sleep 0.05; done";
@@ -46,35 +35,33 @@ enum Stop {
 struct Fixture {
     cluster: Cluster,
     directory: tempfile::TempDir,
-    signer: Signer,
 }
 
 impl Fixture {
     async fn start() -> Self {
         let cluster = Cluster::start(&["stops-c"], &[]).await;
         let directory = tempfile::tempdir().unwrap();
-        let mut fixture = Self { cluster, directory, signer: Signer::from_seed(&[7; 32]) };
+        let mut fixture = Self { cluster, directory };
         for worker in WORKERS {
             fixture.add(worker).await;
         }
         fixture
     }
 
-    /// Starts a worker that runs programs and WebAssembly modules.
+    /// Starts a worker that runs programs, and WebAssembly modules if that feature is enabled.
     async fn add(&mut self, name: &str) {
         let supervisor = Supervisor::Program(env!("CARGO_BIN_EXE_program-worker").into());
         let logs = self.directory.path().join(name);
         let policy = Policy::new(logs, supervisor).allow_program("sh").allow_root(self.directory.path());
-        let wasm_policy =
-            WasmPolicy::in_memory().allow_signer("stops", self.signer.key()).grant(Grant::Commands);
         let builder = self.cluster.worker_builder(name).labels("crew".parse().unwrap());
         let builder = builder.job::<Process>(Programs::new(policy).unwrap());
-        let worker = builder.job::<Wasm>(WasmHost::open(wasm_policy).unwrap()).start().await.unwrap();
-        self.cluster.adopt_worker(worker);
+        #[cfg(feature = "wasm")]
+        let builder = builder.job::<phalanx_drivers::wasm::Wasm>(guest::host());
+
+        self.cluster.adopt_worker(builder.start().await.unwrap());
         self.cluster.settled().await;
-        let module = self.signer.sign("waits", "1", wat::parse_str(GUEST).unwrap()).unwrap();
-        let client = WasmClient::new(self.cluster.through("stops-c", name));
-        soon("the module is pushed", client.push(&module)).await.unwrap();
+        #[cfg(feature = "wasm")]
+        guest::push(self.cluster.through("stops-c", name)).await;
     }
 
     fn control(&self) -> &Control {
@@ -146,16 +133,17 @@ fn spec(spec: JobSpec) -> JobSpec {
 #[tokio::test(flavor = "multi_thread")]
 async fn stopped_task_counts_as_killed_and_is_replaced() {
     let mut fixture = Fixture::start().await;
-    let [program, guest]: [JobName; 2] = ["program", "guest"].map(|name| name.parse().unwrap());
+    let program: JobName = "program".parse().unwrap();
     let run = Run::new("sh").arguments(["-c", SCRIPT]).environment("PATH", "/usr/bin:/bin").must_succeed();
-    let work = WasmWork::Run { entry: Entry::new("waits", "run"), input: Default::default() };
-    let count = Count::Exactly(1);
-    for job in [
-        Jobs::spec::<Process>(program.clone(), &run, count).unwrap(),
-        Jobs::spec::<Wasm>(guest.clone(), &work, count).unwrap(),
-    ] {
-        fixture.control().jobs().apply(spec(job)).await.unwrap();
+    let jobs = [
+        Jobs::spec::<Process>(program.clone(), &run, Count::Exactly(1)).unwrap(),
+        #[cfg(feature = "wasm")]
+        guest::job(),
+    ];
+    for job in &jobs {
+        fixture.control().jobs().apply(spec(job.clone())).await.unwrap();
     }
+
     let (itself, by_worker) = ("it was told to stop", "its worker was told to stop");
     for (stop, reason) in [
         (Stop::Task, itself),
@@ -164,15 +152,53 @@ async fn stopped_task_counts_as_killed_and_is_replaced() {
         (Stop::Drain, by_worker),
         (Stop::Shutdown, by_worker),
     ] {
-        fixture.stop(&program, stop, reason).await;
-        // Commands to a WebAssembly guest are opaque, so there is no stop command for it.
-        if !matches!(stop, Stop::Command) {
-            fixture.stop(&guest, stop, reason).await;
+        for job in &jobs {
+            // Commands to a WebAssembly guest are opaque, so there is no stop command for it.
+            if job.name == program || !matches!(stop, Stop::Command) {
+                fixture.stop(&job.name, stop, reason).await;
+            }
         }
     }
-    for job in [&program, &guest] {
-        fixture.control().jobs().remove(job).await.unwrap();
+
+    for job in &jobs {
+        fixture.control().jobs().remove(&job.name).await.unwrap();
     }
-    until("both jobs are gone", async || fixture.control().jobs().list().await.is_empty()).await;
+    until("the jobs are gone", async || fixture.control().jobs().list().await.is_empty()).await;
     fixture.cluster.shutdown().await;
+}
+
+#[cfg(feature = "wasm")]
+mod guest {
+    use phalanx::{Count, JobSpec, Jobs, WorkerHandle};
+    use phalanx_drivers::wasm::{Entry, Grant, Signer, Wasm, WasmClient, WasmHost, WasmPolicy, WasmWork};
+    use tests::soon;
+
+    /// A WebAssembly module that waits for commands until it is stopped, and then returns successfully with no
+    /// output.
+    const GUEST: &str = r#"(module
+        (import "phalanx" "command_wait" (func $command_wait (param i32) (result i32)))
+        (memory (export "memory") 1)
+        (func (export "phalanx_alloc") (param i32) (result i32) (i32.const 1024))
+        (func (export "run") (param i32 i32) (result i64)
+            (loop $next (br_if $next (i32.ne (call $command_wait (i32.const 60000)) (i32.const -5))))
+            (i64.const 0)))"#;
+
+    fn signer() -> Signer {
+        Signer::from_seed(&[7; 32])
+    }
+
+    pub(super) fn host() -> WasmHost {
+        let policy = WasmPolicy::in_memory().allow_signer("stops", signer().key()).grant(Grant::Commands);
+        WasmHost::open(policy).unwrap()
+    }
+
+    pub(super) async fn push(worker: WorkerHandle) {
+        let module = signer().sign("waits", "1", wat::parse_str(GUEST).unwrap()).unwrap();
+        soon("the module is pushed", WasmClient::new(worker).push(&module)).await.unwrap();
+    }
+
+    pub(super) fn job() -> JobSpec {
+        let work = WasmWork::Run { entry: Entry::new("waits", "run"), input: Default::default() };
+        Jobs::spec::<Wasm>("guest".parse().unwrap(), &work, Count::Exactly(1)).unwrap()
+    }
 }

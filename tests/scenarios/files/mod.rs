@@ -13,7 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use phalanx_drivers::files::{Access, FileServer, Files, FilesClient, FilesPolicy};
-use tempfile::TempDir;
+use test_kit::TestDirectory;
 use tests::Cluster;
 
 const MEGABYTE: usize = 1 << 20;
@@ -23,7 +23,7 @@ const MEGABYTE: usize = 1 << 20;
 struct Fixture {
     cluster: Cluster,
     worker: String,
-    temp: TempDir,
+    temp: TestDirectory,
 }
 
 impl Fixture {
@@ -32,7 +32,7 @@ impl Fixture {
     }
 
     async fn with(name: &str, change: impl FnOnce(FilesPolicy) -> FilesPolicy) -> Self {
-        let temp = tempfile::tempdir().unwrap();
+        let temp = TestDirectory::new();
         fs::create_dir(temp.path().join("served")).unwrap();
         let policy = FilesPolicy::new().root("data", temp.path().join("served"), Access::ReadWrite);
         let (controls, worker) = ([format!("{name}-c1"), format!("{name}-c2")], format!("{name}-w"));

@@ -8,9 +8,8 @@ use std::time::Duration;
 
 use super::build::Source;
 use crate::Workspace;
-use crate::test::cpu::CpuLog;
-use crate::test::executable::Limits;
 use crate::test::ignored::{Conditions, Tier};
+use crate::test::supervisor::Supervisor;
 
 /// Why a released test may fail with the current executable. No other difference is compatible.
 #[derive(Debug, Clone, Copy)]
@@ -26,8 +25,10 @@ enum Difference {
 /// test of the version number.
 const DIFFERENCES: &[(&str, Difference)] = &[("standalone::version_lists_the_features", Difference::Wording)];
 
-/// A released test may be slow, or may need a process to itself, so few run at once.
-const LIMITS: Limits = Limits { threads: 4, timeout: Duration::from_hours(1) };
+/// A released test may need a process to itself, so few run at once.
+const THREADS: usize = 4;
+
+const TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Builds the tests of `source`, and runs those of the standard tier with the executable `current`.
 pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Result<(), String> {
@@ -36,10 +37,10 @@ pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Res
     let tests =
         executable.tests()?.into_iter().filter(|(_, ignored)| ignored.as_deref().is_none_or(is_standard));
     let tests: Vec<String> = tests.map(|(name, _)| name).collect();
-    let cpu = CpuLog::new(workspace, "compat tests")?;
-    let run = |tests: &[String]| executable.run(tests, &LIMITS, &cpu);
+    let supervisor = Supervisor::new(workspace, "compat tests", Some(TIMEOUT))?;
+    let run = |tests: &[String]| executable.run(tests, THREADS, &supervisor);
 
-    let together = with_program(source, current, || run(&tests))?;
+    let together = with_program(&source.program(), current, || run(&tests))?;
     print!("{}", together.failures());
 
     // A failure may come from the other tests in the process, so each is confirmed alone.
@@ -48,7 +49,7 @@ pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Res
     for name in together.not_passed(&tests) {
         let test = std::slice::from_ref(name);
         let passes = || run(test).not_passed(test).is_empty();
-        if with_program(source, current, passes)? {
+        if with_program(&source.program(), current, passes)? {
             println!("{name} has failed beside the other tests, but passes alone");
         } else if passes() {
             different.push(name.clone());
@@ -68,17 +69,18 @@ pub(super) fn run(workspace: &Workspace, source: &Source, current: &Path) -> Res
     judge(&different, DIFFERENCES, &changelog.map_err(|error| format!("cannot read CHANGELOG.md: {error}"))?)
 }
 
-/// Calls `work` while `program` is at the path that is compiled into the released tests.
-fn with_program<T>(source: &Source, program: &Path, work: impl FnOnce() -> T) -> Result<T, String> {
-    let path = source.program();
+/// Calls `work` while `program` is at `path`, which is compiled into the released tests.
+fn with_program<T>(path: &Path, program: &Path, work: impl FnOnce() -> T) -> Result<T, String> {
     let aside = path.with_extension("released");
     let failed = |error| format!("cannot replace {}: {error}", path.display());
 
-    // The file is a hard link into cargo's cache, so it must not be overwritten.
-    fs::rename(&path, &aside).map_err(failed)?;
-    fs::copy(program, &path).map_err(failed)?;
+    // The file is a hard link into cargo's cache, so it must not be overwritten. An interrupted run leaves another such
+    // link at `aside`, and `rename` would then do nothing.
+    let _ = fs::remove_file(&aside);
+    fs::rename(path, &aside).map_err(failed)?;
+    fs::copy(program, path).map_err(failed)?;
     let result = work();
-    fs::rename(&aside, &path).map_err(failed)?;
+    fs::rename(&aside, path).map_err(failed)?;
     Ok(result)
 }
 
@@ -112,6 +114,18 @@ fn judge(different: &[String], known: &[(&str, Difference)], changelog: &str) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn released_executable_survives_an_interrupted_run() {
+        let directory = tempfile::tempdir().unwrap();
+        let [path, current] = ["phalanx", "current"].map(|name| directory.path().join(name));
+        fs::write(&path, "released").unwrap();
+        fs::write(&current, "current").unwrap();
+        fs::hard_link(&path, path.with_extension("released")).unwrap();
+
+        let read = || fs::read_to_string(&path).unwrap();
+        assert_eq!([with_program(&path, &current, read).unwrap(), read()], ["current", "released"]);
+    }
 
     #[test]
     fn only_wording_and_corrections_in_the_changelog_are_accepted() {

@@ -1,25 +1,26 @@
 //! A test executable that cargo has built: lists its tests, and runs some of them as `cargo test` would.
 
 use std::collections::BTreeMap;
-use std::env;
 use std::fs::{self, File};
 use std::path::PathBuf;
 use std::process::{Command as Process, Stdio};
-use std::time::Duration;
+use std::{env, io};
 
 use serde::Deserialize;
-use test_kit::{CommandOutput, set_home};
+use test_kit::{CommandOutput, TestDirectory, set_home};
 
-use super::cpu::CpuLog;
+use super::supervisor::Supervisor;
 use super::tally::Tally;
 use crate::workspace::Target;
 
-/// The exit code of `timeout` when the time is up.
-const TIMED_OUT: i32 = 124;
+/// Names the `phalanx` executable for the package `tests`, which would otherwise ask cargo to build it.
+const PROGRAM_VARIABLE: &str = "PHALANX_TEST_PROGRAM";
 
 #[derive(Debug, Clone)]
 pub(crate) struct Executable {
-    /// The package's directory and the target's name, such as `phalanx-cli program`.
+    /// The name of the package's directory, which equals that of the package.
+    pub(super) package: String,
+    /// The package, and the target of an integration test, such as `phalanx-cli program`.
     pub(super) name: String,
     /// Whether the target is in a `tests` directory. Such tests run the longest.
     pub(super) is_integration_test: bool,
@@ -40,14 +41,6 @@ struct Artifact {
 #[derive(Deserialize)]
 struct Profile {
     test: bool,
-}
-
-/// The settings of one run of an executable.
-#[derive(Debug)]
-pub(crate) struct Limits {
-    pub(crate) threads: usize,
-    /// The time after which the executable is assumed to hang.
-    pub(crate) timeout: Duration,
 }
 
 /// The result of running some tests of an executable.
@@ -101,51 +94,43 @@ impl Executable {
     ///
     /// The process gets its own temporary directory and an empty home directory. Under plain `cargo test` it would have
     /// the user's home directory, so the run fails if a test writes there.
-    pub(crate) fn run(&self, tests: &[String], limits: &Limits, cpu: &CpuLog) -> Run {
-        let mut output = String::new();
-        let result = self.try_run(tests, limits, cpu, &mut output);
-        Run { output, result }
+    pub(crate) fn run(&self, tests: &[String], threads: usize, supervisor: &Supervisor) -> Run {
+        self.try_run(tests, threads, supervisor).unwrap_or_else(|error| Run {
+            output: String::new(),
+            result: Err(format!("cannot run {}: {error}", self.path.display())),
+        })
     }
 
-    fn try_run(
-        &self,
-        tests: &[String],
-        limits: &Limits,
-        cpu: &CpuLog,
-        output: &mut String,
-    ) -> Result<(), String> {
-        let failed = |error| format!("cannot run {}: {error}", self.path.display());
-        let home = tempfile::tempdir().map_err(failed)?;
-        let temporary = shared_temporary_directory().map_err(failed)?;
-        // A pipe would stay open for as long as any process that a test has left behind.
-        let log = tempfile::NamedTempFile::new().map_err(failed)?;
-        let append = || File::options().append(true).open(log.path()).map_err(failed);
+    fn try_run(&self, tests: &[String], threads: usize, supervisor: &Supervisor) -> io::Result<Run> {
+        let scratch = shared_temporary_directory()?;
+        let home = scratch.path().join("home");
+        fs::create_dir(&home)?;
 
-        let mut process = cpu.command("timeout");
-        process.args(["--foreground", "--kill-after=10", &limits.timeout.as_secs().to_string()]);
-        process.arg(&self.path).arg(format!("--test-threads={}", limits.threads));
-        process.args(["--include-ignored", "--exact"]).args(tests);
+        // A pipe would stay open for as long as any daemon that a test has left behind.
+        let log_path = scratch.path().join("log");
+        let log = File::options().create(true).append(true).open(&log_path)?;
+
+        let mut process = supervisor.command(&self.path, Some(scratch.path()));
+        process.arg(format!("--test-threads={threads}")).args(["--include-ignored", "--exact"]).args(tests);
         process.current_dir(&self.directory).env("CARGO_MANIFEST_DIR", &self.directory);
-        set_home(process.env("TMPDIR", temporary.path()), home.path());
+        set_home(process.env("TMPDIR", scratch.path()), &home);
         keep_toolchain(&mut process);
+        if env::var_os(PROGRAM_VARIABLE).is_none() {
+            process.env(PROGRAM_VARIABLE, self.program());
+        }
 
-        let status =
-            process.stdin(Stdio::null()).stdout(append()?).stderr(append()?).status().map_err(failed)?;
-        *output = String::from_utf8_lossy(&fs::read(log.path()).map_err(failed)?).into_owned();
+        let mut result = supervisor.wait(process.stdout(log.try_clone()?).stderr(log).spawn()?)?;
+        if let Some(entry) = fs::read_dir(&home)?.flatten().next() {
+            let name = entry.file_name();
+            result =
+                result.and(Err(format!("a test has written ~/{}; give it its own HOME", name.display())));
+        }
+        Ok(Run { output: String::from_utf8_lossy(&fs::read(log_path)?).into_owned(), result })
+    }
 
-        if status.code() == Some(TIMED_OUT) {
-            return Err(format!("still running after {} minutes", limits.timeout.as_secs() / 60));
-        }
-        if !status.success() {
-            return Err(status.to_string());
-        }
-        if let Some(entry) = fs::read_dir(home.path()).map_err(failed)?.flatten().next() {
-            return Err(format!(
-                "a test has written ~/{}; give it a HOME of its own",
-                entry.file_name().display()
-            ));
-        }
-        Ok(())
+    /// Returns the path of the `phalanx` executable that was built with these tests, which are in `deps`.
+    fn program(&self) -> PathBuf {
+        self.path.parent().unwrap_or(&self.path).with_file_name("phalanx")
     }
 }
 
@@ -160,9 +145,8 @@ fn keep_toolchain(process: &mut Process) {
 }
 
 /// Creates a directory that all users can write to, like `/tmp`, because some tests run programs as another user.
-fn shared_temporary_directory() -> std::io::Result<tempfile::TempDir> {
-    // The name is short because the path of a Unix socket is limited to about 100 bytes.
-    let directory = tempfile::Builder::new().prefix("px").tempdir()?;
+fn shared_temporary_directory() -> io::Result<TestDirectory> {
+    let directory = TestDirectory::new();
     #[cfg(unix)]
     fs::set_permissions(&directory, std::os::unix::fs::PermissionsExt::from_mode(0o1777))?;
     Ok(directory)
@@ -171,11 +155,10 @@ fn shared_temporary_directory() -> std::io::Result<tempfile::TempDir> {
 impl From<Artifact> for Executable {
     fn from(Artifact { mut manifest_path, target, executable, .. }: Artifact) -> Self {
         manifest_path.pop();
-        let package = manifest_path.file_name().unwrap_or_default().display();
+        let package = manifest_path.file_name().unwrap_or_default().display().to_string();
         let is_integration_test = target.kind == ["test"];
-        let name =
-            if is_integration_test { format!("{package} {}", target.name) } else { package.to_string() };
-        Self { name, is_integration_test, path: executable, directory: manifest_path }
+        let name = if is_integration_test { format!("{package} {}", target.name) } else { package.clone() };
+        Self { package, name, is_integration_test, path: executable, directory: manifest_path }
     }
 }
 
@@ -204,6 +187,8 @@ fn passed_test(line: &str) -> Option<&str> {
 
 #[cfg(all(test, unix))]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::Workspace;
 
@@ -222,6 +207,7 @@ mod tests {
         let compiled = Process::new("rustc").args(["--test", "a.rs"]).current_dir(&directory).status();
         assert!(compiled.unwrap().success());
         let executable = Executable {
+            package: "a".to_owned(),
             name: "a".to_owned(),
             is_integration_test: false,
             path: directory.path().join("a"),
@@ -232,11 +218,12 @@ mod tests {
         let reasons = ["passes", "with_reason", "without_reason"].map(|name| tests[name].as_deref());
         assert_eq!((tests.len(), reasons), (6, [None, Some("needs: root"), Some("")]));
 
-        let cpu = CpuLog::new(&Workspace::load().unwrap(), "executable self-test").unwrap();
+        let workspace = Workspace::load().unwrap();
         let run = |names: &str, seconds| {
             let names: Vec<String> = names.split(' ').map(str::to_owned).collect();
-            let run =
-                executable.run(&names, &Limits { threads: 2, timeout: Duration::from_secs(seconds) }, &cpu);
+            let timeout = Some(Duration::from_secs(seconds));
+            let supervisor = Supervisor::new(&workspace, "executable self-test", timeout).unwrap();
+            let run = executable.run(&names, 2, &supervisor);
             (run.not_passed(&names).into_iter().cloned().collect::<Vec<_>>(), run)
         };
 

@@ -19,7 +19,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let Workspace { root, target, .. } = Workspace::load()?;
 
     let mut results = vec![install_packages()];
-    if machine::is_root() {
+    if !machine::is_root() {
+        let arguments = machine_tests.join(" ");
+        println!(
+            "for the servers of the tests that need root, run: sudo tests/machines/run.sh --install {arguments}"
+        );
+    } else {
         let mut script = Process::new("sh");
         script.args(["tests/machines/run.sh", "--install"]).args(machine_tests);
         results.push(execute(script.env("TOOLS", target.join("machines")).current_dir(&root)));

@@ -5,7 +5,6 @@
 //! checks. Each test is one check, and so is each step that runs no tests.
 
 mod changed;
-pub(crate) mod cpu;
 mod deny;
 pub(crate) mod executable;
 mod features;
@@ -18,6 +17,7 @@ mod quick;
 mod step;
 mod suite;
 mod summary;
+pub(crate) mod supervisor;
 mod tally;
 
 use std::process::ExitCode;
@@ -26,9 +26,9 @@ use std::thread;
 
 use crate::{Workspace, python};
 use changed::Change;
-use cpu::CpuLog;
 use step::{Action, Lane, Step};
 use summary::{Outcome, Record, summary, timed};
+use supervisor::Supervisor;
 use tally::Tally;
 
 /// The set of checks to run.
@@ -90,7 +90,7 @@ fn check(options: &Options) -> Result<ExitCode, String> {
 
     let tools = plan::Tools::find(&workspace);
     let steps = match options.scope {
-        Scope::Quick => quick::steps(&tools, &changes(&workspace, options)?, &options.filter),
+        Scope::Quick => quick::steps(&changes(&workspace, options)?, &options.filter),
         Scope::Standard => plan::standard(&workspace, &tools),
         Scope::Lint => plan::lints(&tools),
         Scope::Full => {
@@ -179,7 +179,12 @@ fn chosen(mut steps: Vec<Step>, only: &[String]) -> Result<Vec<Step>, String> {
     if let Some(unknown) = only.iter().find(|name| !names.contains(name)) {
         return Err(format!("unknown step {unknown:?}; see --list"));
     }
-    steps.retain(|step| only.is_empty() || only.iter().any(|name| name == step.first_word()));
+
+    // Without `build`, these steps would test the executable of an earlier run.
+    let needs_build =
+        only.iter().any(|name| ["test", "nemesis", "lab", "machines", "python"].contains(&name.as_str()));
+    let is_chosen = |word: &str| only.iter().any(|name| name == word) || needs_build && word == "build";
+    steps.retain(|step| only.is_empty() || is_chosen(step.first_word()));
     Ok(steps)
 }
 
@@ -210,11 +215,13 @@ fn run_all(steps: &[Step], keep_going: bool, run: impl Fn(&Step) -> Vec<Record> 
 fn run_one(step: &Step, workspace: &Workspace) -> Vec<Record> {
     println!("==> {step}");
     let failed = |reason| vec![Record::new(step.name.clone(), Outcome::failed(reason))];
-    let cpu = match CpuLog::new(workspace, &step.name) {
-        Ok(cpu) => cpu,
+    // The other commands either compile, which takes any time, or limit each of their own waits.
+    let timeout = matches!(step.action, Action::Tests(_)).then_some(suite::TIMEOUT);
+    let supervisor = match Supervisor::new(workspace, &step.name, timeout) {
+        Ok(supervisor) => supervisor,
         Err(reason) => return failed(reason),
     };
-    let execute = |command| process::run(command, step.lane, &cpu, workspace);
+    let execute = |command| process::run(command, step.lane, &supervisor, workspace);
 
     let (outcome, time) = match &step.action {
         Action::Suite(suite) => return suite.run(workspace).unwrap_or_else(failed),
@@ -231,7 +238,7 @@ fn run_one(step: &Step, workspace: &Workspace) -> Vec<Record> {
         }),
     };
 
-    let record = Record { name: step.name.clone(), outcome, time, cpu: cpu.total() };
+    let record = Record { name: step.name.clone(), outcome, time, cpu: supervisor.cpu_seconds() };
     println!("<== {record}\n");
     vec![record]
 }

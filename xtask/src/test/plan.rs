@@ -7,7 +7,7 @@ use super::features::{FeatureSet, brings_compiler, distinct_sets};
 use super::ignored::Tier;
 use super::step::Lane::{self, Background, First, Foreground, Side};
 use super::step::{Action, Command, Step};
-use super::suite::Suite;
+use super::suite::{MODELS, Suite};
 use crate::Workspace;
 use crate::cargo::{self, cargo, cargo_program};
 use crate::compat::RELEASED;
@@ -58,9 +58,6 @@ const STANDARD: &str = "--workspace";
 /// The packages and features of a full run, which adds Wasmtime.
 const ALL_FEATURES: &str = "--workspace --all-features";
 
-/// The packages that have very slow tests, which need optimization.
-const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
-
 /// Returns the steps that check the sources without compiling them.
 pub(super) fn style() -> [Step; 2] {
     [step(First, "fmt", run("fmt --all --check")), step(First, "tidy", run("xtask tidy"))]
@@ -69,17 +66,25 @@ pub(super) fn style() -> [Step; 2] {
 /// Returns the steps of `cargo xtask test`.
 pub(super) fn standard(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     let mut steps = tests(workspace, tools, STANDARD);
-    let reason = "they build a compiler (cargo xtask test --full)";
-    steps.push(step(First, "test of WebAssembly modules", Action::Skip(reason.to_owned())));
+    steps.push(without_wasm());
     steps
+}
+
+/// Returns the step that names the tests which the standard features leave out.
+pub(super) fn without_wasm() -> Step {
+    let reason = "they build a compiler (cargo xtask test --full --only test)";
+    step(First, "test of WebAssembly modules", Action::Skip(reason.to_owned()))
 }
 
 /// Returns the steps that build `selection`, and run the standard tests with that build.
 fn tests(workspace: &Workspace, tools: &Tools, selection: &str) -> Vec<Step> {
     let doctests = Command::cargo(&format!("test {selection} --doc --no-fail-fast --quiet"));
+    let suite = Suite::new(&format!("{selection} --tests"), Tier::Standard);
+    let suite = Suite { has_slow_step: selection == ALL_FEATURES, ..suite };
+
     let mut steps = vec![
         step(First, "build", run(&format!("test --no-run {selection} --tests"))),
-        step(Foreground, "test", Action::Suite(Suite::new(&format!("{selection} --tests"), Tier::Standard))),
+        step(Foreground, "test", Action::Suite(suite)),
         // This seed kills a worker before it separates control nodes, so the jobs that die there must not repeat.
         step(Side, "nemesis", nemesis(workspace, tools, "--seed 8 --seconds 20")),
         step(Side, "nemesis batch", nemesis(workspace, tools, "--workload batch --items 200")),
@@ -186,13 +191,8 @@ fn machines(workspace: &Workspace, selection: &str) -> Action {
     })
 }
 
-/// Returns the action that builds the executable and tests the Python package.
-pub(super) fn python(tools: &Tools) -> Action {
-    if tools.python.is_some() { python_tests("") } else { without_python() }
-}
-
 /// Returns the action that runs ruff and mypy.
-pub(super) fn python_lints(tools: &Tools) -> Action {
+fn python_lints(tools: &Tools) -> Action {
     if tools.python.is_some() { run("xtask python --lint") } else { without_python() }
 }
 
@@ -277,11 +277,11 @@ fn semver(tools: &Tools) -> Action {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use crate::workspace::tests::{package, workspace};
 
-    pub(crate) const ALL: Tools = Tools {
+    const ALL: Tools = Tools {
         semver_checks: true,
         lab_skip_reason: None,
         macos_skip_reason: None,
@@ -289,7 +289,7 @@ pub(super) mod tests {
         python: Some(Version::NEWEST),
         has_oldest_python: true,
     };
-    pub(crate) const NONE: Tools = Tools {
+    const NONE: Tools = Tools {
         semver_checks: false,
         lab_skip_reason: Some("no tap"),
         macos_skip_reason: None,

@@ -1,11 +1,11 @@
 //! Runs a step's command, passing its output through and counting the tests that it reports.
 
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write, stderr, stdout};
-use std::process::{Command as Process, ExitStatus, Stdio};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Seek, Write, stderr, stdout};
+use std::process::Command as Process;
 
-use super::cpu::CpuLog;
 use super::step::{Command, Lane};
 use super::summary::Outcome;
+use super::supervisor::Supervisor;
 use super::tally::Tally;
 use crate::Workspace;
 use crate::cargo::{cargo_program, without_package_variables};
@@ -17,24 +17,18 @@ const NICENESS: &str = "5";
 pub(super) fn run(
     command: &Command,
     lane: Lane,
-    cpu: &CpuLog,
+    supervisor: &Supervisor,
     workspace: &Workspace,
 ) -> (Result<(), String>, Tally) {
-    let mut held = Vec::new();
-    let process = process(command, lane, cpu, workspace);
+    let process = process(command, lane, supervisor, workspace);
     let result = match lane {
-        Lane::Side | Lane::Background => run_counting(process, &mut held),
-        Lane::First | Lane::Foreground => run_counting(process, stdout()),
+        Lane::Side | Lane::Background => run_buffered(process, supervisor),
+        Lane::First | Lane::Foreground => run_streaming(process, supervisor),
     };
-    let _ = stdout().write_all(&held);
-    match result {
-        Ok((status, tally)) if status.success() => (Ok(()), tally),
-        Ok((status, tally)) => (Err(status.to_string()), tally),
-        Err(error) => (Err(format!("cannot run {command}: {error}")), Tally::default()),
-    }
+    result.unwrap_or_else(|error| (Err(format!("cannot run {command}: {error}")), Tally::default()))
 }
 
-fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -> Process {
+fn process(command: &Command, lane: Lane, supervisor: &Supervisor, workspace: &Workspace) -> Process {
     let (program, arguments) = match command.arguments.split_first() {
         // `cargo xtask` would wait for the other lane's build, which locks the target directory.
         Some((first, rest)) if first == "xtask" => (workspace.target.join("debug/xtask").into(), rest),
@@ -42,9 +36,9 @@ fn process(command: &Command, lane: Lane, cpu: &CpuLog, workspace: &Workspace) -
         _ => (cargo_program(), &command.arguments[..]),
     };
 
-    let mut process = cpu.command("nice");
+    let mut process = supervisor.command("nice", None);
     process.args(["-n", if lane == Lane::Background { NICENESS } else { "0" }]).arg(program);
-    without_package_variables(&mut process).current_dir(&workspace.root).stdin(Stdio::null());
+    without_package_variables(&mut process).current_dir(&workspace.root);
     process.args(arguments).envs(command.env.iter().cloned());
     if stderr().is_terminal() {
         // Force colours, because cargo sees only a pipe although its output ends up in a terminal.
@@ -66,14 +60,25 @@ pub(super) fn evaluate((status, tally): (Result<(), String>, Tally)) -> Outcome 
     }
 }
 
-/// Runs a process, copying its stdout and stderr to `output` while counting the test results in them.
-fn run_counting(mut process: Process, output: impl Write) -> io::Result<(ExitStatus, Tally)> {
+/// Runs a process, and prints its output when it has ended. The output goes to a file, because a pipe would stay open for as
+/// long as any daemon that a test has left behind.
+fn run_buffered(mut process: Process, supervisor: &Supervisor) -> io::Result<(Result<(), String>, Tally)> {
+    let mut log = tempfile::tempfile()?;
+    let child = process.stdout(log.try_clone()?).stderr(log.try_clone()?).spawn()?;
+    let result = supervisor.wait(child)?;
+
+    log.rewind()?;
+    Ok((result, forward(log, stdout().lock())))
+}
+
+/// Runs a process, and prints its output as it arrives.
+fn run_streaming(mut process: Process, supervisor: &Supervisor) -> io::Result<(Result<(), String>, Tally)> {
     let (reader, writer) = io::pipe()?;
-    let mut child = process.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    let child = process.stdout(writer.try_clone()?).stderr(writer).spawn()?;
     // The command holds the pipe's write end, which would keep the reader from seeing the end of the output.
     drop(process);
-    let tally = forward(reader, output);
-    Ok((child.wait()?, tally))
+    let tally = forward(reader, stdout());
+    Ok((supervisor.wait(child)?, tally))
 }
 
 /// Copies lines from `from` to `to`, and counts the test results in them. Write errors are ignored, so that a
@@ -133,10 +138,13 @@ mod tests {
     fn exit_status_and_cpu_time_are_reported_in_every_lane() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
         for lane in [Lane::Foreground, Lane::Background] {
-            let cpu = CpuLog::new(&workspace, "self-test").unwrap();
-            assert_eq!(run(&Command::cargo("--version"), lane, &cpu, &workspace), (Ok(()), Tally::default()));
-            assert!(run(&Command::cargo("--no-such-flag"), lane, &cpu, &workspace).0.is_err());
-            assert!(cpu.total().is_some());
+            let supervisor = Supervisor::new(&workspace, "self-test", None).unwrap();
+            assert_eq!(
+                run(&Command::cargo("--version"), lane, &supervisor, &workspace),
+                (Ok(()), Tally::default())
+            );
+            assert!(run(&Command::cargo("--no-such-flag"), lane, &supervisor, &workspace).0.is_err());
+            assert!(supervisor.cpu_seconds().is_some());
         }
     }
 }

@@ -9,11 +9,11 @@ use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use super::cpu::CpuLog;
-use super::executable::{Executable, Limits};
+use super::executable::Executable;
 use super::ignored::{Conditions, Tier};
 use super::needs::Needs;
 use super::summary::{Outcome, Record, timed};
+use super::supervisor::Supervisor;
 use super::tally::Tally;
 use crate::Workspace;
 use crate::cargo::cargo;
@@ -21,6 +21,14 @@ use crate::cargo::cargo;
 /// The number of executables that a standard run has in flight. While the last tests of one wait for a timeout, the
 /// other keeps the processors busy.
 const EXECUTABLES: usize = 2;
+
+/// The time after which the standard tests of one executable or step are assumed to hang. They take a few minutes.
+pub(super) const TIMEOUT: Duration = Duration::from_mins(30);
+
+const SLOW_TIMEOUT: Duration = Duration::from_hours(3);
+
+/// The packages that may have very slow tests. An extended run builds only these, because it optimizes them.
+pub(super) const MODELS: [&str; 3] = ["phalanx-consensus", "phalanx-jobs", "phalanx-membership"];
 
 /// The tests of one tier in a selection of packages.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +38,8 @@ pub(super) struct Suite {
     pub(super) tier: Tier,
     /// Texts of which a test's name must contain one. Empty selects all tests.
     pub(super) names: Vec<String>,
+    /// Whether another step runs the slow tests, so that they do not count as skipped.
+    pub(super) has_slow_step: bool,
 }
 
 /// What a suite does with a test.
@@ -51,7 +61,7 @@ struct Skipped {
 
 impl Suite {
     pub(super) fn new(selection: &str, tier: Tier) -> Self {
-        Self { selection: selection.to_owned(), tier, names: Vec::new() }
+        Self { selection: selection.to_owned(), tier, names: Vec::new(), has_slow_step: false }
     }
 
     /// Builds and runs the tests. Returns a record for each executable, and one for each reason to skip tests.
@@ -88,7 +98,8 @@ impl Suite {
     ) -> Result<Vec<String>, String> {
         let mut selected = Vec::new();
         for (name, reason) in executable.tests()? {
-            let decision = self.decide(&name, reason.as_deref(), |need| needs.obstacle(need));
+            let decision =
+                self.decide(&executable.package, &name, reason.as_deref(), |need| needs.obstacle(need));
             match decision.map_err(|error| format!("{} {name}: {error}", executable.name))? {
                 Decision::Run => selected.push(name),
                 Decision::Omit => {}
@@ -106,6 +117,7 @@ impl Suite {
     /// Decides on a test by the reason of its `#[ignore]`. `obstacle` returns why the machine does not meet a need.
     fn decide(
         &self,
+        package: &str,
         name: &str,
         reason: Option<&str>,
         obstacle: impl FnMut(&str) -> Result<Option<String>, String>,
@@ -117,12 +129,21 @@ impl Suite {
         // Every need is looked up, whatever the tier, so that a standard run notices one that is misspelled.
         let Conditions { tier, needs } = reason.map(Conditions::parse).transpose()?.unwrap_or_default();
         let obstacles = needs.iter().map(String::as_str).map(obstacle).collect::<Result<Vec<_>, _>>()?;
+        if tier == Tier::VerySlow && !MODELS.contains(&package) {
+            return Err(format!(
+                "no run would include this very slow test; add {package} to MODELS in {}",
+                file!()
+            ));
+        }
+
         if tier == self.tier {
             return Ok(obstacles.into_iter().flatten().next().map_or(Decision::Run, Decision::Skip));
         }
 
         let reason = match (self.tier, tier) {
-            (Tier::Standard, Tier::Slow) => "slow (the step `slow` of cargo xtask test --full)",
+            (Tier::Standard, Tier::Slow) if !self.has_slow_step => {
+                "slow (cargo xtask test --full --only slow)"
+            }
             (Tier::Standard, Tier::VerySlow) => "very slow (cargo xtask test --extended)",
             (Tier::Standard, Tier::ByHand) => {
                 "run only by hand (cargo test --profile bench NAME -- --ignored)"
@@ -136,16 +157,17 @@ impl Suite {
     fn run_queue(&self, queue: Vec<(Executable, Vec<String>)>, workspace: &Workspace) -> Vec<Record> {
         // Most standard tests wait for a timer or a process, whereas slow tests mostly compute.
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let (workers, limits) = match self.tier {
-            Tier::Standard => (EXECUTABLES, Limits { threads: 3 * cores, timeout: Duration::from_mins(30) }),
-            _ => (1, Limits { threads: cores.max(2), timeout: Duration::from_hours(3) }),
+        let (workers, threads, timeout) = match self.tier {
+            Tier::Standard => (EXECUTABLES, 3 * cores, TIMEOUT),
+            _ => (1, cores.max(2), SLOW_TIMEOUT),
         };
 
         let queue = Mutex::new(queue);
         let next = || queue.lock().ok()?.pop();
         let work = || {
             let jobs = std::iter::from_fn(next);
-            jobs.map(|(executable, tests)| run(&executable, &tests, &limits, workspace)).collect::<Vec<_>>()
+            jobs.map(|(executable, tests)| run(&executable, &tests, threads, timeout, workspace))
+                .collect::<Vec<_>>()
         };
         let mut records: Vec<Record> = thread::scope(|scope| {
             let workers: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
@@ -160,14 +182,20 @@ impl Suite {
 }
 
 /// Runs `tests`, and prints the result. The output of the executable is printed only after a failure.
-fn run(executable: &Executable, tests: &[String], limits: &Limits, workspace: &Workspace) -> Record {
+fn run(
+    executable: &Executable,
+    tests: &[String],
+    threads: usize,
+    timeout: Duration,
+    workspace: &Workspace,
+) -> Record {
     let name = format!("test {}", executable.name);
-    let cpu = match CpuLog::new(workspace, &name) {
-        Ok(cpu) => cpu,
+    let supervisor = match Supervisor::new(workspace, &name, Some(timeout)) {
+        Ok(supervisor) => supervisor,
         Err(reason) => return Record::new(name, Outcome::failed(reason)),
     };
     println!("==> {name}: {} tests", tests.len());
-    let (run, time) = timed(|| executable.run(tests, limits, &cpu));
+    let (run, time) = timed(|| executable.run(tests, threads, &supervisor));
 
     let not_passed = run.not_passed(tests);
     let passed = run.tally().map_or(tests.len() - not_passed.len(), |tally| tally.passed);
@@ -182,7 +210,7 @@ fn run(executable: &Executable, tests: &[String], limits: &Limits, workspace: &W
         }
     };
 
-    let record = Record { name, outcome, time, cpu: cpu.total() };
+    let record = Record { name, outcome, time, cpu: supervisor.cpu_seconds() };
     println!("<== {record}");
     record
 }
@@ -219,7 +247,7 @@ mod tests {
     use super::*;
 
     fn decide(tier: Tier, reason: Option<&str>) -> Result<Decision, String> {
-        Suite::new("", tier).decide("a", reason, |need| match need {
+        Suite::new("", tier).decide(MODELS[0], "a", reason, |need| match need {
             "present" => Ok(None),
             "missing" => Ok(Some("install it".to_owned())),
             _ => Err("unknown".to_owned()),
@@ -244,6 +272,19 @@ mod tests {
             assert!(matches!(decide(Tier::Standard, Some(reason)), Ok(Decision::Skip(_))));
         }
         assert_eq!(decide(Tier::Standard, Some("subprocess: a peer")), Ok(Decision::Omit));
+    }
+
+    #[test]
+    fn full_run_does_not_count_its_slow_tests_as_skipped() {
+        let suite = Suite { has_slow_step: true, ..Suite::new("", Tier::Standard) };
+        assert_eq!(suite.decide("p", "a", Some("slow: long"), |_| Ok(None)), Ok(Decision::Omit));
+    }
+
+    #[test]
+    fn very_slow_test_that_no_run_builds_is_refused() {
+        assert!(
+            Suite::new("", Tier::Standard).decide("p", "a", Some("very slow: long"), |_| Ok(None)).is_err()
+        );
     }
 
     #[test]

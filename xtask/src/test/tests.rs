@@ -52,6 +52,16 @@ fn steps_are_chosen_by_their_first_word() {
 }
 
 #[test]
+fn step_that_runs_the_executable_is_preceded_by_its_build() {
+    let count = |only| {
+        chosen(vec![step("build"), step("test"), step("machines"), step("fmt")], &arguments(only))
+            .unwrap()
+            .len()
+    };
+    assert_eq!(["test", "machines", "fmt"].map(count), [2, 2, 1]);
+}
+
+#[test]
 fn first_failure_ends_the_run() {
     let steps = [step("a"), step("b"), Step { lane: Lane::Background, ..step("c") }];
     let finished = run_all(&steps, false, |step| {

@@ -33,7 +33,7 @@ impl Tool {
         if self.is_installed(target) {
             return None;
         }
-        Some(format!("{} could not be installed (it needs python3 with venv and pip)", self.name))
+        Some(format!("{} needs python3 with venv (cargo xtask install-tools), or pip has failed", self.name))
     }
 
     fn install(&self, python: &Path, target: &Path) -> Result<(), String> {

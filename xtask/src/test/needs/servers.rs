@@ -21,12 +21,10 @@ const SERVERS: &[Server] = &[
     program("busybox", "busybox-static"),
     program("bwa", "bwa"),
     program("chromium", "chromium"),
-    program("curl", "curl"),
     program("dnsmasq", "dnsmasq-base"),
     program("dockerd", "docker.io"),
     program("etcd", "etcd-server"),
     program("faketime", "faketime"),
-    program("git", "git"),
     program("haproxy", "haproxy"),
     program("ip", "iproute2"),
     program("iptables", "iptables"),
@@ -39,6 +37,7 @@ const SERVERS: &[Server] = &[
     program("squid", "squid"),
     program("vde_switch", "vde-switch"),
     program("wirefilter", "vde-wirefilter"),
+    Server { name: "venv", file: "/usr/share/python-wheels", package: "python3-venv" },
     Server {
         name: "paho",
         file: "/usr/lib/python3/dist-packages/paho/mqtt/client.py",
@@ -56,7 +55,8 @@ pub(super) fn find(name: &str) -> Option<&'static Server> {
 
 impl Server {
     pub(super) fn obstacle(&self) -> Option<String> {
-        if is_installed(self.file) {
+        let has_other_browser = self.name == "chromium" && std::env::var_os("PHALANX_TEST_BROWSER").is_some();
+        if is_installed(self.file) || has_other_browser {
             return None;
         }
         Some(format!(
