@@ -21,10 +21,9 @@ pub(super) fn run(
     workspace: &Workspace,
 ) -> (Result<(), String>, Tally) {
     let process = process(command, lane, supervisor, workspace);
-    let result = match lane {
-        Lane::Side | Lane::Background => run_buffered(process, supervisor),
-        Lane::First | Lane::Foreground => run_streaming(process, supervisor),
-    };
+    let is_buffered = matches!(lane, Lane::Side | Lane::Background) || supervisor.has_timeout();
+    let result =
+        if is_buffered { run_buffered(process, supervisor) } else { run_streaming(process, supervisor) };
     result.unwrap_or_else(|error| (Err(format!("cannot run {command}: {error}")), Tally::default()))
 }
 

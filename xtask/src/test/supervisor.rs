@@ -45,6 +45,10 @@ impl Supervisor {
         process
     }
 
+    pub(super) fn has_timeout(&self) -> bool {
+        self.timeout.is_some()
+    }
+
     /// Waits for a command, and returns why it has failed, if it has.
     pub(super) fn wait(&self, mut child: Child) -> io::Result<Result<(), String>> {
         // `Child::wait` would close the input, and so stop the program.
