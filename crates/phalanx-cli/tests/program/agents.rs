@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Once};
 
 use phalanx::Secret;
 use rustix::process::Signal;
@@ -19,6 +20,9 @@ pub(crate) struct TestEnv(Launcher);
 
 impl TestEnv {
     pub(crate) fn new() -> Self {
+        static SIGNALS: Once = Once::new();
+        SIGNALS.call_once(catch_ignored_signals);
+
         let (launcher, secret) = (Launcher::temporary(env!("CARGO_BIN_EXE_phalanx")), Secret::random());
         let (worker, other) = (secret.worker_credential().expose(), Secret::random().expose());
         for (file, text) in [("secret", secret.expose()), ("worker", worker), ("other", other)] {
@@ -73,6 +77,20 @@ impl Deref for TestEnv {
 impl DerefMut for TestEnv {
     fn deref_mut(&mut self) -> &mut Launcher {
         &mut self.0
+    }
+}
+
+/// Keeps children from inheriting the signals that this process ignores if a script has started it with `&` or `nohup`. A
+/// signal that has a handler gets its default action in a child.
+fn catch_ignored_signals() {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let Some(mask) = status.lines().find_map(|line| line.strip_prefix("SigIgn:")) else { return };
+    let ignored = u64::from_str_radix(mask.trim(), 16).unwrap();
+
+    for signal in [Signal::HUP, Signal::INT, Signal::QUIT].map(Signal::as_raw) {
+        if ignored & (1 << (signal - 1)) != 0 {
+            signal_hook::flag::register(signal, Arc::default()).unwrap();
+        }
     }
 }
 
