@@ -86,6 +86,7 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
         let directory = tempfile::tempdir().unwrap();
         // With this supervisor, every program fails at once.

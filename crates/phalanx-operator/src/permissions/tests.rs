@@ -210,6 +210,7 @@ struct Cluster {
 impl Cluster {
     async fn start() -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let secret = Secret::generate(&SystemEntropy::new());
         let control =
             Control::builder("media", &secret).id("c").listen("127.0.0.1:0").config(Config::local());

@@ -28,6 +28,7 @@ fn items(counts: impl IntoIterator<Item = u32>) -> Vec<(String, u32)> {
 
 async fn worker(cluster: &Cluster) -> Worker {
     test_kit::start_watchdog();
+    test_kit::raise_open_file_limit();
     let worker = Worker::builder("media", cluster.secret.worker_credential()).id("w").listen("127.0.0.1:0");
     let worker = worker.discover(StaticPeers::new(cluster.controls.iter().map(Control::local_addr)));
     let worker = worker.config(Config::local()).job::<Repeat>(Repeat).start().await.unwrap();

@@ -87,6 +87,7 @@ impl Cluster {
     /// Starts two control nodes and a worker, so that calls through one of the control nodes are forwarded.
     async fn start() -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let secret = Secret::generate(&SystemEntropy::new());
         let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());

@@ -52,6 +52,7 @@ const VERSIONS: [u16; 2] = [1, WireRange::SUPPORTED.max];
 impl Mixed {
     async fn start() -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let secret = Secret::generate(&SystemEntropy::new());
         let directory = tempfile::tempdir().unwrap();
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());

@@ -77,6 +77,7 @@ impl Cluster {
     /// Starts a cluster whose first node's clock is `ahead_ms` ahead of the others.
     async fn start_ahead(count: usize, ahead_ms: u64) -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let (secret, directory) = (Secret::generate(&SystemEntropy::new()), tempfile::tempdir().unwrap());
         let (mut controls, mut servers) = (Vec::<Control>::new(), Vec::new());
         for number in 1..=count {

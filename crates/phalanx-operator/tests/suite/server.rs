@@ -30,6 +30,7 @@ struct Node {
 impl Node {
     async fn start() -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let secret = Secret::generate(&SystemEntropy::new());
         let builder = Control::builder("media", &secret).id("control-1").listen("127.0.0.1:0");
         let control = builder.config(Config::local()).start().await.unwrap();

@@ -22,6 +22,7 @@ struct Node {
 impl Node {
     async fn start(wire: u16) -> Self {
         test_kit::start_watchdog();
+        test_kit::raise_open_file_limit();
         let builder =
             Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0").speaking(wire);
         let control = builder.config(Config::local()).start().await.unwrap();

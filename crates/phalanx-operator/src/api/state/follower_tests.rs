@@ -20,6 +20,7 @@ use crate::{Client, Server};
 /// Returns the control nodes of two unrelated strict clusters, and their directory.
 async fn rivals(secret: &Secret) -> (Control, Control, TempDir) {
     test_kit::start_watchdog();
+    test_kit::raise_open_file_limit();
     let directory = tempfile::tempdir().unwrap();
     let create = async |name: &str| {
         let store = Arc::new(FileStore::open(directory.path().join(name)).unwrap());

@@ -15,6 +15,7 @@ use crate::{Client, Door, Server, Socket, Visitor};
 
 async fn start(wire: u16) -> Control {
     test_kit::start_watchdog();
+    test_kit::raise_open_file_limit();
     let builder = Control::builder("media", Secret::random()).id("c1").listen("127.0.0.1:0");
     builder.speaking(wire).config(Config::local()).start().await.unwrap()
 }
