@@ -228,29 +228,27 @@ fn dead_worker_stays_listed_until_it_returns_or_leaves() {
 fn missing_worker_is_remembered_after_its_control_node_dies() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);
-    let listen = cluster.listen.clone();
-    let mut controls = [cluster.control, env.agent("control-2", &["--discover", &listen])];
-    controls[1].wait_until_ready();
-    see_each_other([&controls[0], &controls[1]]);
+    let mut survivor = cluster.control;
+    let mut host = control(&env, "control-2", &survivor);
+    see_each_other([&survivor, &host]);
+
+    // The ring assigns the worker to the new node. Until the worker has moved, its owner could change at any time.
+    eventually("control-2 hosts the worker", || {
+        let row = row(&survivor, "worker-1")?;
+        (row["worker"]["owner"] == "control-2" && row["state"] == "ready").then_some(())
+    });
     fs::write(env.path("web.toml"), JOB).unwrap();
-    controls[0].cli(&["job", "apply", "web.toml", "--wait=30s"]).exits_with(0);
+    survivor.cli(&["job", "apply", "web.toml", "--wait=30s"]).exits_with(0);
+
     // Kill the worker together with the control node that hosts it.
     let mut worker = cluster.worker;
-    let owner = eventually("a control node hosts the worker", || {
-        let row = row(&controls[0], "worker-1")?;
-        row["worker"]["owner"].as_str().map(str::to_owned)
-    });
-    if owner == "control-1" {
-        controls.reverse();
-    }
-    let [mut survivor, mut host] = controls;
     for agent in [&worker, &host] {
         agent.signal(Signal::KILL);
     }
     worker.wait();
     host.wait();
     let missing = wait_until_missing(&survivor, "worker-1");
-    assert_eq!(missing["last_seen"]["owner"], owner.as_str(), "{missing:#}");
+    assert_eq!(missing["last_seen"]["owner"], "control-2", "{missing:#}");
     assert_eq!(missing["last_seen"]["running"][0]["instance"]["job"], "web", "{missing:#}");
 
     // After a restart, the survivor knows the missing worker only from its store.
@@ -262,7 +260,7 @@ fn missing_worker_is_remembered_after_its_control_node_dies() {
         agent.wait_until_ready();
         agent
     };
-    let name = if owner == "control-1" { "control-2" } else { "control-1" };
+    let name = "control-1";
     survivor = restart(survivor, name);
     assert_eq!(wait_until_missing(&survivor, "worker-1")["since"], missing["since"]);
     survivor.cli(&["node", "forget", "worker-1"]).exits_with(0);
