@@ -83,7 +83,7 @@ struct Batch {
     /// Whether `inspect` has tested a pooled process of this batch by closing its standard input. The test is needed only if
     /// the worker cannot observe that the process waits for input after it has written a result.
     is_tested: AtomicBool,
-    /// Whether a deferred scan has found that the shared files have changed. From then on, they are scanned after every item.
+    /// Whether a scan has found that the shared files have changed. From then on, they are scanned after every item.
     has_changed_share: AtomicBool,
     /// A warning about a pooled process that has ended, until the warning is reported. The mutex is held while `end_slots`
     /// checks the processes that it ends.
@@ -377,6 +377,8 @@ impl ProcessLauncher {
 
         let scan = batch.defer_scan(&slot, &outcome, run, started.elapsed());
         let outcome = if scan.is_some() { outcome } else { check_share(outcome, &mut slot).await };
+        batch.has_changed_share.fetch_or(slot.site.scans.has_failed(), Ordering::Relaxed);
+
         let files = match outcome {
             Ok(Outcome::Exited { exit, remains }) if exit.is_success() => {
                 let success =
