@@ -122,6 +122,7 @@ fn assert_refused<T>(result: Result<T, BatchError>, kind: BatchErrorKind, text: 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs 9,000 items"]
 async fn outputs_of_several_pages_come_in_order_and_any_client_can_reattach() {
     let (cluster, control, handlers) = pair().await;
     let batch = control.batch::<Work>((0..9_000).map(Step::Echo)).name("many").into_future();

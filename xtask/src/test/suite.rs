@@ -158,7 +158,7 @@ impl Suite {
         // Most standard tests wait for a timer or a process, whereas slow tests mostly compute.
         let cores = thread::available_parallelism().map_or(1, usize::from);
         let (workers, threads, timeout) = match self.tier {
-            Tier::Standard => (EXECUTABLES, 3 * cores, TIMEOUT),
+            Tier::Standard => (EXECUTABLES, 2 * cores, TIMEOUT),
             _ => (1, cores.max(2), SLOW_TIMEOUT),
         };
 
