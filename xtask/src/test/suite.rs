@@ -42,7 +42,7 @@ pub(super) struct Suite {
     pub(super) has_slow_step: bool,
 }
 
-/// What a suite does with a test.
+/// Whether a suite runs a test, reports it as skipped, or leaves it out.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Run,

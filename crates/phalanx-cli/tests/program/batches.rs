@@ -370,7 +370,8 @@ fn lines_are_printed_once_while_their_item_runs() {
     let (script, go) = (r"printf 'one\ntw'; until [ -e $0 ]; do sleep 0.05; done; echo o", env.path("go"));
     let command = ["sh", "-c", script, go.to_str().unwrap(), ":::", "a"];
     let mut running = env.start(&arguments("run --line-buffer --tag", &command), Stdio::null());
-    let (mut output, mut text) = (running.child().take_stdout(), String::new());
+    let mut output = running.child().take_stdout();
+    let mut text = String::new();
     output.read_line(&mut text).unwrap();
     fs::write(&go, "").unwrap();
     output.read_to_string(&mut text).unwrap();

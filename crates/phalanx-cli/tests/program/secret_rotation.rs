@@ -83,7 +83,8 @@ impl Program {
     fn start(env: &TestEnv) -> Self {
         let command = ["exec", "worker-1", "--socket", "control-3.sock", "--", "cat"];
         let mut command = env.start(&command, Stdio::piped());
-        let (input, output) = (command.child().stdin.take().unwrap(), command.child().take_stdout());
+        let input = command.child().stdin.take().unwrap();
+        let output = command.child().take_stdout();
         Self { _command: command, input, output }
     }
 

@@ -53,7 +53,8 @@ fn check_withdrawal(dir: &Path, worker: &str) {
 #[test]
 #[ignore = "needs: haproxy"]
 fn no_request_is_lost_and_a_dead_worker_is_withdrawn() {
-    let (dir, name) = (TestDirectory::new(), "docs/tutorials/service.md");
+    let dir = TestDirectory::new();
+    let name = "docs/tutorials/service.md";
     let (dir, page) = (dir.path(), fs::read_to_string(project().join(name)).unwrap());
     let page =
         page.replace(":8600", &format!(":{}", free_port())).replace(":8080", &format!(":{}", free_port()));

@@ -1,4 +1,4 @@
-//! Runs `examples/variants`. Skipped if bwa, samtools or bcftools is not installed.
+//! Runs `examples/variants` with bwa, samtools and bcftools.
 
 use std::fs;
 

@@ -45,7 +45,8 @@ async fn receive(socket: &dyn UdpSocket) -> (SocketAddr, Vec<u8>) {
 
 #[tokio::test]
 async fn closed_port_is_reported_for_ipv4() {
-    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    let socket = bind("127.0.0.1:0");
+    let gone = closed_port("127.0.0.1");
     send(&socket, gone, b"anybody there?").await;
     assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone));
 }
@@ -94,7 +95,8 @@ impl Wake for WakeCounter {
 /// Once the error queue is drained, the socket causes no more wake-ups.
 #[tokio::test]
 async fn drained_error_queue_causes_no_busy_loop() {
-    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    let socket = bind("127.0.0.1:0");
+    let gone = closed_port("127.0.0.1");
     for _ in 0..20 {
         send(&socket, gone, b"anybody there?").await;
     }
@@ -126,7 +128,8 @@ async fn drained_error_queue_causes_no_busy_loop() {
 /// the send buffer is full.
 #[tokio::test]
 async fn writable_waits_on_full_buffer_after_an_error() {
-    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    let socket = bind("127.0.0.1:0");
+    let gone = closed_port("127.0.0.1");
     send(&socket, gone, b"anybody there?").await;
     assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone));
 
@@ -153,7 +156,8 @@ async fn writable_waits_on_full_buffer_after_an_error() {
 #[tokio::test]
 async fn short_batch_does_not_delay_later_datagrams() {
     const ROUNDS: u32 = 2_000;
-    let (socket, gone) = (bind("127.0.0.1:0"), closed_port("127.0.0.1"));
+    let socket = bind("127.0.0.1:0");
+    let gone = closed_port("127.0.0.1");
     let to = socket.local_addr().unwrap();
     let (taken, may_send) = std::sync::mpsc::sync_channel(1);
     let sender = std::thread::spawn(move || {

@@ -39,7 +39,8 @@ impl Fleet {
         let mut command = Command::new(PYTHON);
         command.arg(script).args(ports.iter().map(u16::to_string));
         let mut child = Process::spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped())).unwrap();
-        let (commands, replies) = (child.stdin.take().unwrap(), child.take_stdout());
+        let commands = child.stdin.take().unwrap();
+        let replies = child.take_stdout();
         let mut fleet = Self { _process: child, commands, replies };
         assert_eq!(fleet.read_reply()["ready"], ready);
         fleet

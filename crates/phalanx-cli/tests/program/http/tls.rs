@@ -84,7 +84,8 @@ fn expired_certificate_is_refused_at_reload_and_expiry_is_a_metric() {
     agent.wait_until_logged("expired at 2001");
     let wait_for_expiry = |unix_seconds: &str| {
         eventually("both listeners export the expiry", || {
-            let (mut stream, mut metrics) = (connect_tcp(probe_address(&agent)), String::new());
+            let mut stream = connect_tcp(probe_address(&agent));
+            let mut metrics = String::new();
             write!(stream, "GET /metrics HTTP/1.0\r\n\r\n").unwrap();
             stream.read_to_string(&mut metrics).unwrap();
             let lines = metrics.lines().filter(|line| line.starts_with("phalanx_tls_certificate_expiry"));

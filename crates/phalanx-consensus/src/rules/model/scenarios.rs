@@ -112,52 +112,52 @@ fn a_group_enters_quorum_mode_while_it_meets_an_older_one() {
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_durable_pair() {
     check(durable(2), 2, 3, ALL_FAULTS, &["takeover", "fork", "import"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_three_durable_nodes() {
     check(durable(3), 1, 2, ALL_FAULTS, &["takeover", "quorum write", "recovery", "forfeited write"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_three_voters() {
     check(three_voters(), 1, 3, ALL_FAULTS, &["quorum write", "recovery", "forfeited write", "merge"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_five_voters() {
     let start = durable(5).with_quorum_group(0b11111, 0b11111);
     check(start, 1, 2, &[Crash, Wipe], &["quorum write", "three voters"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_in_memory_nodes() {
     let start = Cluster::blank(3, 0).with_single_voter_group(0b111, 0b001);
     check(start, 2, 2, &[Crash, Partition, Delay], &["takeover", "fork", "import"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_in_memory_voter() {
     check(in_memory_voter(), 1, 1, &[Crash, Partition], &["takeover", "quorum write"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_rivals() {
     check(two_rivals(), 1, 2, ALL_FAULTS, &["merge", "recovery", "forfeited write"]);
     check(three_rivals(), 0, 2, ALL_FAULTS, &["merge", "recovery", "forfeited write"]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_three_voters_meet_a_rival() {
     let start = durable(4).with_quorum_group(0b0111, 0b0111).with_quorum_group(0b1000, 0b1000);
     check(start, 0, 2, &[Wipe, Partition, EarlyCommand], &["merge", "recovery", "forfeited write"]);

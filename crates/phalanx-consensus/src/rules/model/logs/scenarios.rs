@@ -174,7 +174,7 @@ fn five_voters_shrink_only_by_removal() {
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_three_voters() {
     for start in [strict(3), lenient(3)] {
         check(start.clone(), [1, 2, 0], ALL_FAULTS, &[Fork, Import, Discard, Recovery]);
@@ -183,7 +183,7 @@ fn large_three_voters() {
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_pairs() {
     for (durable, is_strict) in [(0b11, true), (0b11, false), (0b01, true), (0b01, false)] {
         for budget in [[1, 3, 0], [1, 2, 1]] {
@@ -193,13 +193,13 @@ fn large_pairs() {
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_shutdown() {
     check(strict(3), [1, 3, 1], &[Stop, Crash], &[Shutdown, Transfer]);
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_restored_copy() {
     for five in [strict(5), lenient(5)] {
         check(regrown(five), [1, 1, 0], ALL_FAULTS, &[QuorumFork, Import, Discard]);
@@ -207,7 +207,7 @@ fn large_restored_copy() {
 }
 
 #[test]
-#[ignore = "very slow: too slow without --release"]
+#[ignore = "very slow: explores a large model"]
 fn large_random_runs() {
     let clusters =
         [(1, 0b1), (2, 0b11), (2, 0b01), (3, 0b111), (3, 0b011), (4, 0b0111), (4, 0b1111), (5, 0b11111)];
