@@ -82,8 +82,18 @@ impl S3Bucket {
     async fn probe(&self, prefix: &str) -> Result<(), Failure> {
         let key = format!("{prefix}phalanx-check");
         let query = [("partNumber", "1"), ("uploadId", "none")];
-        if let Err(failure) =
-            self.client.send(&Request { query: &query, ..Request::new(Method::PUT, &key) }).await
+        let request = Request { query: &query, ..Request::new(Method::PUT, &key) };
+
+        // Some servers, such as moto, answer with an internal error every time. Only a real upload can test those.
+        let is_inconclusive = |failure: &Failure| failure.status == Some(StatusCode::INTERNAL_SERVER_ERROR);
+        let sent = match self.client.send_once(&request).await {
+            Err(failure) if failure.is_temporary() && !is_inconclusive(&failure) => {
+                self.client.send(&request).await
+            }
+            sent => sent,
+        };
+        if let Err(failure) = sent
+            && !is_inconclusive(&failure)
             && !matches!(&*failure.code, "NoSuchUpload" | "InvalidArgument" | "NotImplemented")
         {
             return Err(failure);

@@ -93,6 +93,9 @@ impl S3Access for Endpoints {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{BufRead, BufReader, Write};
+    use std::net::TcpListener;
+
     use super::*;
 
     fn open(allowed: &[&str], endpoint: &str) -> Result<String, S3Error> {
@@ -111,5 +114,45 @@ mod tests {
         }
         assert!(matches!(open(&[], "https://s3.test"), Err(S3Error::NotAllowed(_))));
         assert!(Endpoints::new(["s3.test"]).is_err());
+    }
+
+    /// Starts a server that answers an upload with `put_status`, and has an empty bucket. Returns its URL.
+    fn serve(put_status: u16) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+
+        std::thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+                let request: String = lines.take_while(|line| !line.is_empty()).collect();
+
+                let status = if request.starts_with("PUT") { put_status } else { 200 };
+                let body = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
+                let length = body.len();
+                write!(
+                    stream,
+                    "HTTP/1.1 {status} -\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n{body}"
+                )
+                .unwrap();
+            }
+        });
+        endpoint
+    }
+
+    #[tokio::test]
+    async fn internal_error_does_not_fail_the_check_of_the_permission_to_write() {
+        let check = async |put_status| {
+            let profile = format!(
+                "AWS_ACCESS_KEY_ID=id\nAWS_SECRET_ACCESS_KEY=key\nAWS_ENDPOINT_URL={}",
+                serve(put_status)
+            );
+            let bucket =
+                Endpoints::new(["*"]).unwrap().open(profile.as_bytes(), "lab", Duration::ZERO).unwrap();
+            bucket.check_writable("out/").await
+        };
+
+        assert!(check(500).await.is_ok());
+        assert!(matches!(check(503).await, Err(S3Error::Unavailable(_))));
+        assert!(matches!(check(403).await, Err(S3Error::Refused(_))));
     }
 }
