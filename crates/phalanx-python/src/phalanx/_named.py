@@ -102,14 +102,23 @@ def _explain(bridge: Bridge, name: str, parts: dict[str, str], error: ClusterErr
     if type(error) is not ClusterError:
         return error
     try:
-        batch = bridge.call({"Find": name})["id"]
-        stored = json.loads(bridge.send({"GetUpload": [batch, _PARTS]}).result()[1])
+        status = bridge.call({"Find": name})
+        upload = bridge.send({"GetUpload": [status["id"], _PARTS]}).result()[1]
+        stored = json.loads(upload or b"{}")
     except (ClusterError, ValueError):
         return error
 
+    hint = f"To read the stored work as it is, call phalanx.batch({name!r})"
+    if not stored:
+        if status["spec"]["class"]["name"] != "python":
+            return error
+        return ClusterError(
+            f"the work named {name} was submitted by a version of phalanx before 0.1.15, and cannot be "
+            f"continued after the upgrade. {hint}. To run it again, choose another name"
+        )
+
     if not (differences := [it for it in stored | parts if stored.get(it) != parts.get(it)]):
         return error
-    hint = f"To read the stored work as it is, call phalanx.batch({name!r})"
     return ClusterError(f"{error}. It differs in: {'; '.join(differences)}. {hint}")
 
 
