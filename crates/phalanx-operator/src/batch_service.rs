@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use phalanx::{BatchError, BatchErrorKind, OperatorRole, Schedule};
 use phalanx_batch::internal::{
-    ArtifactRequest, Backend, BackupRequest, Change, Identity, Pipe, Principal, Request, Response,
+    ArtifactRequest, Backend, BackupRequest, Change, Identity, Notify, Pipe, Principal, Request, Response,
     ScheduleRequest, StorageRequest,
 };
 use tokio::time::timeout;
@@ -21,7 +21,7 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::message::ReplyV2;
 use crate::permissions::{READ, Requirement};
 use crate::service::Service;
-use crate::wire;
+use crate::{notice_sender, wire};
 
 /// The name of the operation that switches a connection to requests about batches.
 pub(crate) const OPEN: &str = "open_batches";
@@ -154,6 +154,12 @@ fn schedule_audit_action(request: &ScheduleRequest) -> Option<(&'static str, Str
     })
 }
 
+/// Returns whether a request submits a batch with `--notify`.
+fn wants_notice(request: &Request) -> bool {
+    let (Request::Check(spec) | Request::Create { spec, .. }) = request else { return false };
+    matches!(spec.fields.get(), Ok(Some(Notify(true))))
+}
+
 fn decode_request(bytes: &[u8]) -> Result<Request, BatchError> {
     wire::decode(VERSION, bytes, REPLY_BYTES_MAX).map_err(|error| {
         let message = format!("{error}: upgrade the node, which may be older than the client");
@@ -201,7 +207,13 @@ impl Service {
     async fn forward(&self, request: Request, required: &Requirement) -> Result<Response, BatchError> {
         self.caller.check(required).map_err(|failure| BatchError::new(BatchErrorKind::Denied, failure))?;
         let control = self.control().map_err(|error| BatchError::new(BatchErrorKind::Unsupported, error))?;
-        control.batch_backend(self.caller.clone()).call(request).await
+
+        let wants_notice = wants_notice(&request);
+        let mut response = control.batch_backend(self.caller.clone()).call(request).await?;
+        if wants_notice && let Response::Warnings(warnings) = &mut response {
+            warnings.extend(Box::pin(notice_sender::warning(control)).await);
+        }
+        Ok(response)
     }
 
     /// Makes an audited change. If its outcome is unknown, so is its audit entry.

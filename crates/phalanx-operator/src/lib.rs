@@ -38,6 +38,7 @@ mod missing;
 mod mqtt;
 mod node;
 mod notice;
+mod notice_sender;
 mod page;
 mod permissions;
 mod poll_now;

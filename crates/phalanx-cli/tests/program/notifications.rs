@@ -145,6 +145,26 @@ pub(crate) fn follow_advice(env: &TestEnv, text: &str, lead: &str) -> CommandOut
 }
 
 #[test]
+fn batch_that_asks_for_a_notice_is_warned_if_no_node_delivers_any() {
+    let env = environment();
+    let submit = |node| {
+        let output = cli(&env, node, "batch run --notify --strict --range 1..1 -- true");
+        output.exits_with(0).err.matches("will give no notice").count()
+    };
+
+    let root = env.path("").display().to_string();
+    let silent =
+        env.agent("silent", &["--drivers.process.programs", "true", "--drivers.process.roots", &root]);
+    silent.wait_until_ready();
+    assert_eq!(submit("silent"), 1);
+
+    let node = start(&env, "c1", "");
+    node.wait_until_ready();
+    sender(&env);
+    assert_eq!(submit("c1"), 0);
+}
+
+#[test]
 fn failed_retry_of_a_followed_batch_gives_a_notice() {
     let env = environment();
     let node = start(&env, "c1", "");
@@ -188,7 +208,11 @@ fn printed_definition_runs_the_same_work() {
     let env = environment();
     let node = start(&env, "c1", "");
     node.wait_until_ready();
-    assert!(cli(&env, "c1", "node describe c1").out.contains("programs  true false sh\n"));
+
+    // A control node is ready a moment before it hosts its own worker.
+    eventually("the node lists its programs", || {
+        cli(&env, "c1", "node describe c1").out.contains("programs  true false sh\n").then_some(())
+    });
 
     env.write("rows.csv", "word\nit's\n\"a \"\"b\"\"\"\n").unwrap();
     env.write("say.sh", "echo \"$A $1\"").unwrap();

@@ -11,6 +11,7 @@ use phalanx_batch::internal::BatchEnd;
 use serde::{Deserialize, Serialize};
 
 use crate::api::cluster::FindingView;
+use crate::notice_sender;
 
 /// The maximum number of undelivered notices. At this limit, the notices for further batches and findings are added later,
 /// once there is capacity.
@@ -28,9 +29,6 @@ const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
 /// The interval at which the sender renews its claim.
 const RENEWAL_MS: u64 = 2 * MINUTE_MS;
-
-/// How long a claim lasts after its last renewal. After that, another control node may become the sender.
-const CLAIM_MS: u64 = 10 * MINUTE_MS;
 
 /// How long a claim lasts after its last renewal if the sender's program has failed to deliver a pending notice.
 const FAILING_CLAIM_MS: u64 = 90_000;
@@ -89,7 +87,7 @@ pub(super) struct Pending {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// The control node that adds and delivers notices.
+    /// The control node that adds and delivers notices. [`notice_sender`] reads this field and the next one.
     pub(super) sender: NodeId,
     /// When the sender last renewed its claim.
     renewed_ms: u64,
@@ -137,7 +135,7 @@ impl Ledger {
     /// Returns whether the claim has not expired, which shows that a control node with a notification program was running
     /// recently.
     pub(super) fn is_claimed(&self, now_ms: u64) -> bool {
-        now_ms.abs_diff(self.renewed_ms) < CLAIM_MS
+        notice_sender::is_claimed(self.renewed_ms, now_ms)
     }
 
     /// Renews the claim if `node` is the sender and a renewal is due. Another node takes the claim over if the sender is
@@ -246,6 +244,7 @@ mod tests {
     use phalanx_jobs::items::BatchId;
 
     use super::*;
+    use crate::notice_sender::CLAIM_MS;
 
     fn node(name: &str) -> NodeId {
         NodeId::new(name).unwrap()

@@ -20,14 +20,9 @@ pub use self::ledger::{DeliveryError, Message};
 pub use self::sender::send_notices;
 use super::{ApiOperation, Context, Entry, Spec};
 use crate::forms::{ApiError, Code};
+use crate::notice_sender::{FORMAT, KEY, NO_SENDER};
 
 pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<TestNotifications>()];
-
-/// The key of the ledger. If both sides of a fork have changed the ledger, their merge reports the conflict `notices`.
-const KEY: &str = "notices\0";
-
-/// The format version of the stored ledger, which is its first byte.
-const FORMAT: u8 = 1;
 
 /// How long a test waits for the program, and the interval at which it looks for the outcome.
 const TEST_TIMEOUT: Duration = Duration::from_secs(80);
@@ -137,11 +132,7 @@ impl ApiOperation for TestNotifications {
                     "too many notices are undelivered; the log of a control node has the program's errors";
                 return Err(ApiError::new(Code::Failed, message));
             }
-            _ => {
-                let message =
-                    "no control node delivers notices: set `notify` on the control nodes, and restart them";
-                return Err(ApiError::usage(message));
-            }
+            _ => return Err(ApiError::usage(NO_SENDER)),
         }
 
         let outcome = await_delivery(control, &message.id).await;
