@@ -106,8 +106,16 @@ impl Extensions {
     }
 
     pub(crate) fn without(&self, tag: u16) -> Self {
-        let rest = self.entries().filter(|entry| entry.tag != tag);
-        Self::default().with_entries(rest).expect("a part of a valid list is valid")
+        self.filtered(|entry| entry.tag != tag)
+    }
+
+    /// Returns the list without the optional entries whose tags are not in `known`.
+    pub(crate) fn without_unknown(&self, known: &[u16]) -> Self {
+        self.filtered(|entry| entry.is_critical || known.contains(&entry.tag))
+    }
+
+    fn filtered(&self, is_kept: impl Fn(&Entry<'_>) -> bool) -> Self {
+        Self::default().with_entries(self.entries().filter(is_kept)).expect("a part of a valid list is valid")
     }
 
     /// Returns the value of extension `E`, or `None` if the list has none.

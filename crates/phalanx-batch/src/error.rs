@@ -3,6 +3,7 @@
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, Fields};
 use phalanx_consensus::StateError;
+use phalanx_node::internal::{FeatureError, RecordError};
 use serde::{Deserialize, Serialize};
 
 /// An error submitting, reading or changing a batch.
@@ -95,6 +96,18 @@ impl BatchError {
 }
 
 #[doc(hidden)]
+impl From<FeatureError> for BatchError {
+    fn from(error: FeatureError) -> Self {
+        match error {
+            FeatureError::TooOld { .. } | FeatureError::Down { .. } => {
+                Self::new(BatchErrorKind::Unsupported, error)
+            }
+            FeatureError::Record(RecordError::State(error)) => error.into(),
+            FeatureError::Joining { .. } | FeatureError::Record(_) => Self::unavailable(error),
+        }
+    }
+}
+
 impl From<StateError> for BatchError {
     fn from(error: StateError) -> Self {
         match error {

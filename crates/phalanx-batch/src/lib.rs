@@ -12,7 +12,6 @@ mod engine;
 mod entry;
 mod error;
 mod feature;
-mod feature_gate;
 mod files;
 mod flow;
 mod in_place;
@@ -58,6 +57,7 @@ pub mod internal {
     pub use crate::artifact_model::{ArtifactRequest, HASHES_MAX};
     pub use crate::backend::*;
     pub use crate::backup_model::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
+    pub use crate::catalog::stored_batch_feature;
     pub use crate::catalog::{BatchEnd, ItemLoss};
     pub use crate::client::{
         ALL_ITEMS, Addition, CLEANUP_TIMEOUT, Chunks, ResultPage, ResultReader, ResultSink, TAIL_BYTES,
@@ -66,7 +66,7 @@ pub mod internal {
     pub use crate::compat::ItemFiles;
     pub use crate::engine::{Allocation, RunnerHandle, RunnerLoad};
     pub use crate::engine::{Demand, FutureWorkers, Supply};
-    pub use crate::feature::Feature;
+    pub use crate::feature::SHARED_VALUES;
     pub use crate::files::is_storage_worker;
     pub use crate::files::{send_input, with_direct_transfers};
     pub use crate::flow::{Joined, ReadsTick, SourceOrder, TICK_VARIABLE, Temporary};

@@ -2,26 +2,28 @@
 //!
 //! A new setting of a batch needs these changes:
 //!
-//! 1. Here, declare its type and list its tag. Add it to [`Spec::features`] if older nodes must not run the batch, and to
-//!    [`Spec::for_cache_key`] if it does not affect results. The other crates see every public type of this file.
+//! 1. Here, declare its type and list its tag. A setting that affects results or refers to chunks is critical, and belongs
+//!    in [`Spec::features`]. Any other must be dropped in [`Spec::for_cache_key`]. The other crates see every public type of
+//!    this file.
 //! 2. Read it where it takes effect, such as in the scheduler or the runner. No message needs to change for that.
 //! 3. In `form/keys.rs` of `phalanx-commands`, add the key that batch files, the HTTP API and `CommandBatchBuilder` share.
 //! 4. In `command/batch/flags.rs` of `phalanx-cli`, add the flag.
 //! 5. If it also applies to the tasks of a Rust job class, add a method in `client/builder.rs`.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::extensions::Extension;
 use phalanx_base::fields::{Extensible, FieldError};
-use phalanx_base::release::Release;
+use phalanx_base::release::{Feature, Release};
 use phalanx_base::{NodeId, Resources};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::{Command, Inheritance, ItemWarning, Uploads, ValueNames};
 use serde::{Deserialize, Serialize};
 
 use crate::compat::ignore;
-use crate::feature::Feature;
+use crate::feature;
 use crate::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary, Tick};
 use crate::in_place_model::{DirectoryReport, InPlace};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
@@ -202,25 +204,34 @@ impl Extensible for Spec {
 }
 
 impl Spec {
-    /// Returns the features that a node needs to schedule or run the batch.
+    /// Returns the features that a worker needs to run the batch.
     pub(crate) fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         let features = [
-            (self.revision() > 0, Feature::AMENDMENTS),
-            (self.has::<RetryPolicy>(), Feature::new("--retry-delay and --max-memory", Release::V0_1_14)),
-            (self.is_cached(), Feature::new("--cache", Release::V0_1_14)),
-            (self.has::<KillWhenLost>(), Feature::new("--kill-when-lost", Release::V0_1_14)),
-            (self.has::<Requirements>(), Feature::new("--requirements", Release::V0_1_14)),
-            (self.has::<TreesOnly>(), Feature::TREES),
-            (
-                self.has::<ValueNames>() || self.has::<SourceOrder>(),
-                Feature::new("--edition", Release::V0_1_15),
-            ),
-            (self.has::<Joined>(), Feature::new("joins of steps", Release::V0_1_15)),
-            (self.has::<Refresh>(), Feature::new("--refresh", Release::V0_1_15)),
-            (self.has::<InPlace>(), Feature::new("--in-place", Release::V0_1_15)),
-            (self.has::<S3Files>(), Feature::new("s3:// URLs", Release::V0_1_15)),
+            (self.revision() > 0, feature::AMENDMENTS),
+            (self.has::<RetryPolicy>(), feature::RETRY_POLICY),
+            (self.is_cached(), feature::CACHE),
+            (self.has::<KillWhenLost>(), feature::KILL_WHEN_LOST),
+            (self.has::<Requirements>(), feature::REQUIREMENTS),
+            (self.has::<TreesOnly>(), feature::TREES),
+            (self.has_edition(), feature::EDITIONS),
+            (self.has::<Joined>(), feature::JOINS),
+            (self.has::<Refresh>(), feature::REFRESH),
+            (self.has::<InPlace>(), feature::IN_PLACE),
+            (self.has::<S3Files>(), feature::S3),
         ];
         features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
+    }
+
+    /// Returns whether the batch has the settings of an edition.
+    #[must_use]
+    pub fn has_edition(&self) -> bool {
+        self.has::<ValueNames>() || self.has::<SourceOrder>()
+    }
+
+    /// Returns the newest feature that a control node needs to schedule the batch. A node that has it has the others too.
+    pub(crate) fn newest_feature(&self) -> Option<Feature> {
+        let retention = self.retention().map(|_| feature::RETENTION);
+        self.features().chain(retention).min_by_key(|feature| Reverse(feature.since()))
     }
 
     /// Returns a feature that the batch needs, and that a worker of `release` lacks.
@@ -229,8 +240,41 @@ impl Spec {
             return None;
         }
 
-        let fields = self.fields.has_critical().then_some(Feature::CRITICAL_FIELDS);
+        let fields = self.fields.has_critical().then_some(feature::CRITICAL_FIELDS);
         self.features().chain(fields).find(|feature| !feature.is_in(release))
+    }
+
+    /// Prepares the spec for a control node of `release`, which may be older than this client.
+    ///
+    /// # Errors
+    /// Fails if the node lacks a feature of the batch, and so could not decode it or would ignore an option.
+    pub fn adapt_to(&mut self, release: Release) -> Result<(), crate::BatchError> {
+        if let Some(feature) = self.newest_feature().filter(|feature| !feature.is_in(release)) {
+            let message = format!(
+                "the control node has version {release}, which is too old for {feature}; upgrade all control nodes to {} \
+                 or later",
+                feature.since()
+            );
+            return Err(crate::BatchError::new(crate::BatchErrorKind::Unsupported, message));
+        }
+
+        if !feature::DEFINITIONS.is_in(release) {
+            self.keep_cache_key_of_0_1_14();
+        }
+        Ok(())
+    }
+
+    /// Removes the optional fields that only describe a cached batch, because a scheduler of 0.1.14 includes the fields that
+    /// it does not know in the cache key.
+    pub(crate) fn keep_cache_key_of_0_1_14(&mut self) {
+        if !self.is_cached() {
+            return;
+        }
+
+        self.fields.remove::<DefinitionText>();
+        if matches!(self.fields.get(), Ok(Some(Notify(false)))) {
+            self.fields.remove::<Notify>();
+        }
     }
 
     /// Returns the spec without the settings that do not affect a success, and without the trees of its files.
@@ -262,6 +306,8 @@ impl Spec {
         ignore::<Revision>(&mut spec)?;
         ignore::<DryRun>(&mut spec)?;
 
+        // An optional field of a later version changes no result, because this version may ignore it.
+        spec.fields.remove_unknown();
         spec.fields.remove::<AwaitsClass>();
         spec.fields.remove::<DefinitionText>();
         spec.fields.remove::<Notify>();
@@ -581,5 +627,23 @@ mod tests {
         check(&Refresh);
         check(&InPlace::default());
         check(&S3Files { keys: "KEYS=s3".parse().unwrap(), input: None, output: None });
+    }
+
+    #[test]
+    fn optional_field_changes_no_cache_key_of_a_node_that_ignores_it() {
+        let mut spec =
+            Spec::new("b".to_owned(), phalanx_jobs::wire::ClassId { name: "c".into(), version: 1 });
+        spec.fields.set(&CacheSalt::new("")).unwrap();
+        let plain = spec.clone();
+
+        spec.fields.set(&DefinitionText("cache = true".to_owned())).unwrap();
+        spec.fields.set(&Notify(false)).unwrap();
+        spec.adapt_to(Release::V0_1_15).unwrap();
+        assert_ne!(spec, plain);
+        spec.adapt_to(Release::V0_1_14).unwrap();
+        assert_eq!(spec, plain);
+
+        spec.fields.set(&phalanx_base::fields::UnknownField::<false>).unwrap();
+        assert_eq!(spec.for_cache_key(), plain.for_cache_key());
     }
 }

@@ -49,6 +49,7 @@ pub mod internal {
     pub use crate::link::carrier::{Trust, stream};
     pub use crate::link::links::{SharedLinks, is_implausible};
     pub use crate::link::news::EventSink;
+    pub use crate::link::release::ControlFeatures;
     pub use crate::link::service_streams::open_service_stream;
     pub use crate::metrics::{Definition, ExportedBy, Families};
     pub use crate::peering::node::{ControlSide, Node, Running};
@@ -67,6 +68,7 @@ pub mod internal {
     pub use crate::shared::records::{
         Record, RecordError, RecordObserver, RecordTable, Records, RecordsStatus, Write,
     };
+    pub use crate::shared::releases::{FeatureError, MemberRelease, Releases, recorded_feature};
     pub use crate::shared::tables::{Mirror, TableSpec, table};
     pub use crate::{builtin_class, metric_definitions};
     pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};

@@ -25,6 +25,7 @@ use crate::link::links::{LinkTable, SharedLinks};
 use crate::link::metrics_handler::{MetricsClass, MetricsHandler};
 use crate::link::name_conflicts::NameConflicts;
 use crate::link::news::{EventSink, News};
+use crate::link::release::ControlFeatures;
 use crate::peering::discovery::DiscoveryView;
 use crate::peering::follower::Follower;
 use crate::peering::node::{ControlSide, Node, Running};
@@ -319,6 +320,12 @@ impl NodeContext {
     /// Registers the handler of a built-in class, and lists the class among those of the node's worker.
     pub fn class<C: JobClass>(&mut self, handler: impl JobHandler<C>) {
         self.identity.classes.push(self.jobs.register_builtin::<C, _>(handler));
+    }
+
+    /// Returns a handle that finds out which features the control nodes have.
+    #[must_use]
+    pub fn control_features(&self) -> ControlFeatures {
+        ControlFeatures::new(&self.links)
     }
 
     /// Starts the node's worker service and builds the node, which has no links yet. A control node passes

@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok, try_join};
 use phalanx::{Address, BatchError, BatchErrorKind, Batches, SystemEntropy};
+use phalanx_base::release::Release;
 use phalanx_batch::internal::{
     ArtifactRequest, Backend, BackupRequest, Pipe, PipeError, Request, Response, StorageRequest,
     with_direct_transfers,
@@ -204,7 +205,7 @@ async fn open(target: Target, wants_peers: bool) -> Result<(Client, Peer, Option
         if !wants_peers {
             return Ok(None);
         }
-        let mut client = Client::connect(target).await.map_err(connect_error)?;
+        let mut client = Client::connect(target.clone()).await.map_err(connect_error)?;
         let Part::Control(control) = client.status().await.map_err(request_error)?.part else {
             return Ok(None);
         };
@@ -216,7 +217,13 @@ async fn open(target: Target, wants_peers: bool) -> Result<(Client, Peer, Option
     let (peers, reply) = try_join(peers, reply).await?;
     let ReplyV2::Output(greeting) = reply else { return Err(request_error(AskError::Unexpected)) };
     client.channel.allow_large_requests();
-    Ok((client, Peer::from_greeting(&greeting), peers))
+
+    let mut node = Peer::from_greeting(&greeting);
+    if node.release.is_none() {
+        let status = Client::connect(target).await.map_err(connect_error)?.status().await;
+        node.release = Release::parse(&status.map_err(request_error)?.version);
+    }
+    Ok((client, node, peers))
 }
 
 impl Route {
@@ -316,7 +323,7 @@ impl Remote {
         };
         let _permit = self.permits[usize::from(!wait.is_zero())].acquire().await;
         let mut connection = self.connection().await?;
-        let (message, route) = (connection.node.peer.encode_request(&request)?, connection.node.route);
+        let (message, route) = (connection.node.peer.encode_request(request)?, connection.node.route);
         let response = match &mut connection.transport {
             Transport::Pipe(pipe) => connection.node.call(pipe, message).await,
             Transport::Messages(client) => {
@@ -369,7 +376,7 @@ impl Dispatcher {
             let remote = self.remote.clone();
             return in_task(async move { remote.send(request).await }).await;
         };
-        let result = node.call(&pipe, node.peer.encode_request(&request)?).await.and_then(|it| decode(&it));
+        let result = node.call(&pipe, node.peer.encode_request(request)?).await.and_then(|it| decode(&it));
         result.inspect_err(|error| self.remote.note_failure(node.route, error))
     }
 }

@@ -33,6 +33,8 @@ pub(crate) struct Caller {
     /// The operator's permissions, or `None` if they are unrestricted.
     permissions: Option<Permissions>,
     trust: Trust,
+    /// Whether the client is older than 0.1.15. A client on the local socket does not announce its release.
+    pub(crate) predates_renewals: bool,
     /// Whether the node itself makes the requests, while it runs an operation for the operator.
     pub(crate) is_internal: bool,
     /// Whether that operation has an audit entry, which then covers all of its requests.
@@ -49,6 +51,7 @@ impl Caller {
             token: None,
             permissions,
             trust: Trust::default(),
+            predates_renewals: false,
             is_internal: false,
             is_recorded: false,
         }
@@ -72,7 +75,13 @@ impl Caller {
                     certificate.as_ref().map_or(SECRET, |certificate| certificate.name.as_str()).to_owned();
                 let from = stream.remote().map_or_else(String::new, |remote| remote.to_string());
                 let permissions = certificate.as_ref().and_then(|certificate| certificate.rights.clone());
-                Self { certificate, trust: stream.trust(), ..Self::new(who, from, permissions) }
+                let predates_renewals = stream.release().is_none();
+                Self {
+                    certificate,
+                    trust: stream.trust(),
+                    predates_renewals,
+                    ..Self::new(who, from, permissions)
+                }
             }
         }
     }

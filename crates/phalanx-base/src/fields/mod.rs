@@ -109,6 +109,11 @@ impl<T: Extensible> Fields<T> {
         self.0 = self.0.without(E::TAG);
     }
 
+    /// Removes the optional fields that this version does not implement.
+    pub fn remove_unknown(&mut self) {
+        self.0 = self.0.without_unknown(T::TAGS);
+    }
+
     /// Returns whether a field is critical, so that a reader of 0.1.13 cannot decode the enclosing value.
     #[must_use]
     pub fn has_critical(&self) -> bool {

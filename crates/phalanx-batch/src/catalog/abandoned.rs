@@ -13,7 +13,7 @@ use super::layout::{Abandoned, Settings};
 use super::{Catalog, Group};
 use crate::entry::Phase;
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 
 /// The minimum interval between searches for submissions to delete because of a full disk.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Catalog {
     /// Returns whether a later submission could link to the files of this one.
     pub(super) fn is_resumable(&self, group: &Group) -> bool {
         let spec = &group.first().header.spec;
-        spec.data_set.is_none() && spec.lease.is_none() && self.0.features.is_committed(Feature::CHUNKS_2)
+        spec.data_set.is_none() && spec.lease.is_none() && self.0.releases.is_in_use(&feature::CHUNKS_2)
     }
 
     pub(super) fn abandonment(&self, transaction: Transaction, group: &Group) -> Transaction {

@@ -19,7 +19,7 @@ use super::sweep::Sweeper;
 use super::{Catalog, Group};
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -126,7 +126,7 @@ impl Compactor {
         id: BatchId,
         now: impl Fn() -> Instant,
     ) -> Result<(), BatchError> {
-        if !catalog.0.features.is_committed(Feature::COMPACTION) || catalog.is_disputed() {
+        if !catalog.0.releases.is_in_use(&feature::COMPACTION) || catalog.is_disputed() {
             return Ok(());
         }
         let group = catalog.group(id)?;

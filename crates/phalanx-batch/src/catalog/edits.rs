@@ -92,8 +92,12 @@ impl Catalog {
 
     /// Returns whether a batch has been created already. Fails if another one has its ID.
     pub(crate) fn exists(&self, id: BatchId, spec: &Spec, owner: &str) -> Result<bool, BatchError> {
-        // The tries of one request may differ in whether they keep the list of uploads.
-        let short = |spec: &Spec| spec.without_upload_list().unwrap_or_else(|| spec.clone());
+        // The tries of one request may reach different nodes, which differ in what they omit for older ones.
+        let short = |spec: &Spec| {
+            let mut short = spec.without_upload_list().unwrap_or_else(|| spec.clone());
+            short.keep_cache_key_of_0_1_14();
+            short
+        };
         match self.get(id) {
             Ok(stored) if short(&stored.root.spec) == short(spec) && stored.root.owner == owner => Ok(true),
             Err(error) if error.kind() == BatchErrorKind::NotFound => Ok(false),

@@ -14,6 +14,7 @@ mod compactor;
 mod edits;
 mod ends;
 mod expiry;
+mod features;
 mod feed;
 mod group;
 mod holders;
@@ -47,14 +48,14 @@ use phalanx_consensus::internal::{Consensus, View};
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::WallClock;
-use phalanx_node::internal::{ControlContext, Records};
+use phalanx_node::internal::{ControlContext, Records, Releases};
 use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
 
+pub use self::features::stored_batch_feature;
 use crate::backup_model::{Audit, AuditCursor};
 use crate::entry::{Entry, Progress};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature_gate::FeatureGate;
 use crate::files::{BatchIndex, Files};
 use crate::model::ItemResult;
 pub(crate) use additions::{Added, NewItems};
@@ -104,7 +105,7 @@ struct Inner {
     state: Consensus,
     records: Records,
     files: Files,
-    features: FeatureGate,
+    releases: Releases,
     clock: Arc<dyn WallClock>,
     entropy: Arc<dyn Entropy>,
     cache: Cache,
@@ -158,7 +159,7 @@ impl Catalog {
             state: cx.control.state.clone(),
             records: cx.control.records.clone(),
             files,
-            features: FeatureGate::new(cx),
+            releases: cx.control.releases.clone(),
             clock: cx.node.environment.wall_clock.clone(),
             entropy: cx.node.environment.entropy.clone(),
             cache: Cache::start(cx),
@@ -167,6 +168,7 @@ impl Catalog {
             results: Default::default(),
         }));
         cx.spawn(catalog.clone().emit_ends(cx.events.clone()));
+        cx.spawn(catalog.clone().record_features());
         cx.spawn(catalog.clone().expire());
         cx.spawn(catalog.clone().expire_leases());
         cx.spawn(catalog.clone().evict_abandoned());

@@ -14,7 +14,7 @@ use super::{Catalog, Commit};
 use crate::backend::Filter;
 use crate::entry::{Header, Progress};
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
 use crate::options::{AwaitsClass, FinalCheck};
 use crate::pipeline::step_id;
@@ -128,7 +128,7 @@ impl Catalog {
         let mut progress = Progress { pages, updated_ms, ..commit.progress.clone() };
         // A node of 0.1.13 would consider the batch finished, and never run the check that the others wait for.
         if progress.totals.final_check() == Some(FinalCheck::Pending)
-            && !self.0.features.is_committed(Feature::FINAL_CHECKS)
+            && !self.0.releases.is_in_use(&feature::FINAL_CHECKS)
         {
             progress.totals.set_final_check(FinalCheck::Passed);
         }

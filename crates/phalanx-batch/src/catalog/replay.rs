@@ -11,7 +11,7 @@ use super::{Catalog, Stored};
 use crate::engine::Checkpoint;
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::ItemResult;
 
 impl Catalog {
@@ -40,7 +40,7 @@ impl Catalog {
             (checkpoint.tally, page) =
                 (self.expired_checkpoint(id, &stored).await?.tally, stored.archive.expired.pages);
         }
-        checkpoint.is_compact = self.0.features.is_committed(Feature::COMPACTION);
+        checkpoint.is_compact = self.0.releases.is_in_use(&feature::COMPACTION);
         self.replay(id, entry, checkpoint, page..entry.progress.pages).await
     }
 

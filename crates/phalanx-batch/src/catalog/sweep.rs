@@ -299,6 +299,15 @@ impl Catalog {
                 "the files of {} were deleted, because the step is temporary",
                 spec.name
             ))
+        } else if spec.in_place().is_some() {
+            // A client of 0.1.14 takes the handle of such a file for the hash of a chunk.
+            let message = format!(
+                "the cluster does not have this file of {}, whose results are written in place; read them on the shared \
+                 file system with version 0.1.15 or later, or run `phalanx batch retry {}` if they are gone",
+                spec.name,
+                spec.group_name()
+            );
+            BatchError::new(error.kind(), message)
         } else if stored.archive.floors[0] > 0 {
             BatchError::new(error.kind(), format!("{error}; its result may have expired while it was read"))
         } else {

@@ -9,4 +9,4 @@ pub(crate) use cache_key::ignore;
 pub use pages::ItemFiles;
 pub(crate) use pages::{Estimate, command_page_key};
 pub(crate) use phrases::{DAMAGED, FULL, OVERLAP, is_damaged, is_full, is_overlap};
-pub(crate) use releases::{FieldsRunnerClass, committed_release};
+pub(crate) use releases::FieldsRunnerClass;

@@ -23,7 +23,7 @@ use super::meter::{Books, Charges, Reading};
 use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::Catalog;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::BatchState;
 use crate::quota_model::{Amount, Quota, USERS_MAX, UsageReport, UserUsage};
 use crate::quota_monitor::QuotaMonitor;
@@ -162,7 +162,7 @@ impl Accountant {
             if !has_runner(&node.classes) {
                 continue;
             }
-            if Feature::USAGE.is_in(release) {
+            if feature::USAGE.is_in(release) {
                 let request = encode(&Call::Usage(books.receipt(&node.node)));
                 calls.push(async move {
                     (call::<Reading>(&self.service, node.node.clone(), request, CALL_TIMEOUT).await, node)

@@ -6,7 +6,7 @@ use phalanx_jobs::internal::ListedNode;
 use phalanx_jobs::wire::ClassId;
 
 use super::protocol::has_runner;
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::Spec;
 
 /// Returns whether the cluster has workers for `class`, and all of them support *trees*, the file format that lists a
@@ -17,7 +17,7 @@ pub(super) async fn all_read_trees(service: &ControlService, class: &ClassId) ->
     let oldest = list.nodes.iter().filter(|node| node.classes.contains(class)).map(|node| node.release).min();
 
     list.silent.is_empty()
-        && oldest.is_some_and(|release| Feature::TREES.is_in(release))
+        && oldest.is_some_and(|release| feature::TREES.is_in(release))
         && service.workers().await.iter().all(|worker| worker.status != NodeStatus::NotConnected)
 }
 
@@ -37,7 +37,7 @@ pub(super) fn old_worker_warnings(spec: &Spec, workers: &[&ListedNode]) -> Vec<S
     if !spec.runs_commands() || spec.fields.has_critical() {
         return Vec::new();
     }
-    let mut old = runners().filter(|worker| !Feature::RESULT_CHECKS.is_in(worker.release));
+    let mut old = runners().filter(|worker| !feature::RESULT_CHECKS.is_in(worker.release));
     let Some(first) = old.next() else { return Vec::new() };
 
     let has_links = spec.uploads().is_some_and(|uploads| uploads.links > 0);

@@ -17,7 +17,7 @@ use phalanx_jobs::items::{
 };
 use phalanx_jobs::wire::{ClassId, PAYLOAD_BYTES_MAX};
 use phalanx_jobs::{JobHandler, JobHandlers, Nothing, RequestContext, WorkerView};
-use phalanx_node::internal::{Alarm, Node, NodeContext, Service, StopPhase};
+use phalanx_node::internal::{Alarm, ControlFeatures, Node, NodeContext, Service, StopPhase};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
@@ -29,6 +29,7 @@ use super::protocol::{
 };
 use super::runner::{Action, Allocation, Fetch, Mode, Runner, Start};
 use crate::compat::FieldsRunnerClass;
+use crate::feature;
 use crate::files::{Courier, Peers};
 use crate::in_place::{Sessions, SharedStore, check_inputs, run_attempt};
 use crate::model::Spec;
@@ -79,6 +80,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         launchers,
         courier,
         peers,
+        controls: cx.control_features(),
         sender: sender.clone(),
         attempts: Attempts::new(cx.boot.generation),
         prefetcher: Prefetcher::new(),
@@ -233,6 +235,7 @@ struct Driver {
     launchers: Launchers,
     courier: Courier,
     peers: Arc<Peers>,
+    controls: ControlFeatures,
     sender: mpsc::Sender<Input>,
     attempts: Attempts,
     prefetcher: Prefetcher,
@@ -498,12 +501,21 @@ impl Driver {
             probe: probe.clone(),
         };
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
+        let controls = self.controls.clone();
         let launch = move |input| -> Work {
             Box::pin(async move {
-                match load_value(input, takes_value).await {
-                    Ok(input) => Some(launcher?.run(input).await),
-                    Err(failure) => Some(ItemEnd::from(failure)),
+                let mut end = match load_value(input, takes_value).await {
+                    Ok(input) => launcher?.run(input).await,
+                    Err(failure) => ItemEnd::from(failure),
+                };
+
+                // A node that ignores the field would lose its chunk, and the result could then not be read at all.
+                if end.has_attribute_chunks()
+                    && Box::pin(controls.is_lacking(&feature::ATTRIBUTE_CHUNKS)).await
+                {
+                    end.remove_attributes();
                 }
+                Some(end)
             })
         };
         let work: Work = match self.launchers.shared_store(batch, &spec) {

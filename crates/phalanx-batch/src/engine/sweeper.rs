@@ -22,7 +22,7 @@ use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::Catalog;
 use crate::entry::Entry;
 use crate::error::BatchErrorKind;
-use crate::feature::Feature;
+use crate::feature;
 
 /// The minimum interval between sweeps.
 const INTERVAL: Duration = Duration::from_millis(100);
@@ -146,7 +146,7 @@ async fn sweep(
         end(ended).await?;
     }
     if let Some(collect) = collect
-        && Feature::STOPPED_ATTEMPTS.is_in(node.release)
+        && feature::STOPPED_ATTEMPTS.is_in(node.release)
     {
         collect.send(worker.clone()).await.ok()?;
     }

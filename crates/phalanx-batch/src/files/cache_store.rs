@@ -17,7 +17,7 @@ use super::server::{PAGE_HASHES, Reply, Request};
 use super::transfer::{Transfer, TransferStore};
 use crate::entry::Entry;
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::reuse::{ResultCache, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents};
 use crate::storage_model::CacheUsage;
 
@@ -96,7 +96,7 @@ impl Files {
 
     async fn cache_holder(&self, scope: &ResultScope) -> Option<BatchId> {
         // A node of 0.1.13 would delete the holder as an orphan.
-        if !self.features.is_committed(Feature::CACHE_STORAGE) {
+        if !self.releases.is_in_use(&feature::CACHE) {
             return None;
         }
         self.cache_holders.current(&scope.owner).await

@@ -19,7 +19,7 @@ use super::shares::Entries;
 use super::transfer::encode;
 use crate::backup_model::Hold;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 
 pub(super) const TABLE: RecordTable = RecordTable::claims("file-holds");
 
@@ -110,7 +110,7 @@ impl Files {
             // If another node has state, the hold goes to that node's group instead.
             let _ = self.state.create().await;
         }
-        self.features.require(Feature::BACKUPS).await?;
+        self.releases.enable(&feature::BACKUPS).await?;
         self.commit_hold(Write::new().put(TABLE, &hold.id.to_string(), encode(hold))).await
     }
 

@@ -85,7 +85,7 @@ use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use phalanx_jobs::{CallOptions, ControlService, JobClass, Nothing};
 use phalanx_node::internal::{
-    ControlContext, Definition, Families, Node, Records, Service, StopPhase, metric_definitions,
+    ControlContext, Definition, Families, Node, Records, Releases, Service, StopPhase, metric_definitions,
 };
 use phalanx_node::{Store, WallClock};
 use tokio::sync::{Semaphore, oneshot, watch};
@@ -114,11 +114,9 @@ pub use self::workers::is_storage_worker;
 pub(crate) use self::workers::{FileServer, start_store};
 use crate::backup_model::{Audit, AuditCursor};
 use crate::compat;
-use crate::compat::committed_release;
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
-use crate::feature_gate::FeatureGate;
+use crate::feature;
 use crate::model::WaitReason;
 use crate::reuse::ResultStore;
 use crate::storage_model::{FileFindings, StorageState, StoredFiles};
@@ -201,7 +199,7 @@ pub(crate) trait BatchIndex: Send + Sync {
 #[derive(Clone)]
 pub(crate) struct Files {
     pub(crate) input_requests: InputRequests,
-    features: FeatureGate,
+    releases: Releases,
     replicas: Arc<Replicas>,
     pipes: Arc<Pipes>,
     service: ControlService,
@@ -230,8 +228,8 @@ impl Files {
         cx.record_table(placement::TABLE);
         cx.record_table(holds::TABLE);
         let (service, records) = (cx.control.service.clone(), cx.control.records.clone());
-        let state = cx.control.state.clone();
-        let may_upgrade = move || Feature::CHUNKS_2.is_in(committed_release(&state));
+        let releases = cx.control.releases.clone();
+        let may_upgrade = move || releases.is_in_use(&feature::CHUNKS_2);
         let server = Server::start(&mut cx.node, None, Box::new(may_upgrade));
         let (view, state) = (cx.control.membership.view(), cx.control.state.clone());
         let pipes = Arc::new(Pipes::new(cx.node.spawn.clone()));
@@ -250,7 +248,7 @@ impl Files {
         let files = Self {
             cache_holders: CacheHolders::start(cx, replicas.shortages.subscribe()),
             result_store: Arc::default(),
-            features: FeatureGate::new(cx),
+            releases: cx.control.releases.clone(),
             input_requests: InputRequests::default(),
             auditor: Auditor::new(cx, director.clone()),
             director,

@@ -12,7 +12,7 @@ use super::disk::Inventory;
 use super::placement::{Listed, Stage, TABLE, listed, writable};
 use super::server::{NoReply, Request, Server, send};
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::storage_model::{StorageState, StorageWorker, WorkerChange};
 
 /// How long a connected worker takes to report that it has no store.
@@ -113,7 +113,7 @@ impl Files {
     }
 
     async fn check_candidate(&self, node: &NodeId) -> Result<(), BatchError> {
-        self.features.require(Feature::STORAGE_WORKERS).await?;
+        self.releases.enable(&feature::STORAGE_WORKERS).await?;
         let problem = match self.director.inventory(node).await {
             None => "it is not connected, or its configuration lacks `store-files`",
             Some(inventory) if inventory.bytes_max.is_none() => "it is a control node",

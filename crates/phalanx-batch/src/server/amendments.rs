@@ -6,7 +6,7 @@ use super::session::Session;
 use super::validation::check_spec;
 use crate::backend::Response;
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::revision::Amendment;
 
 impl Session {
@@ -20,7 +20,7 @@ impl Session {
             self.may_change(stored)?;
             self.may_submit(&stored.entry.header.spec)?;
         }
-        self.parts.features.require(Feature::AMENDMENTS).await?;
+        self.parts.releases.enable(&feature::AMENDMENTS).await?;
         let (owner, patch) = (&whole.first().header.owner, &amendment.patch);
         let quota = catalog.quota(owner);
         quota.check_settings(owner, patch.priority.unwrap_or(0), patch.timeout)?;
@@ -39,8 +39,8 @@ impl Session {
                 BatchError::new(it.kind(), format!("cannot change batch {}: {it}", spec.name))
             };
             check_spec(&spec).map_err(named)?;
-            for feature in spec.features() {
-                self.parts.features.require(feature).await?;
+            if let Some(feature) = spec.newest_feature() {
+                self.parts.releases.enable(&feature).await?;
             }
             if !patch.needs.is_empty() || amendment.retry.is_some() {
                 quota.check_needs(owner, "an item", &spec.needs).map_err(named)?;

@@ -13,7 +13,7 @@ use crate::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Respo
 use crate::catalog::{Added, NewItems};
 use crate::engine::{INPUT_WAIT, Ranges, single};
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::{BatchState, ItemResult, RunId, RunningItems};
 
 /// How long a cancellation looks for the batch's scheduler, and the delay between two tries to reach one.
@@ -44,7 +44,7 @@ impl Session {
             return Err(BatchError::invalid("an item's delay must be at most 365 days"));
         }
         if !delay.is_zero() {
-            self.parts.features.require(Feature::DELAYS).await?;
+            self.parts.releases.enable(&feature::DELAYS).await?;
             // The clock and the delay are both rounded down to milliseconds.
             let due_ms = self.parts.catalog.unix_ms() + delay.as_millis() as u64 + 2;
             item.set_not_before_ms(due_ms).map_err(BatchError::invalid)?;
@@ -127,7 +127,7 @@ impl Session {
         let whole = catalog.group(stored.entry.header.spec.group_id(id))?;
         whole.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;
         self.check_retry(&whole)?;
-        self.parts.features.require(Feature::ITEM_RETRIES).await?;
+        self.parts.releases.enable(&feature::ITEM_RETRIES).await?;
         if indexes.is_empty() {
             return Ok(Response::Done);
         }

@@ -28,7 +28,6 @@ use crate::client::Batches;
 use crate::engine::{Accountant, Demand, Schedulers, Supply, start_runner};
 use crate::entry::Entry;
 use crate::error::BatchError;
-use crate::feature_gate::FeatureGate;
 use crate::files::{Courier, Files, Peers};
 use crate::model::BatchState;
 use crate::quota_monitor::QuotaMonitor;
@@ -68,7 +67,7 @@ pub fn start_on_control(
     let schedulers = Schedulers::start(cx, catalog.clone(), files.clone(), vault, monitor.clone());
     let schedules = ScheduleService::start(cx, catalog.clone());
     let artifacts = Artifacts::start(cx, catalog.clone(), files.clone(), jobs);
-    let features = FeatureGate::new(cx);
+    let releases = cx.control.releases.clone();
     let service = BatchService(Arc::new(Inner {
         removals: Removals::new(cx, catalog.clone(), files.clone()),
         parts: Parts {
@@ -76,9 +75,9 @@ pub fn start_on_control(
             artifacts,
             catalog,
             certificates,
-            features,
             files,
             monitor,
+            releases,
             schedulers,
             schedules,
         },

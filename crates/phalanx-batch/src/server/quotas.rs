@@ -7,7 +7,7 @@ use super::session::Session;
 use crate::backend::Response;
 use crate::catalog::Group;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::{BatchState, Spec};
 use crate::quota_model::{Quota, TABLE, TIMEOUT_MAX, USER_BYTES_MAX, USERS_MAX};
 
@@ -25,7 +25,7 @@ impl Session {
             return Err(BatchError::invalid(message));
         }
         self.parts.catalog.check_supported().await?;
-        self.parts.features.require(Feature::QUOTAS).await?;
+        self.parts.releases.enable(&feature::QUOTAS).await?;
         let write = match quota {
             Some(quota) => {
                 self.check_new_quota(user, &quota).map(|()| Write::new().put(TABLE, user, quota.encode()))?

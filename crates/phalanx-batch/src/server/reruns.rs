@@ -11,7 +11,7 @@ use super::session::Session;
 use crate::backend::{Change, Response};
 use crate::catalog::{Group, LostResults, Stored};
 use crate::error::BatchError;
-use crate::feature::Feature;
+use crate::feature;
 use crate::model::Spec;
 
 /// How long a request searches for lost results. A client gives up on a node that is silent for much longer.
@@ -117,7 +117,7 @@ impl Session {
         let name = &spec.name;
 
         if !lost.repeatable.is_empty() {
-            self.parts.features.require(Feature::RERUNS).await?;
+            self.parts.releases.enable(&feature::RERUNS).await?;
             self.check_reopening(whole)?;
             catalog.rerun(id, stored, &lost.repeatable).await?;
             catalog.update().await?;

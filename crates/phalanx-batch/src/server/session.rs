@@ -8,6 +8,7 @@ use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use phalanx_node::Certificates;
+use phalanx_node::internal::{FeatureError, Releases};
 
 use super::validation::{check_items, check_spec, fit};
 use crate::artifact::Artifacts;
@@ -15,8 +16,7 @@ use crate::backend::{Change, Principal, Request, Response, Start};
 use crate::catalog::{Added, Catalog, NewItems, Stored};
 use crate::engine::{Accountant, Schedulers};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
-use crate::feature_gate::FeatureGate;
+use crate::feature;
 use crate::files::Files;
 use crate::model::{BatchState, Items, Spec, Step};
 use crate::quota_monitor::QuotaMonitor;
@@ -33,9 +33,9 @@ pub(super) struct Parts {
     pub(super) artifacts: Artifacts,
     pub(super) catalog: Catalog,
     pub(super) certificates: Certificates,
-    pub(super) features: FeatureGate,
     pub(super) files: Files,
     pub(super) monitor: QuotaMonitor,
+    pub(super) releases: Releases,
     pub(super) schedulers: Schedulers,
     pub(super) schedules: ScheduleService,
 }
@@ -55,7 +55,7 @@ impl Session {
                 self.check(&spec).await.map(Response::Warnings)
             }
             Request::Create { id, spec, items, start } => {
-                Box::pin(self.create(id, &fit(spec), &items, start)).await
+                Box::pin(self.create(id, &self.for_all_schedulers(fit(spec)), &items, start)).await
             }
             Request::Add { id, key, items, is_last } => {
                 let Added { first, is_repeated, .. } =
@@ -205,6 +205,16 @@ impl Session {
         }
     }
 
+    /// Returns a spec for which every control node computes the same cache keys.
+    fn for_all_schedulers(&self, mut spec: Box<Spec>) -> Box<Spec> {
+        if spec.is_cached()
+            && matches!(self.parts.releases.check(&feature::DEFINITIONS), Err(FeatureError::TooOld { .. }))
+        {
+            spec.keep_cache_key_of_0_1_14();
+        }
+        spec
+    }
+
     /// Validates and authorizes a spec, and catches up.
     async fn admit(&self, spec: &Spec) -> Result<(), BatchError> {
         check_spec(spec)?;
@@ -219,11 +229,8 @@ impl Session {
     async fn check(&self, spec: &Spec) -> Result<Vec<String>, BatchError> {
         let pipeline = spec.step.as_ref().map(|step| step.pipeline_id);
         self.parts.catalog.check_name(pipeline, spec.group_name(), self.principal.name())?;
-        if spec.retention().is_some() {
-            self.parts.features.require(Feature::RETENTION).await?;
-        }
-        for feature in spec.features() {
-            self.parts.features.require(feature).await?;
+        if let Some(feature) = spec.newest_feature() {
+            self.parts.releases.check(&feature)?;
         }
 
         self.parts.catalog.check_count(self.principal.name(), spec.group_name())?;
@@ -255,7 +262,7 @@ impl Session {
             .without_upload_list()
             .filter(|it| it.template.len() + UPLOAD_LIST_BYTES_MAX < spec.template.len());
         if short.is_some()
-            && !(self.parts.features.is_committed(Feature::TREES)
+            && !(self.parts.releases.is_in_use(&feature::TREES)
                 && self.parts.schedulers.all_read_trees(spec).await)
         {
             short = None;
@@ -270,6 +277,10 @@ impl Session {
             return Ok(Response::Warnings(checked.unwrap_or_default()));
         }
         let warnings = checked?;
+
+        if let Some(feature) = spec.newest_feature() {
+            self.parts.releases.enable(&feature).await?;
+        }
         catalog.create(id, spec, owner, items, start).await?;
         Ok(Response::Warnings(warnings))
     }

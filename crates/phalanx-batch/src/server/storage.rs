@@ -8,7 +8,7 @@ use crate::backend::Response;
 use crate::catalog::Stored;
 use crate::entry::Entry;
 use crate::error::{BatchError, BatchErrorKind};
-use crate::feature::Feature;
+use crate::feature;
 use crate::files::link_sources;
 use crate::storage_model::{StorageRequest, StorageResponse};
 
@@ -40,7 +40,7 @@ impl Session {
         if is_first
             || sources.is_empty()
             || !is_eligible(&stored.entry)
-            || !self.parts.features.is_committed(Feature::CHUNKS_2)
+            || !self.parts.releases.is_in_use(&feature::CHUNKS_2)
         {
             return Ok(Response::Done);
         }

@@ -115,7 +115,7 @@ fn warn_of_omissions(path: &Path) {
         errln!(
             "warning: a snapshot lacks the files of batches, schedules and artifacts ({}); `phalanx backup` saves and \
              restores them too",
-            list_names(references.holders.iter().map(|holder| &holder.name))
+            list_names(&references.holders)
         );
     }
     if !references.omitted_results.is_empty() {
@@ -128,6 +128,7 @@ fn warn_of_omissions(path: &Path) {
 }
 
 fn describe(snapshot: &SnapshotFileView) -> String {
-    let SnapshotFileView { cluster, taken, revision, keys } = snapshot;
-    format!("{} of the cluster {cluster} at revision {revision}, taken {taken}", plural(*keys, "key"))
+    let SnapshotFileView { cluster, taken, revision, keys, needs } = snapshot;
+    let needs = needs.as_ref().map(|version| format!(", for version {version} or later")).unwrap_or_default();
+    format!("{} of the cluster {cluster} at revision {revision}, taken {taken}{needs}", plural(*keys, "key"))
 }

@@ -121,6 +121,12 @@ fn text(status: &StatusView, width: Option<usize>) -> String {
     if let Some(state) = &status.cluster_state {
         lines.push(format!("raft     {}", super::state::summary(state)));
     }
+    if let Some(versions) = &status.versions {
+        if let Some(feature) = &versions.feature {
+            lines.push(format!("needs    version {} on every control node, for {feature}", versions.minimum));
+        }
+        lines.extend(versions.holding_back().map(|member| format!("upgrade  held back: {member}")));
+    }
     if status.gossip_backend {
         lines.push(
             "records  read-only: a control node is older, or this node has not \

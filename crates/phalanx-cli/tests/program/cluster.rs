@@ -36,7 +36,7 @@ fn redacted(value: &Value) -> Value {
             .map(|(key, value)| match key.as_str() {
                 "generation" | "cluster_id" | "fence" | "owner" | "hosted" => (key.clone(), "...".into()),
                 "addresses" | "sockets" | "discovery" | "version" => (key.clone(), "[..]".into()),
-                "usage" | "cluster_state" => (key.clone(), "{..}".into()),
+                "usage" | "cluster_state" | "versions" => (key.clone(), "{..}".into()),
                 "listen" => (key.clone(), "IP:PORT".into()),
                 _ => (key.clone(), redacted(value)),
             })

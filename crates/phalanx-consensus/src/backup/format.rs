@@ -4,16 +4,20 @@
 //! | part | contents |
 //! |---|---|
 //! | header | `phalanx snapshot`, the format as `u32`, the cluster name as a field, time and revision as `u64` |
+//! | requirement, in format 2 | the name of the newest feature in use as a field, and its release as three `u16` |
 //! | each entry | the byte 1, the key as a field, the value as a field |
 //! | trailer | the byte 0, the number of entries as `u64`, the BLAKE3 hash of all earlier bytes |
+//!
+//! Versions before 0.1.16 refuse format 2, and would not check a requirement. A snapshot without one keeps format 1.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use phalanx_base::release::{Feature, Release};
 
 use super::SnapshotError;
 use crate::transaction::TRANSACTION_BYTES_MAX;
 
 const MAGIC: &[u8] = b"phalanx snapshot";
-pub(super) const FORMAT: u32 = 1;
+pub(super) const FORMAT: u32 = 2;
 const ENTRY: u8 = 1;
 const TRAILER: u8 = 0;
 
@@ -31,6 +35,8 @@ pub struct SnapshotInfo {
     pub revision: u64,
     /// The number of keys.
     pub keys: u64,
+    /// The feature that every control node needs for a restore, if the file states one.
+    pub requirement: Option<Feature>,
 }
 
 /// Produces a snapshot file piece by piece.
@@ -44,14 +50,30 @@ pub struct SnapshotEncoder {
 phalanx_base::opaque_debug!(SnapshotEncoder);
 
 impl SnapshotEncoder {
-    /// Starts a file with this header.
+    /// Starts a file with this header, in format 1.
     #[must_use]
     pub fn new(cluster: &str, unix_ms: u64, revision: u64) -> Self {
+        Self::with_requirement(cluster, unix_ms, revision, None)
+    }
+
+    /// Starts a file that may state a requirement.
+    #[must_use]
+    pub fn with_requirement(
+        cluster: &str,
+        unix_ms: u64,
+        revision: u64,
+        requirement: Option<&Feature>,
+    ) -> Self {
         let mut encoder = Self { output: MAGIC.to_vec(), hasher: blake3::Hasher::new(), keys: 0 };
-        encoder.output.put_u32(FORMAT);
+        encoder.output.put_u32(if requirement.is_some() { FORMAT } else { 1 });
         encoder.field(cluster.as_bytes());
         encoder.output.put_u64(unix_ms);
         encoder.output.put_u64(revision);
+
+        if let Some(feature) = requirement {
+            encoder.field(feature.name().as_bytes());
+            encoder.output.put_slice(feature.since().0.map(u16::to_be_bytes).as_flattened());
+        }
         encoder
     }
 
@@ -93,7 +115,7 @@ pub struct SnapshotDecoder {
     /// The hash of the bytes before `input`.
     hasher: blake3::Hasher,
     /// The header, and the number of entries so far.
-    pub(super) info: Option<SnapshotInfo>,
+    info: Option<SnapshotInfo>,
     is_complete: bool,
 }
 
@@ -116,6 +138,12 @@ impl SnapshotDecoder {
             }
         }
         Ok(entries)
+    }
+
+    /// Returns the description of the file so far, once its header is complete. It is unverified.
+    #[must_use]
+    pub fn header(&self) -> Option<&SnapshotInfo> {
+        self.info.as_ref()
     }
 
     /// Returns the description of a complete, verified file.
@@ -182,16 +210,28 @@ impl<'a> Input<'a> {
             return Err(SnapshotError::NotASnapshot);
         }
         self.take(MAGIC.len())?;
-        match self.take(4)?.get_u32() {
+        let format = self.take(4)?.get_u32();
+        match format {
             0 => return Err(SnapshotError::NotASnapshot),
-            FORMAT => {}
-            format => return Err(SnapshotError::LaterFormat(format)),
+            1..=FORMAT => {}
+            _ => return Err(SnapshotError::LaterFormat(format)),
         }
+
         let cluster = self.text()?.to_owned();
-        match (self.take(8)?.get_u64(), self.take(8)?.get_u64()) {
-            (unix_ms, revision @ ..=REVISION_MAX) => Ok(SnapshotInfo { cluster, unix_ms, revision, keys: 0 }),
-            _ => Err(SnapshotError::Corrupt("the revision exceeds the limit")),
+        let unix_ms = self.take(8)?.get_u64();
+        let revision = self.take(8)?.get_u64();
+        if revision > REVISION_MAX {
+            return Err(SnapshotError::Corrupt("the revision exceeds the limit"));
         }
+
+        let requirement = if format == 1 { None } else { Some(self.feature()?) };
+        Ok(SnapshotInfo { cluster, unix_ms, revision, keys: 0, requirement })
+    }
+
+    fn feature(&mut self) -> Result<Feature, SnapshotError> {
+        let name = self.text()?.to_owned();
+        let mut numbers = self.take(6)?;
+        Ok(Feature::recorded(name, Release([(); 3].map(|()| numbers.get_u16()))))
     }
 }
 
@@ -224,8 +264,19 @@ mod tests {
         assert_eq!(file(&[("k".into(), "v1".into())]), recorded);
         assert_eq!(
             verify(&recorded),
-            Ok(SnapshotInfo { cluster: "shop".into(), unix_ms: 5, revision: 7, keys: 1 })
+            Ok(SnapshotInfo { cluster: "shop".into(), unix_ms: 5, revision: 7, keys: 1, requirement: None })
         );
+    }
+
+    #[test]
+    fn format_2_is_stable() {
+        let feature = Feature::recorded("x".to_owned(), Release::V0_1_15);
+        let body = b"phalanx snapshot\0\0\0\x02\0\0\0\x04shop\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x07\
+                     \0\0\0\x01x\0\0\0\x01\0\x0f\0\0\0\0\0\0\0\0\0";
+        let recorded = [&body[..], blake3::hash(body).as_bytes()].concat();
+
+        assert_eq!(SnapshotEncoder::with_requirement("shop", 5, 7, Some(&feature)).finish(), recorded);
+        assert_eq!(verify(&recorded).unwrap().requirement, Some(feature));
     }
 
     #[test]
@@ -241,7 +292,7 @@ mod tests {
         }
         assert!(matches!(verify(&[&file[..], b"\n"].concat()), Err(SnapshotError::Corrupt(_))));
         assert_eq!(verify(b"name"), Err(SnapshotError::NotASnapshot));
-        assert_eq!(verify(b"phalanx snapshot\0\0\0\x02"), Err(SnapshotError::LaterFormat(2)));
+        assert_eq!(verify(b"phalanx snapshot\0\0\0\x03"), Err(SnapshotError::LaterFormat(3)));
         assert!(matches!(
             verify(&SnapshotEncoder::new("shop", 0, u64::MAX).finish()),
             Err(SnapshotError::Corrupt(_))

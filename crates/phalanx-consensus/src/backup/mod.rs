@@ -36,7 +36,7 @@ pub enum SnapshotError {
     NotASnapshot,
     /// The file has this format number, which only a later version reads.
     #[error(
-        "the snapshot has format {0}, and this version reads format {known}; upgrade the CLI and the control \
+        "the snapshot has format {0}, and this version reads formats up to {known}; upgrade the CLI and the control \
          nodes",
         known = format::FORMAT
     )]
@@ -50,6 +50,9 @@ pub enum SnapshotError {
     /// The file comes from the cluster with this name.
     #[error("the snapshot comes from another cluster, {0:?}; pass --force to restore it into this one")]
     OtherCluster(String),
+    /// The file uses a feature that the cluster lacks, as this text explains.
+    #[error("the cluster cannot restore this snapshot: {0}")]
+    Unsupported(String),
     /// The restored state would exceed this quota.
     #[error("the restored state would exceed the quota of {0} bytes; raise the quota on all control nodes")]
     QuotaExceeded(u64),
@@ -85,11 +88,17 @@ struct Download {
 }
 
 impl Download {
-    /// Returns the next bytes of the file, and the rest of the download unless they are the last. Blocks.
-    fn advance(mut self: Box<Self>) -> storage::Result<(Vec<u8>, Option<Box<Self>>)> {
+    /// Returns the next bytes of the file, and the rest of the download unless they are the last. The file gets only the
+    /// entries that `select` accepts. Blocks.
+    fn advance(
+        mut self: Box<Self>,
+        mut select: impl FnMut(&str, &[u8]) -> bool,
+    ) -> storage::Result<(Vec<u8>, Option<Box<Self>>)> {
         let Self { entries, encoder } = &mut *self;
         let has_more = match entries {
-            Some(entries) => entries.visit(|key, value| encoder.entry(key, value) < CHUNK_BYTES)?,
+            Some(entries) => {
+                entries.visit(|key, value| !select(key, value) || encoder.entry(key, value) < CHUNK_BYTES)?
+            }
             None => false,
         };
         Ok(if has_more { (self.encoder.take(), Some(self)) } else { (self.encoder.finish(), None) })
@@ -108,7 +117,7 @@ pub(crate) fn save_replica(storage: &Storage, cluster: &str, unix_ms: u64) -> st
     let mut rest =
         Some(Box::new(Download { entries, encoder: SnapshotEncoder::new(cluster, unix_ms, revision) }));
     let mut chunks = std::iter::from_fn(|| {
-        let advanced = rest.take()?.advance().map_err(std::io::Error::other);
+        let advanced = rest.take()?.advance(|_, _| true).map_err(std::io::Error::other);
         Some(advanced.map(|(bytes, download)| {
             rest = download;
             bytes
@@ -156,15 +165,20 @@ impl Consensus {
         Ok(self.park(Transfer::Download(Box::new(Download { entries, encoder }))))
     }
 
-    /// Returns the next bytes of a snapshot file, and the next cursor unless they are the last.
+    /// Returns the next bytes of a snapshot file, and the next cursor unless they are the last. Passes each entry to
+    /// `select` on another thread, and omits those that it rejects.
     ///
     /// # Errors
     /// Returns [`SnapshotError`] if the cursor is invalid, or the replica cannot be read.
-    pub async fn read_snapshot(&self, cursor: u64) -> Result<(Vec<u8>, Option<u64>), SnapshotError> {
+    pub async fn read_snapshot(
+        &self,
+        cursor: u64,
+        select: impl FnMut(&str, &[u8]) -> bool + Send + 'static,
+    ) -> Result<(Vec<u8>, Option<u64>), SnapshotError> {
         let Some(Transfer::Download(download)) = self.transfers.take(cursor) else {
             return Err(SnapshotError::Interrupted);
         };
-        let read = self.shared.storage.run(|_| download.advance()).await;
+        let read = self.shared.storage.run(|_| download.advance(select)).await;
         let (bytes, rest) = read.map_err(|error| StateError::Storage(error.to_string()))?;
         Ok((bytes, rest.map(|download| self.park(Transfer::Download(download)))))
     }
@@ -182,19 +196,27 @@ impl Consensus {
         Ok(self.park(Transfer::Upload(Box::new(upload))))
     }
 
-    /// Adds the next bytes of a snapshot file, and returns the next cursor. The map does not change.
+    /// Adds the next bytes of a snapshot file, and returns the next cursor. The map does not change. `check` returns the
+    /// reason why an entry cannot be restored.
     ///
     /// # Errors
     /// Returns [`SnapshotError`] if the file or the cursor is invalid, or the entries were not staged.
-    pub async fn stage_snapshot(&self, cursor: u64, bytes: &[u8]) -> Result<u64, SnapshotError> {
+    pub async fn stage_snapshot(
+        &self,
+        cursor: u64,
+        bytes: &[u8],
+        check: impl Fn(&str, &[u8]) -> Result<(), String>,
+    ) -> Result<u64, SnapshotError> {
         let mut upload = self.upload(cursor)?;
         let entries: Vec<(String, Bytes)> = upload.decoder.push(bytes)?;
-        if let (Some(info), Some(cluster)) = (&upload.decoder.info, &upload.cluster)
+        if let (Some(info), Some(cluster)) = (upload.decoder.header(), &upload.cluster)
             && info.cluster != *cluster
         {
             return Err(SnapshotError::OtherCluster(info.cluster.clone()));
         }
         for (key, value) in entries {
+            check(&key, &value).map_err(SnapshotError::Unsupported)?;
+
             let weight = weight(&key, &value);
             upload.bytes += weight as u64;
             if upload.bytes > self.shared.quota() {

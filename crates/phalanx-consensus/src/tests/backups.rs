@@ -10,7 +10,7 @@ use crate::internal::{Consensus, RestoreRules, SnapshotError};
 async fn download(node: &Consensus, cursor: u64) -> Vec<u8> {
     let (mut file, mut next) = (Vec::new(), Some(cursor));
     while let Some(cursor) = next {
-        let (bytes, cursor) = node.read_snapshot(cursor).await.unwrap();
+        let (bytes, cursor) = node.read_snapshot(cursor, |_, _| true).await.unwrap();
         file.extend(bytes);
         next = cursor;
     }
@@ -25,7 +25,7 @@ async fn save(node: &Consensus) -> Vec<u8> {
 async fn stage(node: &Consensus, file: &[u8]) -> Result<u64, SnapshotError> {
     let mut cursor = node.start_restore(Some("shop".to_owned()))?;
     for piece in file.chunks(30_000) {
-        cursor = node.stage_snapshot(cursor, piece).await?;
+        cursor = node.stage_snapshot(cursor, piece, |_, _| Ok(())).await?;
     }
     Ok(cursor)
 }
@@ -51,7 +51,7 @@ async fn restore_returns_every_replica_to_the_moment_of_the_save_and_ends_locks(
     let cursor = node.start_save("shop").await.unwrap();
     cluster.put('b', "z", "changed").await.unwrap();
     let file = download(&node, cursor).await;
-    assert_eq!(node.read_snapshot(cursor).await, Err(SnapshotError::Interrupted));
+    assert_eq!(node.read_snapshot(cursor, |_, _| true).await, Err(SnapshotError::Interrupted));
 
     let cursor = stage(&node, &file).await.unwrap();
     let before = cluster.put('b', "new", "1").await.unwrap();
@@ -75,7 +75,8 @@ async fn fresh_cluster_accepts_only_a_valid_file_within_its_quota() {
 
     let truncated = stage(&node, &file[..file.len() - 1]).await.unwrap();
     assert_eq!(finish(&node, truncated).await, Err(SnapshotError::Truncated));
-    let foreign = node.stage_snapshot(node.start_restore(Some("bank".to_owned())).unwrap(), &file).await;
+    let foreign =
+        node.stage_snapshot(node.start_restore(Some("bank".to_owned())).unwrap(), &file, |_, _| Ok(())).await;
     assert_eq!(foreign, Err(SnapshotError::OtherCluster("shop".to_owned())));
     let large = save(&large_cluster("a").await.consensus('a')).await;
     assert_eq!(stage(&node, &large).await, Err(SnapshotError::QuotaExceeded(1_000)));
@@ -106,6 +107,6 @@ async fn abandoned_transfers_are_limited_and_expire() {
     assert_eq!(node.start_save("shop").await, Err(SnapshotError::Busy));
     // The time is virtual.
     sleep(Duration::from_secs(61)).await;
-    assert_eq!(node.read_snapshot(first).await, Err(SnapshotError::Interrupted));
+    assert_eq!(node.read_snapshot(first, |_, _| true).await, Err(SnapshotError::Interrupted));
     node.start_save("shop").await.unwrap();
 }

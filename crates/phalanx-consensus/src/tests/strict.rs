@@ -212,8 +212,14 @@ async fn decision_overrules_one_that_was_made_with_a_faster_clock() {
             "merge" => assert_eq!(chosen.absorb_rivals().await, Ok(1)),
             "recover" => assert_eq!(chosen.recover().await, Ok(id('b'))),
             _ => {
-                let (file, _) = chosen.read_snapshot(chosen.start_save("test").await.unwrap()).await.unwrap();
-                let cursor = chosen.stage_snapshot(chosen.start_restore(None).unwrap(), &file).await.unwrap();
+                let (file, _) = chosen
+                    .read_snapshot(chosen.start_save("test").await.unwrap(), |_, _| true)
+                    .await
+                    .unwrap();
+                let cursor = chosen
+                    .stage_snapshot(chosen.start_restore(None).unwrap(), &file, |_, _| Ok(()))
+                    .await
+                    .unwrap();
                 chosen.finish_restore(cursor, Default::default()).await.unwrap();
             }
         }

@@ -124,6 +124,18 @@ impl ItemEnd {
         self.fields.set(&list).map_err(|error| ContentError(error.to_string()))
     }
 
+    /// Returns whether the list of attributes is stored as a chunk, which a control node of 0.1.14 would not keep.
+    #[must_use]
+    pub fn has_attribute_chunks(&self) -> bool {
+        matches!(self.attribute_list(), Some(Content::Stored { .. }))
+    }
+
+    /// Removes the attributes. The files of a failed attempt go with them, because they are kept only if they stay private.
+    pub fn remove_attributes(&mut self) {
+        self.fields.remove::<AttributeList>();
+        self.fields.remove::<PartialFiles>();
+    }
+
     fn attribute_list(&self) -> Option<Content> {
         self.fields.get().ok()?.map(|AttributeList(list)| list)
     }

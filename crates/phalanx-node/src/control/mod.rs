@@ -23,6 +23,7 @@ use crate::error::StartError;
 use crate::link::advertised::AdvertisedAddresses;
 use crate::link::gossip::Gossip;
 use crate::link::news::EventSink;
+use crate::link::release::{OLDEST_RELEASE, own_release, send_oldest};
 use crate::peering::judge::Judge;
 use crate::peering::node::{ControlSide, LostWorker, Running, ShutdownSignals};
 use crate::peering::operator::Operators;
@@ -36,6 +37,7 @@ use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::PendingMetadata;
 use crate::shared::owned::Owned;
 use crate::shared::records::{PendingRecords, RecordObserver, RecordTable};
+use crate::shared::releases::Releases;
 use crate::shared::state::{self, Discovered, StateOptions};
 use crate::shared::tables::{Mirror, TableSpec};
 use background::OwnershipTasks;
@@ -153,7 +155,14 @@ impl ControlContext {
         let (clock, sync_state) = (node.environment.wall_clock.clone(), metadata.sync_state());
         let registry = CertificateRegistry::new(clock, sync_state, handle.status(), refuses_shared_key);
         let certificates = Certificates::new(&node, metadata.clone(), handle.clone(), registry.clone());
+        let releases = Releases::new(
+            own_release(&node.endpoint),
+            handle.clone(),
+            state.status_changes(),
+            membership.view(),
+        );
         let control = ControlSide {
+            releases,
             state,
             service,
             membership,
@@ -178,6 +187,7 @@ impl ControlContext {
         let mut cx =
             Self { node, control, events, metadata: pending, records, ownership, advertised, lost_workers };
         cx.declare_own_tables();
+        cx.serve_oldest_release();
         cx.class::<OperatorClass>(operator_handler);
         Ok(cx)
     }
@@ -190,6 +200,14 @@ impl ControlContext {
         self.mirrored_table(certificates::GOSSIPED, revocations);
         self.record_table(certificates::CREDENTIALS);
         self.record_table(certificates::USERS);
+    }
+
+    fn serve_oldest_release(&mut self) {
+        let releases = self.control.releases.clone();
+        let spawn = self.node.spawn.clone();
+        self.service_stream(OLDEST_RELEASE, move |_, stream| {
+            spawn.spawn(Box::pin(send_oldest(releases.oldest(), stream)))
+        });
     }
 
     /// Declares a metadata table, which all control nodes replicate.
@@ -276,6 +294,8 @@ impl ControlContext {
         // Certificates are checked against the replica, so it opens before any link.
         node.control().state.opened().await;
         node.start_judge();
+        node.spawn.spawn(Box::pin(node.clone().enforce_features()));
+        node.spawn.spawn(Box::pin(node.control().releases.clone().record_members()));
         node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
         background::publish_locations(node);
         node.spawn.spawn(Box::pin(metadata.run()));

@@ -12,4 +12,5 @@ pub(crate) mod links;
 pub(crate) mod metrics_handler;
 pub(crate) mod name_conflicts;
 pub(crate) mod news;
+pub(crate) mod release;
 pub(crate) mod service_streams;

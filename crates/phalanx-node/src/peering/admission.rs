@@ -18,7 +18,6 @@ use super::follower::OTHER_HISTORY;
 use super::node::Node;
 use crate::link::links::{Admission, CONFLICT_PROBE_TIMEOUT, retire};
 use crate::shared::certificates::{CERTIFICATE_INVALID, LinkRegistration};
-use crate::shared::state::STATE_SINCE;
 
 /// The close code for a peer that has another node's name. The detail text gives the locations of both.
 const NAME_CONFLICT: u16 = 3;
@@ -77,11 +76,8 @@ impl Node {
         if link.peer().role == Role::Operator {
             return self.serve_operator(link);
         }
-        if self.control.is_some() && link.peer().role == Role::Control && link.wire() < STATE_SINCE {
-            tracing::warn!(peer = %link.peer().boot, "refused a control node that is older than 0.1.13; upgrade it");
-            let detail = "control nodes before 0.1.13 cannot join this cluster; upgrade this node".to_owned();
-            // Released nodes show the text of this code as a notice, and back off.
-            return link.close(CloseReason::Application { code: CERTIFICATE_INVALID, detail });
+        if self.control.is_some() && link.peer().role == Role::Control && !self.admit_release(&link) {
+            return;
         }
         // Check the certificate before the name, so that an unauthorized worker cannot disturb the name's
         // holder.
@@ -112,6 +108,9 @@ impl Node {
             Ok(Some(replaced)) => self.spawn.spawn(Box::pin(retire(replaced, link.peer().boot.clone()))),
             Err(refused) => return refused.close(CloseReason::Duplicate),
         }
+        // A feature may have come into use while the name of this peer was probed.
+        self.close_if_outdated(&link);
+
         let spawn = self.spawn.clone();
         spawn.spawn(Box::pin(async move {
             self.run_link(link).await;

@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::link::carrier::{ANCHOR_FRAME, stream};
+use crate::link::release::STATE_SINCE;
 use crate::runtime::environment::Environment;
 use crate::runtime::store::{Store, StoreError};
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
-use crate::shared::state::STATE_SINCE;
 
 /// The close code for a link to a control node that has another history, or none.
 pub(crate) const OTHER_HISTORY: u16 = 7;

@@ -13,4 +13,5 @@ pub(crate) mod node;
 pub(crate) mod operator;
 pub(crate) mod operator_counts;
 pub(crate) mod operator_requests;
+pub(crate) mod outdated;
 pub(crate) mod secrets;

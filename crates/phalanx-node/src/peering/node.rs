@@ -47,6 +47,7 @@ use crate::shared::locations::Locations;
 use crate::shared::metadata::MetadataHandle;
 use crate::shared::owned::Owned;
 use crate::shared::records::Records;
+use crate::shared::releases::Releases;
 use crate::shared::state;
 
 /// How long shutdown waits for peers to receive pending data before it closes the links.
@@ -83,6 +84,8 @@ pub struct ControlSide {
     pub state: Consensus,
     /// The durable tables of the services.
     pub records: Records,
+    /// The releases of the control nodes, and the features in use.
+    pub releases: Releases,
     /// The control node that hosts each worker.
     pub locations: Arc<Locations>,
     /// The handle for issuing and revoking certificates.

@@ -78,6 +78,13 @@ impl OperatorStream {
         self.trust.clone()
     }
 
+    /// Returns the peer's release, which clients announce since version 0.1.15.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn release(&self) -> Option<phalanx_base::release::Release> {
+        self.link.introduction().release
+    }
+
     /// Returns the peer's network address.
     #[must_use]
     pub fn remote(&self) -> Option<SocketAddr> {

@@ -11,6 +11,7 @@ pub(crate) mod owned;
 pub(crate) mod owners;
 mod quota_floor;
 pub(crate) mod records;
+pub(crate) mod releases;
 pub(crate) mod state;
 pub(crate) mod sync_state;
 pub(crate) mod tables;

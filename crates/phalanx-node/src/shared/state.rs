@@ -30,9 +30,6 @@ use crate::runtime::store::{StateDisk, Store, StoreError, follow_disk};
 use crate::runtime::stored;
 use crate::setup::NodeContext;
 
-/// The first wire version whose control nodes have cluster state.
-pub(crate) const STATE_SINCE: u16 = 8;
-
 /// The longest probe timeout of the membership presets for one site. A node that allows more is far from its peers,
 /// and doubles its Raft timeouts.
 const NEARBY_ROUND_TRIP: Duration = Duration::from_millis(500);

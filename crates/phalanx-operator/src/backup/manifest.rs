@@ -5,6 +5,7 @@ use std::fs::File;
 use std::path::Path;
 
 use crate::api::state::snapshots::{self, SnapshotFileView};
+use phalanx_base::release::Feature;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::FileHolder;
 use serde::{Deserialize, Serialize};
@@ -130,8 +131,11 @@ impl std::fmt::Display for Backup {
 /// The parts of a snapshot that refer to data outside it.
 pub struct References {
     pub(super) snapshot: SnapshotFileView,
-    /// The batches and other owners of stored files.
-    pub holders: Vec<FileHolder>,
+    /// The newest feature that a cluster needs to restore the snapshot.
+    pub(super) requirement: Option<Feature>,
+    /// The batches and other owners of stored files, by name, or by key if this version cannot decode them. They serve only
+    /// for warnings, because the node lists what a backup copies.
+    pub holders: BTreeSet<String>,
     /// The names of the batches and pipelines of whose results the snapshot lacks some.
     pub omitted_results: BTreeSet<String>,
     pub(super) data_sets: SortedMap<String, phalanx_data::Policy>,
@@ -142,20 +146,21 @@ phalanx_base::opaque_debug!(References);
 impl References {
     /// Reads and verifies a snapshot file.
     pub fn read(path: &Path) -> Result<Self, ApiError> {
-        let (mut holders, mut data_sets) = (SortedMap::new(), SortedMap::new());
+        let mut holders = BTreeSet::new();
         let mut omitted_results = BTreeSet::new();
+        let mut data_sets = SortedMap::new();
         let mut current_name = String::new();
 
         let visit = |key: &str, value: &[u8]| {
-            let holder = FileHolder::from_entry(key, value).map_err(|_| {
-                ApiError::failed(format!("cannot decode {key}; use a CLI that is as new as the cluster"))
-            })?;
-            if let Some(holder) = holder {
-                current_name.clone_from(&holder.name);
-                holders.insert(holder.id, holder);
+            let name = match FileHolder::from_entry(key, value) {
+                Ok(holder) => holder.map(|holder| holder.name),
+                Err(_) => Some(key.to_owned()),
+            };
+            if let Some(name) = name {
+                current_name.clone_from(&name);
+                holders.insert(name);
             }
 
-            // A page that this version cannot decode must not prevent a backup.
             if FileHolder::has_chunked_results(key, value).unwrap_or(false) {
                 omitted_results.insert(current_name.clone());
             }
@@ -166,12 +171,11 @@ impl References {
             {
                 data_sets.insert(name.to_owned(), policy);
             }
-            Ok(())
         };
         let read = File::open(path).map_err(ApiError::failed).and_then(|file| snapshots::scan(file, visit));
-        let snapshot =
+        let (info, requirement) =
             read.map_err(|error| ApiError::failed(format!("cannot read {}: {error}", path.display())))?;
-        Ok(Self { snapshot, holders: holders.into_values().collect(), omitted_results, data_sets })
+        Ok(Self { snapshot: info.into(), requirement, holders, omitted_results, data_sets })
     }
 
     /// Reports the data that no backup has.

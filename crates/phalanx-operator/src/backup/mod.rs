@@ -202,10 +202,14 @@ impl Backups {
 
     async fn record_age(&self, cx: &Context) {
         match cx.invoke(RecordBackup { max_age: Text(TimeSpan(self.max_age)) }).await {
-            Err(error) if error.code != Code::Unsupported => self.messages.send(format_args!(
+            Err(error) if error.code == Code::Unsupported && self.max_age.is_zero() => {}
+            Err(error) if error.code == Code::Unsupported => self.messages.send(
+                "warning: the control node is too old for --max-age, so `phalanx doctor` will not report an overdue backup",
+            ),
+            Err(error) => self.messages.send(format_args!(
                 "warning: the cluster has not recorded this backup, so `phalanx doctor` may report it as overdue: {error}"
             )),
-            _ => {}
+            Ok(()) => {}
         }
     }
 

@@ -49,6 +49,8 @@ pub(super) async fn restore(
             "the backup comes from another cluster, {cluster:?}; pass --force to restore it into this one"
         )));
     }
+    snapshots::check_supported(cx, references.requirement.as_ref()).await?;
+
     let holders = &mut manifest.holders;
     holders.retain(|saved| saved.chunks > 0);
     // Large holders come first, because they are the most valuable sources of links.

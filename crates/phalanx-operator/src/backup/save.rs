@@ -1,6 +1,7 @@
 //! Saves a snapshot, and then the chunks of its holders that the directory lacks.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::SystemTime;
 
@@ -9,12 +10,12 @@ use crate::api::Context;
 use crate::api::state::snapshots;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx::BatchErrorKind;
-use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{
     Audit, AuditCursor, BackupRequest, FileHolder, HASHES_MAX, Request, Response, StorageRequest,
     StorageResponse,
 };
-use phalanx_jobs::items::ChunkHash;
+use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::{OnceCell, Semaphore};
 
 use super::Backups;
@@ -79,12 +80,22 @@ pub(super) async fn save(
 impl Saver<'_> {
     async fn save(&self, cx: &Context) -> Result<Manifest, ApiError> {
         let (path, file) = self.repository.begin()?;
-        let snapshot = snapshots::save(&cx.after_failover().await, false, &file).await?;
+        let (snapshot, files) = snapshots::save_with_files(&cx.after_failover().await, false, &file).await?;
+        if let Some(key) = files.unreadable.first() {
+            return Err(ApiError::failed(format!(
+                "the control node cannot decode {key}, which is damaged or was written by a later version; connect to \
+                 an upgraded node"
+            )));
+        }
+
         let references = self.repository.run(move |_| References::read(&path)).await?;
-        let group = self.check_origin(&references).await?;
-        self.session.held.replace(Some(references.holders.iter().map(|holder| holder.id).collect()));
-        self.session.progress.set((0, references.holders.len()));
-        let saves = stream::iter(&references.holders).map(|holder| async move {
+        let holders = SortedMap::from_iter(files.holders.into_iter().map(|holder| (holder.id, holder)));
+        let ids = BTreeSet::from_iter(holders.keys().copied());
+        let group = self.check_origin(&snapshot.cluster, &ids).await?;
+
+        self.session.held.replace(Some(ids));
+        self.session.progress.set((0, holders.len()));
+        let saves = stream::iter(holders.values()).map(|holder| async move {
             let saved = self.save_holder(holder).await;
             saved.map_err(|error| {
                 error.wrap(|error| format!("cannot save the files of {}: {error}", holder.name))
@@ -96,7 +107,7 @@ impl Saver<'_> {
     }
 
     /// Checks that the state continues that of the newest backup, and returns its Raft group.
-    async fn check_origin(&self, references: &References) -> Result<Option<u64>, ApiError> {
+    async fn check_origin(&self, cluster: &str, ids: &BTreeSet<BatchId>) -> Result<Option<u64>, ApiError> {
         let Response::Storage(StorageResponse::Group(group)) =
             self.session.call(BackupRequest::Group).await?
         else {
@@ -105,9 +116,9 @@ impl Saver<'_> {
         let previous =
             self.repository.numbers()?.into_iter().rev().find_map(|it| self.repository.manifest(it).ok());
         let Some(previous) = previous else { return Ok(group) };
-        let (other, ids) =
-            (&previous.snapshot.cluster, SortedSet::from_iter(references.holders.iter().map(|it| it.id)));
-        if *other != references.snapshot.cluster {
+
+        let other = &previous.snapshot.cluster;
+        if other != cluster {
             return Err(ApiError::usage(format!(
                 "the directory has backups of the cluster {other}; choose another"
             )));

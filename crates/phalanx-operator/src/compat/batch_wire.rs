@@ -6,8 +6,9 @@
 use bytes::Bytes;
 use phalanx::{BatchError, BatchErrorKind};
 use phalanx_base::fields;
+use phalanx_base::release::Release;
 use phalanx_batch::internal::{Request, Response};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::limits::REPLY_BYTES_MAX;
 use crate::wire::{self, WireError};
@@ -16,7 +17,8 @@ use crate::wire::{self, WireError};
 pub(crate) const VERSION: u8 = 3;
 
 /// This version as a [`Peer`].
-pub(crate) const GREETING: &str = r#"{"reads_fields":true,"has_pipe":true}"#;
+pub(crate) const GREETING: &str =
+    concat!(r#"{"reads_fields":true,"has_pipe":true,"version":""#, env!("CARGO_PKG_VERSION"), r#""}"#);
 
 type Outcome = Result<Response, BatchError>;
 
@@ -27,6 +29,13 @@ pub(crate) struct Peer {
     reads_fields: bool,
     /// Whether the connection continues as a [`Pipe`](phalanx_batch::internal::Pipe).
     pub(crate) has_pipe: bool,
+    /// A greeting has the release since 0.1.16. A client reads that of an earlier node from its status.
+    #[serde(rename = "version", deserialize_with = "parse_release")]
+    pub(crate) release: Option<Release>,
+}
+
+fn parse_release<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Release>, D::Error> {
+    String::deserialize(deserializer).map(|version| Release::parse(&version))
 }
 
 impl Peer {
@@ -34,18 +43,17 @@ impl Peer {
         serde_json::from_slice(greeting).unwrap_or_default()
     }
 
-    pub(crate) fn encode_request(self, request: &Request) -> Result<Bytes, BatchError> {
+    pub(crate) fn encode_request(self, mut request: Request) -> Result<Bytes, BatchError> {
         if !self.reads_fields && matches!(request, Request::SharesFiles) {
             return Err(too_old("control node"));
         }
-        // The retention is an optional field, so that workers of 0.1.13 can run the batch.
-        if let (false, Request::Check(spec) | Request::Create { spec, .. }) = (self.reads_fields, request)
-            && spec.retention().is_some()
+
+        if let Request::Check(spec) | Request::Create { spec, .. } = &mut request
+            && let Some(release) = self.release
         {
-            let message = "a retention needs version 0.1.14 on every control node; finish the upgrade first";
-            return Err(BatchError::new(BatchErrorKind::Unsupported, message));
+            spec.adapt_to(release)?;
         }
-        self.encode(request).map_err(|error| match error {
+        self.encode(&request).map_err(|error| match error {
             WireError::Malformed => too_old("control node"),
             error => BatchError::new(BatchErrorKind::Invalid, error),
         })
@@ -118,7 +126,7 @@ mod tests {
 
     #[test]
     fn old_node_gets_no_optional_field_and_no_request_with_a_critical_one() {
-        let encode = |spec| Peer::from_greeting(b"").encode_request(&Request::Check(Box::new(spec)));
+        let encode = |spec| Peer::from_greeting(b"").encode_request(Request::Check(Box::new(spec)));
         assert!(is_released::<Request>(&encode(spec::<false>()).unwrap()));
         assert_eq!(encode(spec::<true>()), Err(too_old("control node")));
     }
@@ -127,10 +135,12 @@ mod tests {
     fn old_node_gets_no_batch_with_a_retention() {
         let mut spec = spec::<false>();
         spec.fields.set(&Retention(std::time::Duration::from_secs(60))).unwrap();
-        let request = Request::Check(Box::new(spec));
-        let encode = |greeting: &str| Peer::from_greeting(greeting.as_bytes()).encode_request(&request);
-        assert_eq!(encode("").unwrap_err().kind(), BatchErrorKind::Unsupported);
-        assert!(encode(GREETING).is_ok());
+        let encode = |peer: Peer| peer.encode_request(Request::Check(Box::new(spec.clone())));
+
+        let error = encode(Peer { release: Some(Release::V0_1_13), ..Peer::default() }).unwrap_err();
+        assert_eq!(error.kind(), BatchErrorKind::Unsupported);
+        assert!(error.to_string().contains("too old for a retention"), "{error}");
+        assert!(encode(Peer::from_greeting(GREETING.as_bytes())).is_ok());
     }
 
     #[test]
@@ -157,5 +167,6 @@ mod tests {
             let peer = Peer::from_greeting(greeting.as_bytes());
             assert!(peer.reads_fields && peer.has_pipe, "{greeting}");
         }
+        assert_eq!(Peer::from_greeting(GREETING.as_bytes()).release, Some(Release::CURRENT));
     }
 }

@@ -174,3 +174,22 @@ pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
          unavailable until all nodes run it.";
     vec![Finding::new("mixed-versions", older.collect(), description, remedy)]
 }
+
+/// Reports the control nodes that keep an upgrade from being complete, including those that are down.
+#[cfg(feature = "json")]
+pub(super) fn held_back(facts: &Facts) -> Vec<Finding> {
+    let Some(versions) = &facts.versions else { return Vec::new() };
+    let nodes: Vec<String> = versions.holding_back().map(|member| member.node.clone()).collect();
+    if nodes.is_empty() {
+        return Vec::new();
+    }
+
+    let reasons: Vec<String> = versions.holding_back().map(ToString::to_string).collect();
+    let description = format!(
+        "New features wait for these control nodes: {}. The cluster refuses versions before {}.",
+        name_list(&reasons),
+        versions.minimum
+    );
+    let remedy = "Start each with the newest version, or run `phalanx remove NODE` if it is gone for good.";
+    vec![Finding::new("upgrade-held-back", nodes, description, remedy)]
+}

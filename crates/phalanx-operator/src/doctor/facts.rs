@@ -55,6 +55,8 @@ pub struct Facts {
     pub(crate) unchecked: Option<&'static str>,
     /// Whether the queried node still gossips its records, and has not switched to Raft.
     pub(crate) is_on_gossip: bool,
+    #[cfg(feature = "json")]
+    pub(crate) versions: Option<crate::api::cluster::VersionsView>,
     /// The owners of the batches and jobs.
     pub(crate) users: SortedSet<String>,
     /// The nodes that run programs without restricting their file access.

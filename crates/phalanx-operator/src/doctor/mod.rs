@@ -58,6 +58,8 @@ const RULES: &[Rule] = &[
     cluster::secrets,
     cluster::clocks,
     cluster::versions,
+    #[cfg(feature = "json")]
+    cluster::held_back,
     nodes::notices,
     nodes::disconnected,
     nodes::unresponsive,

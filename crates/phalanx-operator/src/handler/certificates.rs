@@ -7,7 +7,7 @@ use phalanx::{Certificate, Control, NodeId, SignedCertificate};
 use super::status::members;
 use crate::Liveness;
 use crate::caller::Caller;
-use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
+use crate::certificates::{CertificateReply, CertificateRequest, Invited, LOGIN_TERMS, OperatorPassport};
 use crate::error::ApiError;
 use crate::page::{Page, next_page};
 use crate::permissions::ADMIN;
@@ -50,8 +50,14 @@ impl Service {
             CertificateRequest::Invite { name, permissions, key, lifetime_ms } => {
                 let life = Duration::from_millis(lifetime_ms);
                 let signed =
-                    certificates.issue_invitation(&name, Some(permissions), key, life, caller.who()).await;
-                Ok(invitation_reply(control, &signed?))
+                    certificates.issue_invitation(&name, Some(permissions), key, life, caller.who()).await?;
+
+                // An older client has promised its user a login that ends. An older node would issue one, and any node may
+                // accept the invitation.
+                if caller.predates_renewals || control.releases().check(&LOGIN_TERMS).is_err() {
+                    certificates.limit_login(&name, key, None).await?;
+                }
+                Ok(invitation_reply(control, &signed))
             }
             CertificateRequest::InviteWorker { name, key, lifetime_ms } => {
                 if is_control_node(control, &name) {

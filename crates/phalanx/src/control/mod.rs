@@ -404,14 +404,10 @@ impl Control {
         self.node.control().service.nodes().await
     }
 
-    /// Returns a live control node that is older than `release`, or that does not respond and so may be.
     #[doc(hidden)]
-    pub async fn control_older_than(&self, release: phalanx_base::release::Release) -> Option<NodeId> {
-        let list = self.node.control().service.node_list().await;
-        let view = self.cluster().borrow().clone();
-
-        let old = list.nodes.iter().find(|it| view.member(&it.node).is_some() && it.release < release);
-        old.map(|it| &it.node).or(list.silent.iter().find(|node| view.is_alive(node))).cloned()
+    #[must_use]
+    pub fn releases(&self) -> &phalanx_node::internal::Releases {
+        &self.node.control().releases
     }
 
     /// Returns this node's list of missing workers, sorted by name. A worker is missing if it disconnected

@@ -29,10 +29,8 @@ impl Queue {
         let mut spec = Spec::new("queue".to_owned(), ClassId { name: "class".into(), version: 1 });
         spec.fields.set(&Retention(RETENTION)).unwrap();
         catalog.create(QUEUE, &spec, "ada", &range(items), Some(Start { is_open: true })).await.unwrap();
-        until("the cluster is upgraded", async || {
-            catalog.0.features.is_committed(crate::feature::Feature::COMPACTION)
-        })
-        .await;
+        until("the cluster is upgraded", async || catalog.0.releases.is_in_use(&crate::feature::COMPACTION))
+            .await;
         let epoch = catalog.claim(QUEUE).await.unwrap().epoch;
         Self { _node, catalog, epoch, compactor: Compactor::default(), now: Instant::now() }
     }

@@ -109,7 +109,10 @@ async fn commit_applies_once_and_only_under_the_latest_claim() {
     }
     assert!(matches!(catalog.record(ID, claim.epoch, &commit(4, 7..8, 0)).await, Err(CommitError::Deposed)));
     assert_eq!(catalog.claim(ID).await.err().unwrap().kind(), BatchErrorKind::NotFound);
-    assert_eq!((catalog.0.state.local_status().bytes, catalog.0.cache.contents.borrow().bytes), (0, 0));
+
+    let entries = catalog.0.state.local_entries(String::new()).await.unwrap();
+    assert!(entries.iter().all(|entry| entry.key.starts_with("core/node-releases/")), "{entries:?}");
+    assert_eq!(catalog.0.cache.contents.borrow().bytes, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,13 +120,15 @@ async fn restore_leaves_live_batches_alone_and_returns_removed_ones() {
     let (_node, catalog) = start().await;
     let (state, removed, successor) = (&catalog.0.state, BatchId(2), BatchId(3));
     create(&catalog, removed, "twin", None).await.unwrap();
-    let (snapshot, _) = state.read_snapshot(state.start_save("test").await.unwrap()).await.unwrap();
+    let (snapshot, _) =
+        state.read_snapshot(state.start_save("test").await.unwrap(), |_, _| true).await.unwrap();
     assert_eq!(catalog.add_page(ID, 1, &range(5), true).await, Ok((10, false)));
     catalog.change(removed, Change::Remove).await.unwrap();
     create(&catalog, successor, "twin", Some(Start { is_open: false })).await.unwrap();
     let epoch = catalog.claim(ID).await.unwrap().epoch;
 
-    let cursor = state.stage_snapshot(state.start_restore(None).unwrap(), &snapshot).await.unwrap();
+    let cursor =
+        state.stage_snapshot(state.start_restore(None).unwrap(), &snapshot, |_, _| Ok(())).await.unwrap();
     let rules = RestoreRules { kept: vec!["batch-name/".to_owned()], live: vec!["batch/".to_owned()] };
     state.finish_restore(cursor, rules).await.unwrap();
     assert!(matches!(catalog.record(ID, epoch, &commit(0, 0..1, 0)).await, Err(CommitError::Deposed)));

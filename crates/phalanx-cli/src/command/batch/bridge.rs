@@ -19,8 +19,8 @@ use phalanx::{BatchError, BatchErrorKind, Batches, JobClass, NodeStatus};
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Resources, fields};
 use phalanx_batch::internal::{
-    ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Feature, Filter, ItemKeys, Items, Patch, ResultReader,
-    Spec, Start, Status, WorkIdentity, Writer,
+    ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Filter, ItemKeys, Items, Patch, ResultReader,
+    SHARED_VALUES, Spec, Start, Status, WorkIdentity, Writer,
 };
 use phalanx_commands::staging::content::Discard;
 use phalanx_jobs::internal::{SecretRef, infer_release};
@@ -616,7 +616,7 @@ impl Bridge {
         let Ok(snapshot) = self.connection.cx.after_failover().await.snapshot().await else { return false };
         snapshot.nodes.nodes.iter().all(|node| {
             let classes = || node.classes.iter().filter_map(|class| Some(class.rsplit_once('/')?.0));
-            classes().all(|class| class != CLASS) || Feature::SHARED_VALUES.is_in(infer_release(classes()))
+            classes().all(|class| class != CLASS) || SHARED_VALUES.is_in(infer_release(classes()))
         })
     }
 

@@ -72,6 +72,16 @@ impl SharedLinks {
         move |peer, generation| Self(shared.upgrade()?).lock().release(peer, generation)
     }
 
+    /// Returns a function that lists the open links to control nodes. The function does not keep the links alive.
+    pub(crate) fn control_lookup(&self) -> impl Fn() -> Vec<Link> + use<> {
+        let shared = Arc::downgrade(&self.0);
+        move || {
+            let Some(links) = shared.upgrade().map(Self) else { return Vec::new() };
+            let is_control = |link: &&Link| link.peer().role == Role::Control && !link.is_closed();
+            links.lock().iter().filter(is_control).cloned().collect()
+        }
+    }
+
     /// Locks the table.
     pub fn lock(&self) -> MutexGuard<'_, LinkTable> {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)

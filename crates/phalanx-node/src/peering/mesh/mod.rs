@@ -23,7 +23,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Address, NodeId, TransportKind, planted};
 use phalanx_discovery::Resolver;
 use phalanx_membership::{ClusterView, Liveness};
-use phalanx_transport::{CloseReason, DialError};
+use phalanx_transport::{CloseReason, DialError, LinkLost};
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::time::Instant;
 
@@ -272,7 +272,11 @@ pub(crate) async fn dial(node: Arc<Node>, dial_target: DialTarget, answered: &Se
     };
     let (peer, me) = (link.peer().boot.node.clone(), node.boot.node.clone());
     if node.control.is_some() {
+        let refusal = node.release_refusal(&link);
         node.adopt(link);
+        if let Some(reason) = refusal {
+            return (dial_target, Err(DialError::Lost(LinkLost::ClosedHere(reason))));
+        }
     } else if let Err(lost) = node.follow(link).await {
         return (dial_target, Err(DialError::Lost(lost)));
     }

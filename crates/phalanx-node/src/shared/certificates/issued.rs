@@ -12,7 +12,8 @@ use super::record::{InvalidReason, KEPT_MS, Origin, Record, Renewal};
 use super::revocations::VALUE;
 use super::token::OperatorToken;
 use super::{
-    CHANGES_MAX, CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS, REVOCATIONS, milliseconds,
+    CERTIFICATE_LIFETIME, CHANGES_MAX, CREDENTIALS, CertificateChangeError, Certificates, PASSPORTS,
+    REVOCATIONS, milliseconds,
 };
 use crate::shared::records::Write;
 
@@ -49,7 +50,8 @@ impl Claims {
 }
 
 /// The stored record of a token or an invitation, under its ID. If an invitation sets the lifetime of its login, that
-/// follows the record in milliseconds, where 0.1.14 ignores it.
+/// follows the record in milliseconds, where 0.1.14 ignores it. Then follows whether the lifetime is only the default, which
+/// 0.1.15 ignores.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Issued {
     claims: Claims,
@@ -265,6 +267,7 @@ impl Certificates {
     }
 
     /// Makes the login for the recorded invitation with the public key `key` end after `lifetime`, without renewal.
+    /// Without a `lifetime`, the login has the terms of 0.1.14: it lasts 30 days, and is reported if it is in use at its end.
     ///
     /// # Errors
     /// Fails if there is no such invitation, or its record cannot be written.
@@ -273,7 +276,7 @@ impl Certificates {
         &self,
         name: &NodeId,
         key: [u8; 32],
-        lifetime: Duration,
+        lifetime: Option<Duration>,
     ) -> Result<(), CertificateChangeError> {
         let write = || {
             let has_key = |it: &Issued| matches!(&it.claims, Claims::Invitation(it) if it.key == key);
@@ -281,17 +284,30 @@ impl Certificates {
                 || CertificateChangeError::Void(format!("the invitation of {name} is not recorded"));
             let issued = self.issued_to(name).find(has_key).ok_or_else(missing)?;
 
-            let value = encode(&(&issued, milliseconds(lifetime)));
+            let value = match lifetime {
+                Some(lifetime) => encode(&(&issued, milliseconds(lifetime))),
+                None => encode(&(&issued, milliseconds(CERTIFICATE_LIFETIME), true)),
+            };
             Ok((Write::new().put(CREDENTIALS, &issued.claims.id(), value), ()))
         };
         self.records.update(write).await
     }
 
-    /// Returns the lifetime that an invitation sets for its login, if any.
-    pub(super) fn login_lifetime(&self, invitation: &Certificate) -> Option<Duration> {
-        let stored = self.records.get(CREDENTIALS, &Claims::Invitation(invitation.clone()).id())?;
-        let (_, lifetime_ms): (Issued, u64) = postcard::from_bytes(&stored.value).ok()?;
-        Some(Duration::from_millis(lifetime_ms))
+    /// Returns the lifetime of the login for an invitation, and whether that login renews itself.
+    pub(super) fn login_terms(&self, invitation: &Certificate) -> (Duration, Renewal) {
+        let stored = self.records.get(CREDENTIALS, &Claims::Invitation(invitation.clone()).id());
+        let value = stored.map(|it| it.value).unwrap_or_default();
+
+        match postcard::take_from_bytes::<(Issued, u64)>(&value) {
+            Ok(((_, lifetime_ms), rest)) => {
+                let is_default = postcard::from_bytes(rest) == Ok(true);
+                (
+                    Duration::from_millis(lifetime_ms),
+                    if is_default { Renewal::Undecided } else { Renewal::Refused },
+                )
+            }
+            Err(_) => (CERTIFICATE_LIFETIME, Renewal::Allowed),
+        }
     }
 
     /// Returns the latest time at which a recorded credential was issued to `name`, or 0.

@@ -41,7 +41,7 @@ use super::records::{RecordError, RecordTable, Records, Write};
 use crate::setup::NodeContext;
 pub(crate) use issuer::Issuer;
 pub use record::invitation_flags;
-use record::{CertificateStatus, InvalidReason, Record, Renewal, Terms};
+use record::{CertificateStatus, InvalidReason, Record, Terms};
 pub use registry::CertificateRegistry;
 pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration, RevocationObserver};
 pub(crate) use revocations::GOSSIPED;
@@ -266,12 +266,10 @@ impl Certificates {
                 Record::next_after(former.as_ref(), now).max(invitation.issued_unix_ms.saturating_add(1));
             let certificate =
                 Certificate::of_operator(CertificateKind::Passport, name.clone(), key, permissions.clone());
-            let lifetime = self.login_lifetime(invitation);
-            let certificate =
-                certificate.issued(issued, self.until(lifetime.unwrap_or(CERTIFICATE_LIFETIME)));
+            let (lifetime, renewal) = self.login_terms(invitation);
+            let certificate = certificate.issued(issued, self.until(lifetime));
             let signed = signer.issue(&self.cluster, &certificate)?;
             let origin = self.origin_of(invitation, signer.present_public());
-            let renewal = if lifetime.is_some() { Renewal::Refused } else { Renewal::Allowed };
             let terms = Terms { renewal, is_used_late: false };
             let record = Record { origin, terms, ..Record::new(certificate) };
             let write = self.prune_records(name.as_str())?.if_revision(PASSPORTS, name.as_str(), revision);

@@ -53,8 +53,8 @@ pub(super) struct Record {
 /// Whether an operator's login renews itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Renewal {
-    /// A version without renewals issued the certificate, and no admin has allowed or refused them since. The login is not
-    /// renewed.
+    /// A version without renewals issued the certificate or its invitation, or was a member of the cluster then. No admin has
+    /// allowed or refused renewals since, and the login is not renewed.
     #[default]
     Undecided,
     Allowed,

@@ -8,6 +8,7 @@ use test_kit::until;
 use tokio::sync::watch;
 
 use super::public::CredentialState::{self, Revoked, Valid};
+use super::record::Renewal;
 use super::*;
 use crate::peering::node::Running;
 use crate::shared::tables::table;
@@ -314,13 +315,28 @@ async fn login_renews_itself_until_it_is_revoked_or_has_expired() {
 async fn lifetime_of_an_invitation_limits_the_login_and_its_tokens() {
     let (_node, certificates, _) = start().await;
     let invitation = invitation(&certificates, "guest").await;
-    certificates.limit_login(&invitation.name, invitation.key, HOUR / 2).await.unwrap();
+    certificates.limit_login(&invitation.name, invitation.key, Some(HOUR / 2)).await.unwrap();
     assert_eq!(states(&certificates), [Valid]);
 
     let login = log_in(&certificates, &invitation).await;
     assert!(login.until_unix_ms <= SystemWallClock.unix_ms() + milliseconds(HOUR / 2));
     assert!(renew(&certificates, &login).await.is_none());
     assert!(own_token(&certificates, "guest").await.until_unix_ms <= login.until_unix_ms + 1_000);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_on_the_terms_of_0_1_14_ends_until_an_admin_allows_its_renewal() {
+    let (_node, certificates, _) = start().await;
+    let invitation = invitation(&certificates, "guest").await;
+    certificates.limit_login(&invitation.name, invitation.key, None).await.unwrap();
+
+    let login = log_in(&certificates, &invitation).await;
+    assert!(login.until_unix_ms <= SystemWallClock.unix_ms() + milliseconds(CERTIFICATE_LIFETIME));
+    assert_eq!(certificates.registry.record("guest").unwrap().terms.renewal, Renewal::Undecided);
+    assert!(renew(&certificates, &login).await.is_none());
+
+    assert!(certificates.allow_renewal(&login.name, true).await.unwrap());
+    assert!(renew(&certificates, &login).await.is_some());
 }
 
 #[test]

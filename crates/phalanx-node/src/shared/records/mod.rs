@@ -197,7 +197,7 @@ impl Records {
         loop {
             self.catch_up().await?;
             let (write, value) = prepare()?;
-            if write.operations.is_empty() {
+            if write.is_empty() {
                 return Ok(value);
             }
             match self.commit(write).await {

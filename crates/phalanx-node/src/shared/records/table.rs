@@ -39,6 +39,12 @@ impl RecordTable {
         Self { name, kind: Kind::Claims }
     }
 
+    /// Returns the name of the record that `key` stores, if that belongs to this table.
+    pub(crate) fn name_in(self, key: &str) -> Option<String> {
+        let (table, name) = parse_key(key)?;
+        (table == self.name).then_some(name)
+    }
+
     /// Returns a record's key in the cluster state.
     pub(super) fn key(self, name: &str) -> String {
         let table = self.name;
@@ -89,6 +95,10 @@ impl Write {
     /// Returns a write that changes nothing.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.operations.is_empty()
     }
 
     /// Requires that a record has this revision, or that it does not exist.

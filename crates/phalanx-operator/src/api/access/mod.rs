@@ -25,9 +25,10 @@ pub(crate) use self::renewal::{ExpiringLogin, ListExpiringLogins};
 pub use self::renewal::{RenewLogin, RenewalView, SetRenewal, invitation_command};
 pub use self::users::ActiveWork;
 pub(super) use self::users::AssignUser;
+use super::cluster::GetStatus;
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
 use crate::OperatorPassport;
-use crate::certificates::CertificateRequest;
+use crate::certificates::{CertificateRequest, LOGIN_TERMS};
 use crate::client::milliseconds;
 use crate::forms::{ApiError, TimeSpan, time};
 use crate::tokens::TokenRequest;
@@ -198,6 +199,12 @@ impl ApiOperation for InviteOperator {
         // If one of these fails, the invitation's key is discarded, so nobody can log in on the wrong terms.
         if let Some(lifetime) = self.lifetime {
             cx.invoke(LimitLogin { name: self.name.clone(), key: public_key, lifetime }).await?;
+        } else if let Some(node) = cx.invoke(GetStatus {}).await?.node_without(&LOGIN_TERMS) {
+            cx.warn(format!(
+                "this login ends after 30 days, because the control node {node}; to let it renew itself, run `phalanx \
+                 renew {}` after the upgrade",
+                self.name
+            ));
         }
         if let Some(user) = self.user {
             cx.invoke(AssignUser { name: self.name, user }).await?;

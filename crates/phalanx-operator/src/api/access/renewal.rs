@@ -3,12 +3,12 @@
 use phalanx::OperatorRole::{Admin, Read};
 use phalanx::{Certificate, NodeId};
 use phalanx_base::hex;
-use phalanx_base::release::Release;
 use phalanx_node::internal::invitation_flags;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec, Text};
+use crate::certificates::LOGIN_TERMS;
 use crate::forms::{ApiError, Code, TimeSpan, time};
 
 /// Returns the command that invites the holder of a login again, with the same permissions.
@@ -92,14 +92,9 @@ impl ApiOperation for LimitLogin {
     async fn run(self, cx: &Context) -> Result<(), ApiError> {
         // Any control node may accept the invitation, and an older one would ignore the lifetime.
         let control = cx.control()?;
-        if let Some(node) = control.control_older_than(Release::V0_1_15).await {
-            let message = format!(
-                "the control node {node} may run a version that does not support --lifetime; upgrade or remove it"
-            );
-            return Err(ApiError::new(Code::Unsupported, message));
-        }
+        control.releases().enable(&LOGIN_TERMS).await?;
 
-        Ok(control.certificates().limit_login(&self.name, self.key, **self.lifetime).await?)
+        Ok(control.certificates().limit_login(&self.name, self.key, Some(**self.lifetime)).await?)
     }
 }
 

@@ -110,6 +110,7 @@ pub fn gather(cx: &Context) -> BoxFuture<'_, Result<Facts, ApiError>> {
             facts.jobs = jobs.into_iter().filter_map(job_facts).collect();
             let view = cx.invoke(GetStatus {}).await?;
             facts.is_on_gossip = view.gossip_backend;
+            facts.versions = view.versions;
             if let Some(state) = view.cluster_state.clone()
                 && check_state(&cx, state, &mut facts).await
             {

@@ -2,6 +2,7 @@
 
 mod findings;
 mod orphans;
+mod releases;
 mod removal;
 mod status;
 
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 pub use self::findings::{FindingView, ListFindings, gather};
+pub use self::releases::{MemberVersionView, VersionsView};
 pub use self::removal::{RemoveControlNode, RemovedNode};
 pub use self::status::{ControlView, DiscoveryView, GetDiscovery, GetStatus, MemberView, StatusView};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};

@@ -1,8 +1,10 @@
 //! A node's status and discovery results.
 
+use phalanx_base::release::Feature;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::releases::{MemberVersionView, VersionsView, has};
 use crate::api::state::ClusterStateView;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::forms::{ApiError, time, word};
@@ -20,13 +22,19 @@ impl ApiOperation for GetStatus {
     async fn run(self, cx: &Context) -> Result<StatusView, ApiError> {
         let status = cx.status().await?;
         let cluster_state = cx.control().ok().map(ClusterStateView::local);
+        let versions = cx.control().ok().map(|control| VersionsView::new(control.releases()));
         let gossip_backend = cx.control().is_ok_and(|control| {
             let records = control.records().status();
             let records = records.borrow();
             // A node that is still starting has not learned the versions of the others.
             status.ready && records.has_settled && !records.is_on_raft
         });
-        Ok(StatusView { cluster_state, gossip_backend, ..StatusView::new(&status, &cx.notices().await?) })
+        Ok(StatusView {
+            cluster_state,
+            versions,
+            gossip_backend,
+            ..StatusView::new(&status, &cx.notices().await?)
+        })
     }
 }
 
@@ -62,6 +70,9 @@ pub struct StatusView {
     /// control node that is too old to have one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_state: Option<ClusterStateView>,
+    /// The versions of the control nodes. Absent for a worker, and for a control node before 0.1.16.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub versions: Option<VersionsView>,
     /// Present and true while a control node runs an older version, or this node has not finished its switch to
     /// Raft. Changes of jobs and other records are then refused.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -166,9 +177,23 @@ impl StatusView {
             explanation: status.explanation.clone(),
             notices: notices.iter().map(notice).collect(),
             cluster_state: None,
+            versions: None,
             gossip_backend: false,
             control,
             worker,
+        }
+    }
+
+    /// Returns a control node that lacks `feature`, or may lack it. A node before 0.1.16 reports only its own version.
+    pub(crate) fn node_without(&self, feature: &Feature) -> Option<MemberVersionView> {
+        match &self.versions {
+            Some(versions) => versions.member_without(feature).cloned(),
+            None if has(&self.version, feature) => None,
+            None => Some(MemberVersionView {
+                node: self.node.clone(),
+                version: Some(self.version.clone()),
+                holds_back: true,
+            }),
         }
     }
 }

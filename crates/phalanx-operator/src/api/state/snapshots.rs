@@ -1,24 +1,28 @@
 //! Operations that save the cluster state as a snapshot file and restore it, and the clients that drive them.
 
 use std::io::{self, Read, Seek, Write};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx::Control;
 use phalanx::OperatorRole::Admin;
 use phalanx_base::hex;
+use phalanx_base::release::{Feature, Release};
 use phalanx_base::sorted::SortedSet;
-use phalanx_batch::internal::FileHolder;
+use phalanx_batch::internal::{FileHolder, stored_batch_feature};
 use phalanx_consensus::internal::{
     RestoreRules, SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo,
 };
+use phalanx_node::internal::recorded_feature;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::cluster::GetStatus;
 use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::{ApiError, Code, time};
 
 /// The keys whose current values a restore keeps, so that a revoked credential stays revoked, no
 /// provisioned machine or storage worker is forgotten, a drained worker stays drained, a batch keeps its name, no tick of a
-/// schedule fires again, and no usage is forgotten.
+/// schedule fires again, and neither usage nor a feature in use is forgotten.
 const KEPT: &[&str] = &[
     "core/passports/",
     "core/revocations/",
@@ -26,6 +30,8 @@ const KEPT: &[&str] = &[
     "core/machines/",
     "core/drains/",
     "core/vault/",
+    "core/used-features/",
+    NODE_RELEASES,
     "batch-name/",
     "usage\0",
     SCHEDULES,
@@ -34,6 +40,9 @@ const KEPT: &[&str] = &[
 
 const SCHEDULES: &str = "schedule/";
 const STORAGE_WORKERS: &str = "core/file-stores/";
+
+/// The prefix of the releases of the control nodes. A snapshot omits them, because it may be restored on other machines.
+const NODE_RELEASES: &str = "core/node-releases/";
 
 /// The prefix of the keys of data sets.
 pub const DATA_SETS: &str = "core/data-sets/";
@@ -68,6 +77,32 @@ pub struct SnapshotPiece {
     pub data_hex: String,
     /// The cursor for the next piece, if there is one. It is valid for one request to this node within a minute.
     pub cursor: Option<String>,
+    /// In the first piece, the newest feature that the cluster uses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
+    pub(crate) requirement: Option<Feature>,
+    /// The batches and artifacts in this piece, whose files a backup copies. Absent before version 0.1.16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<serde_json::Value>")]
+    pub(crate) files: Option<FileList>,
+}
+
+/// The holders of files among some entries of a snapshot.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct FileList {
+    /// The steps of a pipeline repeat their holder.
+    pub(crate) holders: Vec<FileHolder>,
+    /// The keys that define a holder, but are damaged or were written by a later version.
+    pub(crate) unreadable: Vec<String>,
+}
+
+impl FileList {
+    fn add(&mut self, key: &str, value: &[u8]) {
+        match FileHolder::from_entry(key, value) {
+            Ok(holder) => self.holders.extend(holder),
+            Err(_) => self.unreadable.push(key.to_owned()),
+        }
+    }
 }
 
 /// Upload the next piece of a snapshot file for a restore. The cluster state does not change.
@@ -109,6 +144,9 @@ pub struct SnapshotFileView {
     pub taken: String,
     pub revision: u64,
     pub keys: u64,
+    /// The version that every control node needs for a restore, if the file states one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub needs: Option<String>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
@@ -134,7 +172,11 @@ impl ApiOperation for SaveSnapshot {
                 "this node has no replica of the cluster state yet; connect to another control node",
             ));
         }
-        piece(control, control.consensus().start_save(control.cluster_name()).await?).await
+
+        // A feature is recorded before it is used, so a later read of the record covers the snapshot.
+        let cursor = control.consensus().start_save(control.cluster_name()).await?;
+        let requirement = control.releases().newest_in_use();
+        Ok(SnapshotPiece { requirement, ..piece(control, cursor).await? })
     }
 }
 
@@ -158,7 +200,12 @@ impl ApiOperation for StageSnapshot {
             Some(cursor) => parse_cursor(cursor)?,
             None => consensus.start_restore((!self.force).then(|| control.cluster_name().to_owned()))?,
         };
-        Ok(StagedSnapshot { cursor: consensus.stage_snapshot(cursor, &bytes).await?.to_string() })
+
+        let check = |key: &str, value: &[u8]| match required_feature(key, value) {
+            Some(feature) => control.releases().check(&feature).map_err(|error| error.to_string()),
+            None => Ok(()),
+        };
+        Ok(StagedSnapshot { cursor: consensus.stage_snapshot(cursor, &bytes, check).await?.to_string() })
     }
 }
 
@@ -221,8 +268,23 @@ fn upgraded(cx: &Context) -> Result<&Control, ApiError> {
 }
 
 async fn piece(control: &Control, cursor: u64) -> Result<SnapshotPiece, ApiError> {
-    let (bytes, cursor) = control.consensus().read_snapshot(cursor).await?;
-    Ok(SnapshotPiece { data_hex: hex::encode(&bytes), cursor: cursor.map(|cursor| cursor.to_string()) })
+    let list = Arc::<Mutex<FileList>>::default();
+    let filled = list.clone();
+    let select = move |key: &str, value: &[u8]| {
+        filled.lock().unwrap_or_else(PoisonError::into_inner).add(key, value);
+        !key.starts_with(NODE_RELEASES)
+    };
+    let (bytes, cursor) = control.consensus().read_snapshot(cursor, select).await?;
+
+    let files = std::mem::take(&mut *list.lock().unwrap_or_else(PoisonError::into_inner));
+    let cursor = cursor.map(|cursor| cursor.to_string());
+    Ok(SnapshotPiece { data_hex: hex::encode(&bytes), cursor, requirement: None, files: Some(files) })
+}
+
+/// Returns the feature that a cluster needs for an entry of a snapshot. Snapshots from before 0.1.16 have no record of
+/// the features in use, so their batches count too.
+fn required_feature(key: &str, value: &[u8]) -> Option<Feature> {
+    recorded_feature(key, value).or_else(|| stored_batch_feature(key, value))
 }
 
 fn parse_cursor(text: &str) -> Result<u64, ApiError> {
@@ -237,41 +299,85 @@ fn from_hex(text: &str) -> Result<Vec<u8>, ApiError> {
 ///
 /// # Errors
 /// Fails if the node refuses, the transfer is interrupted, or the file cannot be written.
-pub async fn save(cx: &Context, stale: bool, mut file: impl Write) -> Result<SnapshotFileView, ApiError> {
-    let (mut piece, mut decoder) = (cx.invoke(SaveSnapshot { stale }).await?, SnapshotDecoder::default());
-    loop {
-        let bytes = from_hex(&piece.data_hex)?;
-        decoder.push(&bytes)?;
+pub async fn save(cx: &Context, stale: bool, file: impl Write) -> Result<SnapshotFileView, ApiError> {
+    save_with_files(cx, stale, file).await.map(|(snapshot, _)| snapshot)
+}
+
+/// Like [`save`], and also returns the holders of the snapshot's files.
+pub(crate) async fn save_with_files(
+    cx: &Context,
+    stale: bool,
+    mut file: impl Write,
+) -> Result<(SnapshotFileView, FileList), ApiError> {
+    let mut write = |bytes: Vec<u8>| {
         file.write_all(&bytes)
-            .map_err(|error| ApiError::failed(format!("cannot write the snapshot: {error}")))?;
-        let Some(cursor) = piece.cursor else { return Ok(decoder.finish()?.into()) };
+            .map_err(|error| ApiError::failed(format!("cannot write the snapshot: {error}")))
+    };
+    let mut piece = cx.invoke(SaveSnapshot { stale }).await?;
+    let mut decoder = SnapshotDecoder::default();
+    let mut entries = decoder.push(&from_hex(&piece.data_hex)?)?;
+
+    // A node sends format 1, which every client reads. The file gets format 2 if a cluster of 0.1.14 must refuse it.
+    let requirement = piece.requirement.take().filter(|feature| !feature.is_in(Release::V0_1_14));
+    let SnapshotInfo { cluster, unix_ms, revision, .. } = decoder.header().ok_or(SnapshotError::Truncated)?;
+    let mut encoder = SnapshotEncoder::with_requirement(cluster, *unix_ms, *revision, requirement.as_ref());
+
+    let mut files = FileList::default();
+    loop {
+        for (key, value) in &entries {
+            encoder.entry(key, value);
+        }
+        write(encoder.take())?;
+
+        if let Some(listed) = piece.files {
+            files.holders.extend(listed.holders);
+            files.unreadable.extend(listed.unreadable);
+        } else {
+            // The node is older than this client, which can therefore decode its batches.
+            entries.iter().for_each(|(key, value)| files.add(key, value));
+        }
+
+        let Some(cursor) = piece.cursor else { break };
         piece = cx.invoke(ReadSnapshot { cursor }).await?;
+        entries = decoder.push(&from_hex(&piece.data_hex)?)?;
     }
+
+    let info = SnapshotInfo { requirement, ..decoder.finish()? };
+    write(encoder.finish())?;
+    Ok((info.into(), files))
 }
 
-/// Verifies the snapshot in `file`, and passes its entries to `visit`. Blocks.
-///
-/// # Errors
-/// Fails if the file is invalid, or `visit` fails.
-pub fn scan(
-    file: impl Read,
-    visit: impl FnMut(&str, &[u8]) -> Result<(), ApiError>,
-) -> Result<SnapshotFileView, ApiError> {
-    decode(file, visit).map(Into::into)
-}
-
-fn decode(
+/// Verifies the snapshot in `file`, and passes its entries to `visit`. Returns its description, and the newest feature that
+/// its header or any entry requires. Blocks.
+pub(crate) fn scan(
     mut file: impl Read,
-    mut visit: impl FnMut(&str, &[u8]) -> Result<(), ApiError>,
-) -> Result<SnapshotInfo, ApiError> {
-    let (mut buffer, mut decoder, mut visited) = (vec![0; PIECE_BYTES], SnapshotDecoder::default(), Ok(()));
+    mut visit: impl FnMut(&str, &[u8]),
+) -> Result<(SnapshotInfo, Option<Feature>), ApiError> {
+    let mut buffer = vec![0; PIECE_BYTES];
+    let mut decoder = SnapshotDecoder::default();
+    let mut newest = None;
     while let length @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
         for (key, value) in decoder.push(&buffer[..length])? {
-            visited = visited.and_then(|()| visit(&key, &value));
+            visit(&key, &value);
+            newest = newest.into_iter().chain(required_feature(&key, &value)).max_by_key(Feature::since);
         }
     }
-    // A wrong checksum explains an invalid entry, so it is reported first.
-    visited.and(Ok(decoder.finish()?))
+
+    let info = decoder.finish()?;
+    let newest = newest.into_iter().chain(info.requirement.clone()).max_by_key(Feature::since);
+    Ok((info, newest))
+}
+
+/// Fails if a control node lacks the feature that a snapshot requires. A node before 0.1.16 does not check that itself.
+pub(crate) async fn check_supported(cx: &Context, requirement: Option<&Feature>) -> Result<(), ApiError> {
+    let Some(feature) = requirement else { return Ok(()) };
+    let Some(node) = cx.invoke(GetStatus {}).await?.node_without(feature) else { return Ok(()) };
+
+    Err(SnapshotError::Unsupported(format!(
+        "it needs version {} or later for {feature}, and the control node {node}; upgrade all control nodes first",
+        feature.since()
+    ))
+    .into())
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
@@ -318,7 +424,10 @@ async fn stage(
         }
         Ok::<_, ApiError>(cursor)
     };
-    let info = decode(&mut file, |_, _| Ok(()))?;
+    let (info, requirement) = scan(&mut file, |_, _| {})?;
+    check_supported(cx, requirement.as_ref()).await?;
+
+    // Every node reads format 1. The entries carry the requirement too.
     file.rewind().map_err(unreadable)?;
     let mut encoder = SnapshotEncoder::new(&info.cluster, info.unix_ms, info.revision);
     let (mut buffer, mut decoder, mut cursor) = (vec![0; 32 * PIECE_BYTES], SnapshotDecoder::default(), None);
@@ -333,8 +442,9 @@ async fn stage(
 }
 
 impl From<SnapshotInfo> for SnapshotFileView {
-    fn from(SnapshotInfo { cluster, unix_ms, revision, keys }: SnapshotInfo) -> Self {
-        Self { cluster, taken: time(unix_ms), revision, keys }
+    fn from(SnapshotInfo { cluster, unix_ms, revision, keys, requirement }: SnapshotInfo) -> Self {
+        let needs = requirement.map(|feature| feature.since().to_string());
+        Self { cluster, taken: time(unix_ms), revision, keys, needs }
     }
 }
 
@@ -346,6 +456,7 @@ impl From<SnapshotError> for ApiError {
                 Self::new(Code::Invalid, error)
             }
             SnapshotError::Interrupted => Self::new(Code::Expired, error),
+            SnapshotError::Unsupported(_) => Self::new(Code::Unsupported, error),
             SnapshotError::Busy => Self::new(Code::Unreachable, error),
             _ => Self::failed(error),
         }

@@ -6,12 +6,14 @@ use std::io::Cursor;
 use std::sync::Arc;
 
 use phalanx::{Config, OperatorRole, Permissions, Secret, WireRange};
+use phalanx_consensus::internal::SnapshotEncoder;
 
 use super::snapshots::{ReadSnapshot, RestoreSnapshot, SaveSnapshot, StageSnapshot, restore, save};
 use super::*;
 use crate::api::cluster::{GetStatus, ListFindings};
+use crate::certificates::LOGIN_TERMS;
 use crate::connection::OPERATIONS_SINCE;
-use crate::{Client, Door, Server, Socket, Visitor};
+use crate::{Client, Door, Server, SnapshotReferences, Socket, Visitor};
 
 async fn start(wire: u16) -> Control {
     test_kit::start_watchdog();
@@ -127,6 +129,45 @@ async fn large_snapshot_moves_through_a_socket_into_another_cluster() {
     for data_hex in ["7", "zz", "\u{e9}"] {
         let stage = StageSnapshot { cursor: None, data_hex: data_hex.into(), force: false };
         assert_eq!(cx.invoke(stage).await.unwrap_err().code, Code::Usage);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_states_the_feature_in_use_and_a_restore_records_it() {
+    let source = start(WireRange::SUPPORTED.max).await;
+    source.releases().enable(&LOGIN_TERMS).await.unwrap();
+
+    let mut file = Vec::new();
+    let saved = save(&context(&source, Admin), false, &mut file).await.unwrap();
+    assert_eq!((saved.needs.as_deref(), saved.keys), (Some("0.1.15"), 1));
+    assert!(file.starts_with(b"phalanx snapshot\0\0\0\x02"), "earlier versions must refuse the file");
+
+    let target = start(WireRange::SUPPORTED.max).await;
+    let cx = context(&target, Admin);
+    restore(&cx, false, Cursor::new(&file)).await.unwrap();
+    let versions = cx.invoke(GetStatus {}).await.unwrap().versions.unwrap();
+    assert_eq!((&*versions.minimum, versions.feature.as_deref()), ("0.1.15", Some("--lifetime")));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn snapshot_of_a_later_release_is_readable_but_refused_by_the_client_and_by_the_node() {
+    let mut encoder = SnapshotEncoder::new("media", 1, 1);
+    encoder.entry("batch/0000000000000001", b"a later format");
+    encoder.entry("core/used-features/waves", &[1, 9, 0, 0]);
+    let file = encoder.finish();
+
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("snapshot"), &file).unwrap();
+    assert_eq!(SnapshotReferences::read(&directory.path().join("snapshot")).unwrap().holders.len(), 1);
+
+    let control = start(WireRange::SUPPORTED.max).await;
+    let cx = context(&control, Admin);
+    let stage = StageSnapshot { cursor: None, data_hex: phalanx_base::hex::encode(&file), force: false };
+    for error in
+        [restore(&cx, false, Cursor::new(&file)).await.unwrap_err(), cx.invoke(stage).await.unwrap_err()]
+    {
+        assert_eq!(error.code, Code::Unsupported);
+        assert!(["c1", "waves", "9.0.0"].iter().all(|it| error.message.contains(it)), "{error}");
     }
 }
 
