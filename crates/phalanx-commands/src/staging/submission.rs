@@ -181,9 +181,13 @@ impl<'a> Appender<'a> {
             &Declarations::of_addition(spec, local.is_some()),
         )
         .await?
-            && (spec.has::<Strict>() || self.warnings.input(&text).is_err())
         {
-            self.refuse_if_new(&text).await?;
+            if local.is_none() && !spec.has_edition() {
+                // The value only looks like a path.
+                self.warnings.report(&text);
+            } else if spec.has::<Strict>() || self.warnings.input(&text).is_err() {
+                self.refuse_if_new(&text).await?;
+            }
         }
 
         let root = source.root.as_deref();

@@ -53,7 +53,9 @@ impl Definition {
                 && let Some(text) =
                     untracked_files::warning(spec, &command.words, source, &declarations).await?
             {
-                self.warnings.strict(form.strict).input(&text).map_err(invalid)?;
+                // Without access, an item such as `/products/17` only looks like a path, and 0.1.14 has accepted it.
+                let is_strict = form.strict && (has_access || form.has_edition());
+                self.warnings.strict(is_strict).input(&text).map_err(invalid)?;
             }
             if !has_access {
                 continue;
