@@ -76,6 +76,12 @@ impl Source {
     }
 }
 
+/// Builds the current example that pushes a delayed item, which the CLI cannot do. Returns its path.
+pub(super) fn delayed_item(workspace: &Workspace) -> Result<PathBuf, String> {
+    run(cargo(&workspace.root).args("build --workspace --profile test --example delayed_item".split(' ')))?;
+    Ok(workspace.target.join("debug/examples/delayed_item"))
+}
+
 /// Builds and runs the examples of an earlier version against the current crates. Each must compile unchanged
 /// and exit successfully.
 pub(super) fn examples(workspace: &Workspace, source: &Source) -> Result<(), String> {
@@ -110,9 +116,19 @@ fn manifest(old: &str, root: &Path) -> String {
     let line = |line: &str| match line {
         line if line.starts_with("members = ") => "members = [\"examples\"]".to_owned(),
         line if line.starts_with("exclude = ") => String::new(),
-        line => line.replace("path = \"", &format!("path = \"{}/", root.display())),
+        line if line.contains("path = \"") => {
+            without_version(line).replace("path = \"", &format!("path = \"{}/", root.display()))
+        }
+        line => line.to_owned(),
     };
     old.lines().map(line).collect::<Vec<_>>().join("\n")
+}
+
+/// Removes the version from a dependency that also has a path, because a release pins its crates to its own version.
+fn without_version(line: &str) -> String {
+    let Some((before, rest)) = line.split_once(", version = \"") else { return line.to_owned() };
+    let after = rest.split_once('"').map_or("", |(_, after)| after);
+    format!("{before}{after}")
 }
 
 /// Returns the sorted names of the examples in `directory`.
@@ -152,7 +168,7 @@ mod tests {
 
     #[test]
     fn manifest_has_only_the_examples_and_uses_the_current_crates() {
-        let old = "[workspace]\nmembers = [\"crates/*\", \"xtask\"]\nexclude = [\"fuzz\"]\n[workspace.dependencies]\nphalanx = { path = \"crates/phalanx\" }";
+        let old = "[workspace]\nmembers = [\"crates/*\", \"xtask\"]\nexclude = [\"fuzz\"]\n[workspace.dependencies]\nphalanx = { path = \"crates/phalanx\", version = \"=0.1.15\" }";
         let expected = "[workspace]\nmembers = [\"examples\"]\n\n[workspace.dependencies]\nphalanx = { path = \"/w/crates/phalanx\" }";
         assert_eq!(manifest(old, Path::new("/w")), expected);
     }

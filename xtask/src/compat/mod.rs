@@ -2,11 +2,14 @@
 //!
 //! The task checks four guarantees of a release. Programs written against it compile and run with the
 //! current crates. Its workers and its CLI work with current control nodes. An upgrade keeps its jobs and other
-//! records. From 0.1.13 on, its control nodes also form one cluster with current nodes of either role. The latest
-//! release's own tests of its executable must also pass with the current one.
+//! records. From 0.1.13 on, its control nodes also form one cluster with current nodes of either role. While one of
+//! them is a member, each feature is either refused or works. The latest release's own tests of its executable must also
+//! pass with the current one.
 
 mod build;
 mod cluster;
+mod feature_cases;
+mod features;
 mod migration;
 mod node;
 mod released_tests;
@@ -40,6 +43,7 @@ struct Options {
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let options = parse(arguments)?;
     let workspace = Workspace::load()?;
+    let features = features::declared(&workspace.root)?;
     let source = build::source(&workspace, &options.revision)?;
     let current = crate::cargo::build_program(&workspace)?;
 
@@ -68,7 +72,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         println!("==> upgrading a cluster from {}, {order}", options.revision);
         with_cluster(&programs, |cluster| upgrade::run(cluster, order))?;
     }
-    if !is_rolling {
+    if is_rolling {
+        println!("==> trying {} features beside a control node of {}", features.len(), options.revision);
+        let delayed_item = build::delayed_item(&workspace)?;
+        with_cluster(&programs, |cluster| features::run(cluster, &features, &delayed_item))?;
+    } else {
         for plan in [Plan::ControlsAtOnce, Plan::AllAtOnce] {
             println!("==> moving the records of {} to the cluster state, {plan}", options.revision);
             with_cluster(&programs, |cluster| migration::run(cluster, plan))?;

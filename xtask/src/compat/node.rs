@@ -5,7 +5,7 @@ use std::time::Duration;
 use test_kit::{Agent, poll};
 
 /// How long to wait for a condition on a busy machine.
-const TIMEOUT: Duration = Duration::from_secs(90);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A running agent. Dropping this value kills the process.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use crate::test::supervisor::Supervisor;
 #[derive(Debug, Clone, Copy)]
 #[allow(dead_code, reason = "a release need not have a difference of each kind")]
 enum Difference {
-    /// The test compares a message, a table or the version number, none of which a script may rely on.
+    /// The test compares a message, a table, the version number or the complete set of JSON keys, none of which a script may rely on.
     Wording,
     /// The test expects a wrong result. The changelog names the correction with this text.
     Correction(&'static str),
@@ -23,7 +23,14 @@ enum Difference {
 
 /// The tests of the latest release that fail with the current executable. After each release, keep only the
 /// test of the version number.
-const DIFFERENCES: &[(&str, Difference)] = &[("standalone::version_lists_the_features", Difference::Wording)];
+const DIFFERENCES: &[(&str, Difference)] = &[
+    ("standalone::version_lists_the_features", Difference::Wording),
+    ("cluster::cluster_forms_is_operated_and_shuts_down_gracefully", Difference::Wording),
+    ("http::front_ends::doubtful_items_are_refused_unless_their_key_has_added_them", HTTP_PATHS),
+    ("http::front_ends::same_form_gives_the_same_batch_warnings_and_error", HTTP_PATHS),
+];
+
+const HTTP_PATHS: Difference = Difference::Correction("HTTP accepts an item such as `/products/17`");
 
 /// A released test may need a process to itself, so few run at once.
 const THREADS: usize = 4;

@@ -140,7 +140,7 @@ impl Cluster<'_> {
     }
 
     /// Waits until the cluster state tolerates the loss of a control node, if the earlier version has one.
-    fn wait_for_voters(&self) -> Result<(), String> {
+    pub(super) fn wait_for_voters(&self) -> Result<(), String> {
         if !self.programs.old_has_command("state") {
             return Ok(());
         }
