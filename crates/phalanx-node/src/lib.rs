@@ -59,7 +59,7 @@ pub mod internal {
     pub use crate::runtime::timer::{Alarm, until};
     pub use crate::service::{Service, StopPhase};
     pub use crate::setup::{NodeContext, Setup};
-    pub use crate::shared::certificates::{CertificateRegistry, invitation_flags};
+    pub use crate::shared::certificates::{CertificateRegistry, LOGIN_TERMS, invitation_flags};
     pub use crate::shared::cluster::control_nodes;
     pub use crate::shared::hosted::{HostedChange, HostedChanges};
     pub use crate::shared::locations::Locations;

@@ -1,11 +1,7 @@
 //! The version 2 protocol messages for invitations and certificates.
 
 use phalanx::{Address, CertificateStatus, NodeId, Permissions};
-use phalanx_base::release::{Feature, Release};
 use serde::{Deserialize, Serialize};
-
-/// Logins that renew themselves, or that have a lifetime other than 30 days.
-pub(crate) const LOGIN_TERMS: Feature = Feature::new("--lifetime", Release::V0_1_15);
 
 /// A request about certificates. The variant order is the wire format: only append variants.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,13 +4,19 @@
 use std::time::Duration;
 
 use phalanx_base::release::Feature;
+use phalanx_node::internal::FeatureError;
 use tokio::time::sleep;
 
-use super::Catalog;
 use super::layout::{Root, batch_of, decode};
+use super::{Catalog, Stored};
+use crate::feature;
+use crate::reruns::Reruns;
 
 /// The least interval between two searches, each of which visits every batch.
 const PACE: Duration = Duration::from_secs(10);
+
+/// The delay before a search is repeated whose result could not be recorded yet.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Returns the newest feature of the batch that an entry of the cluster state defines, if this version can decode it.
 #[must_use]
@@ -20,31 +26,31 @@ pub fn stored_batch_feature(key: &str, value: &[u8]) -> Option<Feature> {
 }
 
 impl Catalog {
-    /// Records the use of the stored batches' features as soon as all members have them, until the node stops.
+    /// Records the use of the stored batches' features as soon as that is possible, until the node stops.
     pub(super) async fn record_features(self) {
         let mut contents = self.0.cache.contents.clone();
-        loop {
-            let newest = {
-                let contents = contents.borrow_and_update();
-                let features = contents.batches.values().filter_map(|it| it.root.spec.newest_feature());
-                features.max_by_key(Feature::since)
+
+        // The batches are loaded after the node has started.
+        while contents.wait_for(|contents| !contents.batches.is_empty()).await.is_ok() {
+            let newest = newest_feature(contents.borrow().batches.values().map(|stored| &**stored));
+            let outcome = match &newest {
+                Some(feature) => self.0.releases.adopt(feature).await,
+                None => Ok(()),
             };
 
-            let is_recorded = match &newest {
-                Some(feature) => {
-                    self.0.releases.check(feature).is_ok() && self.0.releases.enable(feature).await.is_ok()
-                }
-                None => true,
-            };
-
-            // The first search that finds batches must not wait, because they are loaded after the node has started.
-            if !contents.borrow().batches.is_empty() {
-                sleep(PACE).await;
-            }
-
-            if is_recorded && contents.changed().await.is_err() {
+            let is_temporary = matches!(outcome, Err(FeatureError::Joining { .. } | FeatureError::Record(_)));
+            sleep(if is_temporary { RETRY_DELAY } else { PACE }).await;
+            if outcome.is_ok() && contents.changed().await.is_err() {
                 return;
             }
         }
     }
+}
+
+fn newest_feature<'a>(batches: impl Iterator<Item = &'a Stored>) -> Option<Feature> {
+    let features = batches.flat_map(|stored| {
+        let has_reruns = stored.entry.header.reruns != Reruns::default();
+        stored.root.spec.newest_feature().into_iter().chain(has_reruns.then_some(feature::RERUNS))
+    });
+    features.max_by_key(Feature::since)
 }

@@ -309,6 +309,8 @@ impl ControlContext {
         node.spawn.spawn(Box::pin(Issuer::new(certificates.clone(), service.clone()).run()));
         node.spawn.spawn(Box::pin(certificates.clone().reconcile_revocations()));
         node.spawn.spawn(Box::pin(certificates.clone().record_late_uses()));
+        node.spawn
+            .spawn(Box::pin(certificates.clone().record_earlier_lifetimes(node.control().releases.clone())));
         running
     }
 }

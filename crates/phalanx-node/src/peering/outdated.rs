@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use phalanx_base::release::{Feature, Release};
 use phalanx_base::{Boot, Generation, NodeId, Role, Spawn};
+use phalanx_consensus::StateMode;
 use phalanx_transport::{CloseReason, Link};
 use tokio::time::sleep;
 
@@ -51,6 +52,12 @@ impl Node {
         let Some(reason) = self.release_refusal(link) else { return true };
         if is_first_link {
             tracing::warn!(peer = %link.peer().boot, "refused a control node that is too old: {reason}");
+        }
+
+        // The learner of a single-voter group would take over the state during the backoff that follows the reason.
+        let may_take_over = self.control().state.local_status().mode == StateMode::SingleVoter;
+        if may_take_over && release >= Release::V0_1_13 {
+            self.dismiss(&link.peer().boot);
         }
 
         // A dismissed node must dial to learn that, and each repetition of the reason would renew its backoff.

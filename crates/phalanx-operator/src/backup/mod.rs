@@ -202,7 +202,7 @@ impl Backups {
 
     async fn record_age(&self, cx: &Context) {
         match cx.invoke(RecordBackup { max_age: Text(TimeSpan(self.max_age)) }).await {
-            Err(error) if error.code == Code::Unsupported && self.max_age.is_zero() => {}
+            Err(error) if error.code == Code::Unsupported && [Duration::ZERO, MAX_AGE].contains(&self.max_age) => {}
             Err(error) if error.code == Code::Unsupported => self.messages.send(
                 "warning: the control node is too old for --max-age, so `phalanx doctor` will not report an overdue backup",
             ),

@@ -1,5 +1,6 @@
 //! Checks that the control nodes can discover, reach and work with each other.
 
+use phalanx::MetricFamily;
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 
 use super::{Facts, Finding, name_list};
@@ -150,14 +151,18 @@ pub(super) fn clocks(facts: &Facts) -> Vec<Finding> {
     vec![Finding::new("clocks-apart", wrong.into_keys().collect(), description, remedy)]
 }
 
+/// Returns the version in a node's metrics.
+pub(crate) fn build_version(families: &[MetricFamily]) -> Option<&str> {
+    let info = families.iter().find(|family| family.name == "phalanx_build_info")?;
+    let at = info.labels.iter().position(|label| label == "version")?;
+    info.series.first()?.labels.get(at).map(String::as_str)
+}
+
 /// Reports a cluster whose nodes run different versions.
 pub(super) fn versions(facts: &Facts) -> Vec<Finding> {
     let mut nodes: SortedMap<&str, Vec<String>> = SortedMap::new();
     for (node, families) in &facts.metrics {
-        let info = families.iter().find(|family| family.name == "phalanx_build_info");
-        let at = info.and_then(|info| info.labels.iter().position(|label| label == "version"));
-        let series = info.and_then(|info| info.series.first());
-        if let Some(version) = at.and_then(|at| series?.labels.get(at)) {
+        if let Some(version) = build_version(families) {
             nodes.entry(version).or_default().push(node.to_string());
         }
     }
@@ -186,7 +191,7 @@ pub(super) fn held_back(facts: &Facts) -> Vec<Finding> {
 
     let reasons: Vec<String> = versions.holding_back().map(ToString::to_string).collect();
     let description = format!(
-        "New features wait for these control nodes: {}. The cluster refuses versions before {}.",
+        "These control nodes hold the upgrade back: {}. Newer features wait for them, and versions before {} are refused.",
         name_list(&reasons),
         versions.minimum
     );

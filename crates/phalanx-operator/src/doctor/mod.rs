@@ -14,6 +14,8 @@ mod work;
 
 use phalanx_base::sorted::SharedSort;
 
+#[cfg(feature = "json")]
+pub(crate) use cluster::build_version;
 pub use facts::{Facts, JobFacts};
 #[cfg(feature = "json")]
 pub(crate) use state::{StateLosses, may_be_electing};

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use phalanx::{Certificate, Control, NodeId, SignedCertificate};
+use phalanx_node::internal::LOGIN_TERMS;
 
 use super::status::members;
 use crate::Liveness;
 use crate::caller::Caller;
-use crate::certificates::{CertificateReply, CertificateRequest, Invited, LOGIN_TERMS, OperatorPassport};
+use crate::certificates::{CertificateReply, CertificateRequest, Invited, OperatorPassport};
 use crate::error::ApiError;
 use crate::page::{Page, next_page};
 use crate::permissions::ADMIN;

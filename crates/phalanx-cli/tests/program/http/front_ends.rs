@@ -215,7 +215,10 @@ fn cases(file: &str) -> Vec<(Value, Result<usize, Refusal>)> {
         (json!({"items": ["a"], "script": "echo {in}"}), Ok(1)),
         (json!({"items": ["a"], "script": "echo {in}", "strict": true}), Err(Usage)),
         (json!({"items": ["-"], "command": ["sed", "/x/d"], "cache": true, "strict": true}), Ok(0)),
-        (json!({"items": ["-"], "command": ["sed", "-f", file], "cache": true, "strict": true}), Err(Usage)),
+        (
+            json!({"items": ["-"], "command": ["sed", "-f", file], "cache": true, "strict": true, "dry_run": true}),
+            Err(Usage),
+        ),
         (echo(json!({"items": ["//a/@href", "/^#/d"], "cache": true, "strict": true})), Ok(0)),
         (echo(json!({"items": ["a"], "cache": "false"})), Ok(0)),
         (echo(json!({"items": []})), Err(Usage)),

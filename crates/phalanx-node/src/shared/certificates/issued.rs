@@ -310,6 +310,14 @@ impl Certificates {
         }
     }
 
+    /// Returns whether an admin has chosen the lifetime of any recorded invitation's login.
+    pub(super) fn has_chosen_lifetimes(&self) -> bool {
+        self.issued().any(|(_, issued)| match &issued.claims {
+            Claims::Invitation(invitation) => self.login_terms(invitation).1 == Renewal::Refused,
+            Claims::Token(_) => false,
+        })
+    }
+
     /// Returns the latest time at which a recorded credential was issued to `name`, or 0.
     pub(super) fn latest_issue(&self, name: &NodeId) -> u64 {
         self.issued_to(name).map(|issued| issued.claims.common().1).max().unwrap_or_default()

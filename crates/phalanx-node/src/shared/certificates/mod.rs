@@ -44,6 +44,7 @@ pub use record::invitation_flags;
 use record::{CertificateStatus, InvalidReason, Record, Terms};
 pub use registry::CertificateRegistry;
 pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration, RevocationObserver};
+pub use renewal::LOGIN_TERMS;
 pub(crate) use revocations::GOSSIPED;
 use token::OperatorToken;
 

@@ -3,12 +3,23 @@
 //! A renewal changes only the expiry time of a certificate. The key, the permissions and the time of issue stay the same, so
 //! every revocation that applies to the old certificate also applies to the new one.
 
+use std::time::Duration;
+
+use phalanx_base::release::{Feature, Release};
 use phalanx_base::{NodeId, Role};
 use phalanx_transport::{Certificate, CertificateKind, SignedCertificate};
+use tokio::time::sleep;
 
 use super::record::{self, DAY_MS, Record, Renewal, Terms};
 use super::{CERTIFICATE_LIFETIME, CertificateChangeError, Certificates, PASSPORTS};
 use crate::shared::records::Write;
+use crate::shared::releases::Releases;
+
+/// Logins that renew themselves, or that have a lifetime other than 30 days.
+pub const LOGIN_TERMS: Feature = Feature::new("--lifetime", Release::V0_1_15);
+
+/// The least interval between two searches for lifetimes, each of which visits every invitation.
+const SEARCH_PACE: Duration = Duration::from_secs(1);
 
 /// A login counts as in use if its certificate is presented within this time before it expires. This is called a *late use*.
 const LATE_MS: u64 = 14 * DAY_MS;
@@ -108,6 +119,29 @@ impl Certificates {
         let used = records.filter(|it| it.terms.is_used_late && it.terms.renewal != Renewal::Refused);
         let logins = used.filter_map(|record| record.login().cloned());
         logins.filter(|login| login.until_unix_ms.abs_diff(now) < REPORTED_MS).collect()
+    }
+
+    /// Records the use of lifetimes that a node of 0.1.15 has accepted, until the node stops. Searches whenever the members
+    /// change, and so also when the last such node is upgraded.
+    pub(crate) async fn record_earlier_lifetimes(self, releases: Releases) {
+        let mut changes = self.records.changes();
+        let mut searched = Vec::new();
+
+        self.records.wait_settled().await;
+        while !releases.is_in_use(&LOGIN_TERMS) {
+            let members = releases.members();
+            if members != searched {
+                if self.has_chosen_lifetimes() && releases.adopt(&LOGIN_TERMS).await.is_err() {
+                    sleep(SEARCH_PACE).await;
+                    continue;
+                }
+                searched = members;
+            }
+
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Records the late uses of logins, until the node stops. The node detects them when a certificate is presented. It

@@ -339,6 +339,20 @@ async fn login_on_the_terms_of_0_1_14_ends_until_an_admin_allows_its_renewal() {
     assert!(renew(&certificates, &login).await.is_some());
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lifetime_that_0_1_15_has_stored_counts_as_a_feature_in_use() {
+    let (node, certificates, _) = start().await;
+    let releases = node.control().releases.clone();
+    for (name, lifetime) in [("default", None), ("chosen", Some(HOUR))] {
+        assert!(!certificates.has_chosen_lifetimes());
+        let invitation = invitation(&certificates, name).await;
+        certificates.limit_login(&invitation.name, invitation.key, lifetime).await.unwrap();
+    }
+
+    certificates.clone().record_earlier_lifetimes(releases.clone()).await;
+    assert!(releases.is_in_use(&LOGIN_TERMS));
+}
+
 #[test]
 fn terms_follow_the_bytes_that_an_earlier_version_reads() {
     let earlier = Record {

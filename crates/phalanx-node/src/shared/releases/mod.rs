@@ -132,9 +132,19 @@ impl Releases {
     /// Returns the newest of the features that the local replica records as in use.
     #[must_use]
     pub fn newest_in_use(&self) -> Option<Feature> {
+        let newest = self.recorded_features().max_by_key(Feature::since)?;
+        if self.is_unconfirmed() { None } else { Some(newest) }
+    }
+
+    fn recorded_features(&self) -> impl Iterator<Item = Feature> {
         let recorded = self.0.records.list(FEATURES).into_iter();
-        let features = recorded.filter_map(|(name, it)| Some(Feature::recorded(name, decode(&it.value)?)));
-        features.max_by_key(Feature::since)
+        recorded.filter_map(|(name, it)| Some(Feature::recorded(name, decode(&it.value)?)))
+    }
+
+    /// Returns whether the record has no members yet. Its features then come from a snapshot, which an older node may have
+    /// restored into a cluster that lacks them.
+    fn is_unconfirmed(&self) -> bool {
+        self.0.records.list(MEMBERS).is_empty()
     }
 
     /// Returns the oldest release with which a control node can take part in the cluster.
@@ -166,17 +176,18 @@ impl Releases {
             return Ok(());
         }
 
-        let mut outcome = Ok(());
+        let mut down = None;
+        let mut joining = None;
         for MemberRelease { node, release, is_alive } in self.members() {
             let feature = feature.clone();
             match release {
                 Some(release) if feature.is_in(release) => {}
                 Some(release) => return Err(FeatureError::TooOld { node, release, feature }),
-                None if !is_alive => return Err(FeatureError::Down { node, feature }),
-                None => outcome = Err(FeatureError::Joining { node, feature }),
+                None if is_alive => joining = Some(FeatureError::Joining { node, feature }),
+                None => down = Some(FeatureError::Down { node, feature }),
             }
         }
-        outcome
+        joining.or(down).map_or(Ok(()), Err)
     }
 
     /// Records that `feature` is in use. Call this after all other checks, just before the write that uses the feature.
@@ -184,14 +195,35 @@ impl Releases {
     /// # Errors
     /// Returns [`FeatureError`] if the feature is not available, or its use cannot be recorded.
     pub async fn enable(&self, feature: &Feature) -> Result<(), FeatureError> {
+        self.record_use(feature, || self.check(feature)).await
+    }
+
+    /// Records that `feature` is in use, because a node before 0.1.16 has stored work that needs it. A member that is down
+    /// with an unknown release does not delay that, since it could not return without the feature anyway.
+    ///
+    /// # Errors
+    /// Returns [`FeatureError`] if a member is known to lack the feature, or its use cannot be recorded.
+    pub async fn adopt(&self, feature: &Feature) -> Result<(), FeatureError> {
+        let check = || match self.check(feature) {
+            Err(FeatureError::Down { .. }) => Ok(()),
+            checked => checked,
+        };
+        self.record_use(feature, check).await
+    }
+
+    async fn record_use(
+        &self,
+        feature: &Feature,
+        check: impl Fn() -> Result<(), FeatureError>,
+    ) -> Result<(), FeatureError> {
         if self.is_in_use(feature) {
             return Ok(());
         }
 
         // An older node that joins during this write is refused as soon as its peers have the record.
         let prepare = || {
-            self.check(feature)?;
-            Ok((Write::new().put(FEATURES, feature.name(), encode(feature.since())), ()))
+            check()?;
+            Ok((self.corrections().put(FEATURES, feature.name(), encode(feature.since())), ()))
         };
         Box::pin(self.0.records.update(prepare)).await
     }
@@ -285,7 +317,8 @@ impl Releases {
         }
     }
 
-    /// Returns the write that adds this node's knowledge to the record. The leader also deletes the former members.
+    /// Returns the write that adds this node's knowledge to the record. The first such write drops the features that a
+    /// member lacks, and the leader's drops the former members.
     fn corrections(&self) -> Write {
         let view = self.0.view.borrow().clone();
         let members = member_names(&view, &self.0.state.borrow());
@@ -300,6 +333,14 @@ impl Releases {
             };
             if is_needed {
                 write = write.put(MEMBERS, node.as_str(), encode(announced.release));
+            }
+        }
+
+        if self.is_unconfirmed() {
+            for feature in self.recorded_features() {
+                if matches!(self.check(&feature), Err(FeatureError::TooOld { .. })) {
+                    write = write.delete(FEATURES, feature.name());
+                }
             }
         }
 

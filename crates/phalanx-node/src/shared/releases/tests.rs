@@ -104,10 +104,6 @@ async fn member_that_is_rolled_back_is_refused_and_stops_once_the_feature_is_in_
     drop(b);
     let b = start(&secret, "b", true, Some(&a)).await;
     until("b stops", async || b.spawn.is_stopping()).await;
-    let notices = b.notices.read().borrow().clone();
-    let has_advice =
-        |it: &Notice| it.to_string().contains("uses waves") && it.to_string().contains("0.1.15 or later");
-    assert!(notices.iter().any(has_advice), "{notices:?}");
 
     until("the rollback is recorded", async || releases.recorded(&id("b")) == Some(Release::V0_1_13)).await;
     releases.enable(&feature()).await.unwrap();
@@ -122,6 +118,10 @@ async fn node_that_started_apart_refuses_an_older_cluster_without_stopping_it() 
 
     let b = start(&secret, "b", true, Some(&a)).await;
     until("b is refused", async || b.name_conflicts.is_refused()).await;
+    let has_advice =
+        |it: &Notice| it.to_string().contains("uses waves; start b with version 0.1.15 or later");
+    until("b shows the advice", async || b.notices.read().borrow().iter().any(has_advice)).await;
+
     assert_eq!(phalanx_transport::Admit::admit(&a.links, &b.boot, phalanx_base::Role::Control), Ok(()));
     assert_eq!(a.control().releases.members().len(), 1);
     a.shutdown().await;
@@ -135,4 +135,43 @@ async fn node_stops_if_its_replica_records_a_feature_of_a_later_release() {
     // The node may stop before it has confirmed the write.
     let _ = a.control().records.commit(later).await;
     until("the node stops", async || a.spawn.is_stopping()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn feature_from_a_snapshot_is_dropped_if_a_member_lacks_it() {
+    let (a, _b) = mixed_pair(&secret()).await;
+    let releases = &a.control().releases;
+
+    // An older node restores the features of a snapshot, and deletes the members.
+    let restore = Write::new().delete(MEMBERS, "a").delete(MEMBERS, "b").put(
+        FEATURES,
+        "waves",
+        encode(Release::V0_1_15),
+    );
+    a.control().records.commit(restore).await.unwrap();
+    assert_eq!(releases.newest_in_use(), None);
+
+    until("the members are recorded again", async || !releases.is_unconfirmed()).await;
+    assert_eq!(releases.recorded_features().count(), 0);
+    a.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn earlier_use_is_recorded_although_a_member_is_down_with_an_unknown_release() {
+    let (a, b) = mixed_pair(&secret()).await;
+    let releases = &a.control().releases;
+    assert!(matches!(releases.adopt(&feature()).await, Err(FeatureError::TooOld { .. })));
+
+    drop(b);
+    until("b is down", async || !a.control().membership.view().borrow().is_alive(&id("b"))).await;
+    releases.0.announced.send_modify(SortedMap::clear);
+    a.control().records.commit(Write::new().delete(MEMBERS, "b")).await.unwrap();
+    assert_eq!(
+        releases.enable(&feature()).await,
+        Err(FeatureError::Down { node: id("b"), feature: feature() })
+    );
+
+    releases.adopt(&feature()).await.unwrap();
+    releases.enable(&feature()).await.unwrap();
+    a.shutdown().await;
 }

@@ -13,6 +13,7 @@ use phalanx::{Address, Certificates, NodeId, OperatorRole, Permissions, Role};
 use phalanx::{
     CertificateKey, CertificateKind, CertificateStatus, SystemEntropy, SystemWallClock, WallClock,
 };
+use phalanx_node::internal::LOGIN_TERMS;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -28,9 +29,9 @@ pub(super) use self::users::AssignUser;
 use super::cluster::GetStatus;
 use super::{ApiOperation, Context, Entry, Method, Spec, Text};
 use crate::OperatorPassport;
-use crate::certificates::{CertificateRequest, LOGIN_TERMS};
+use crate::certificates::CertificateRequest;
 use crate::client::milliseconds;
-use crate::forms::{ApiError, TimeSpan, time};
+use crate::forms::{ApiError, Code, TimeSpan, time};
 use crate::tokens::TokenRequest;
 
 pub(super) const OPERATIONS: &[Entry] = &[
@@ -188,6 +189,14 @@ impl ApiOperation for InviteOperator {
             return Err(ApiError::usage(format!("lifetime {lifetime}: must be between 1s and 3650d")));
         }
 
+        // A node from 0.1.16 on refuses a lifetime itself, but an older one may not know the request.
+        let status = cx.invoke(GetStatus {}).await?;
+        let old_node = status.node_without(&LOGIN_TERMS);
+        if let (Some(node), Some(_), None) = (&old_node, self.lifetime, &status.versions) {
+            let message = format!("the control node {node}, which is too old for {LOGIN_TERMS}; upgrade it");
+            return Err(ApiError::new(Code::Unsupported, message));
+        }
+
         let mut public_key = [0; 32];
         let request = |key, lifetime_ms| {
             public_key = key;
@@ -199,7 +208,7 @@ impl ApiOperation for InviteOperator {
         // If one of these fails, the invitation's key is discarded, so nobody can log in on the wrong terms.
         if let Some(lifetime) = self.lifetime {
             cx.invoke(LimitLogin { name: self.name.clone(), key: public_key, lifetime }).await?;
-        } else if let Some(node) = cx.invoke(GetStatus {}).await?.node_without(&LOGIN_TERMS) {
+        } else if let Some(node) = old_node {
             cx.warn(format!(
                 "this login ends after 30 days, because the control node {node}; to let it renew itself, run `phalanx \
                  renew {}` after the upgrade",

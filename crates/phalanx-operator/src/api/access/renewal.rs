@@ -3,12 +3,11 @@
 use phalanx::OperatorRole::{Admin, Read};
 use phalanx::{Certificate, NodeId};
 use phalanx_base::hex;
-use phalanx_node::internal::invitation_flags;
+use phalanx_node::internal::{LOGIN_TERMS, invitation_flags};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::{ApiOperation, Context, Spec, Text};
-use crate::certificates::LOGIN_TERMS;
 use crate::forms::{ApiError, Code, TimeSpan, time};
 
 /// Returns the command that invites the holder of a login again, with the same permissions.

@@ -290,7 +290,7 @@ async fn wait_for_election(facts: &mut Facts, calls: &Calls, controls: &BTreeSet
 
 /// Returns a node's metrics: an empty list if the node is too old to have any, and `None` if it does not
 /// respond.
-async fn query_metrics(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
+pub(super) async fn query_metrics(calls: &Calls, node: NodeId) -> (NodeId, Option<Vec<MetricFamily>>) {
     let options = CallOptions { deadline: QUERY_TIMEOUT, patience: QUERY_TIMEOUT, idempotent: true };
     let response = NodeMetrics::ask(&calls.worker(&node).with(options)).await;
     let response = match response {

@@ -17,6 +17,7 @@ use tokio::time::timeout;
 pub use self::findings::{FindingView, ListFindings, gather};
 pub use self::releases::{MemberVersionView, VersionsView};
 pub use self::removal::{RemoveControlNode, RemovedNode};
+pub(crate) use self::status::find_node_without;
 pub use self::status::{ControlView, DiscoveryView, GetDiscovery, GetStatus, MemberView, StatusView};
 use super::{ApiOperation, Context, Entry, Notice, Spec, Text};
 use crate::REQUEST_BYTES_MAX;

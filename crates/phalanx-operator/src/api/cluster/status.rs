@@ -4,9 +4,12 @@ use phalanx_base::release::Feature;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::findings::query_metrics;
 use super::releases::{MemberVersionView, VersionsView, has};
 use crate::api::state::ClusterStateView;
+use crate::api::topics::live_controls;
 use crate::api::{ApiOperation, Context, Spec};
+use crate::doctor::build_version;
 use crate::forms::{ApiError, time, word};
 use crate::{ControlStatus, Formation, Member, NodeNotice, Part, Status};
 
@@ -149,6 +152,30 @@ pub struct SocketView {
     pub socket: String,
     pub node: Option<String>,
     pub error: Option<String>,
+}
+
+/// Like [`StatusView::node_without`], but asks each live control node if the serving node has no record of their versions.
+pub(crate) async fn find_node_without(
+    cx: &Context,
+    feature: &Feature,
+) -> Result<Option<MemberVersionView>, ApiError> {
+    let status = cx.invoke(GetStatus {}).await?;
+    let known = status.node_without(feature);
+    if known.is_some() || status.versions.is_some() {
+        return Ok(known);
+    }
+
+    let calls = cx.calls().await?;
+    for node in live_controls(cx.status().await?) {
+        let (node, metrics) = query_metrics(&calls, node).await;
+        if let Some(version) =
+            build_version(&metrics.unwrap_or_default()).filter(|version| !has(version, feature))
+        {
+            let version = Some(version.to_owned());
+            return Ok(Some(MemberVersionView { node: node.to_string(), version, holds_back: true }));
+        }
+    }
+    Ok(None)
 }
 
 impl StatusView {

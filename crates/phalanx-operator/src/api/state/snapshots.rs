@@ -16,7 +16,7 @@ use phalanx_node::internal::recorded_feature;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::api::cluster::GetStatus;
+use crate::api::cluster::find_node_without;
 use crate::api::{ApiOperation, Context, Method, Spec};
 use crate::forms::{ApiError, Code, time};
 
@@ -371,7 +371,7 @@ pub(crate) fn scan(
 /// Fails if a control node lacks the feature that a snapshot requires. A node before 0.1.16 does not check that itself.
 pub(crate) async fn check_supported(cx: &Context, requirement: Option<&Feature>) -> Result<(), ApiError> {
     let Some(feature) = requirement else { return Ok(()) };
-    let Some(node) = cx.invoke(GetStatus {}).await?.node_without(feature) else { return Ok(()) };
+    let Some(node) = find_node_without(cx, feature).await? else { return Ok(()) };
 
     Err(SnapshotError::Unsupported(format!(
         "it needs version {} or later for {feature}, and the control node {node}; upgrade all control nodes first",

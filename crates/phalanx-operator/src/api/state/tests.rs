@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use phalanx::{Config, OperatorRole, Permissions, Secret, WireRange};
 use phalanx_consensus::internal::SnapshotEncoder;
+use phalanx_node::internal::LOGIN_TERMS;
 
 use super::snapshots::{ReadSnapshot, RestoreSnapshot, SaveSnapshot, StageSnapshot, restore, save};
 use super::*;
 use crate::api::cluster::{GetStatus, ListFindings};
-use crate::certificates::LOGIN_TERMS;
 use crate::connection::OPERATIONS_SINCE;
 use crate::{Client, Door, Server, SnapshotReferences, Socket, Visitor};
 
@@ -145,6 +145,7 @@ async fn snapshot_states_the_feature_in_use_and_a_restore_records_it() {
     let target = start(WireRange::SUPPORTED.max).await;
     let cx = context(&target, Admin);
     restore(&cx, false, Cursor::new(&file)).await.unwrap();
+    test_kit::until("the feature is in use", async || target.releases().is_in_use(&LOGIN_TERMS)).await;
     let versions = cx.invoke(GetStatus {}).await.unwrap().versions.unwrap();
     assert_eq!((&*versions.minimum, versions.feature.as_deref()), ("0.1.15", Some("--lifetime")));
 }
