@@ -212,7 +212,7 @@ impl Consensus {
         read: impl FnOnce(&redb::ReadTransaction) -> storage::Result<T> + Send + 'static,
     ) -> Result<T, StateError> {
         self.opened().await;
-        self.shared.storage.run(|storage| storage.read(read)).await.map_err(|error| match error {
+        self.shared.storage.read_published(read).await.map_err(|error| match error {
             StorageError::Closed => StateError::Stopped,
             error => StateError::Storage(error.to_string()),
         })

@@ -54,7 +54,8 @@ fn unreadable(error: &StorageError) -> StateError {
     StateError::Storage(error.to_string())
 }
 
-/// The keys that change in the local replica. A change is queued before its commit or a catch-up returns.
+/// The keys that change in the local replica. A change is queued before its commit, a catch-up, or a read
+/// that has seen it returns.
 pub struct KeyChanges {
     receiver: Receiver<Arc<Changes>>,
     received: Option<Arc<Changes>>,

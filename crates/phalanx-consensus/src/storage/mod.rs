@@ -119,6 +119,8 @@ struct Shared {
     checkpointed: Notify,
     header: watch::Sender<Arc<Header>>,
     changes: broadcast::Sender<Arc<Changes>>,
+    /// The revision that is being committed. Readers can see it before its changes are published.
+    unpublished: watch::Sender<Option<u64>>,
     /// The first error since the database was opened.
     failure: watch::Sender<Option<StorageError>>,
 }
@@ -149,6 +151,7 @@ impl Storage {
             checkpointed: Notify::new(),
             header: watch::Sender::default(),
             changes: broadcast::Sender::new(CHANGES_MAX),
+            unpublished: watch::Sender::default(),
             failure: watch::Sender::default(),
         };
         Self { shared: Arc::new(shared), epoch: 0 }
@@ -228,6 +231,31 @@ impl Storage {
         }
     }
 
+    /// Runs a [read](Self::read) on another thread, and waits until all changes that it has seen are published. A copy that
+    /// follows the changes can then be brought up to date with the result.
+    pub(crate) async fn read_published<T: Default + Send + 'static>(
+        &self,
+        work: impl FnOnce(&ReadTransaction) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let read = |storage: &Self| {
+            storage.read(|reader| Ok((work(reader)?, storage.unpublished_revision(reader)?)))
+        };
+        let (value, seen) = self.run(read).await?;
+
+        if seen.is_some() {
+            // This handle keeps the sender alive.
+            let _ = self.shared.unpublished.subscribe().wait_for(|revision| *revision != seen).await;
+        }
+        Ok(value)
+    }
+
+    /// Returns the revision that `reader` sees, if its changes are not published yet.
+    fn unpublished_revision(&self, reader: &ReadTransaction) -> Result<Option<u64>> {
+        let Some(revision) = *self.shared.unpublished.borrow() else { return Ok(None) };
+        let is_seen = map::header(&reader.open_table(STATE)?)?.revision == revision;
+        Ok(is_seen.then_some(revision))
+    }
+
     /// Runs a synced write transaction, and creates the database first if necessary. Blocks.
     pub(crate) fn write<T>(&self, work: impl FnOnce(&mut Writer) -> Result<T>) -> Result<T> {
         self.exclusively(|| self.commit(work))
@@ -263,7 +291,10 @@ impl Storage {
         if let Some(error) = self.shared.failure.borrow().clone() {
             return Err(error);
         }
-        let value = write().inspect_err(|error| self.fail(error))?;
+        let written = write();
+        self.shared.unpublished.send_if_modified(|revision| revision.take().is_some());
+
+        let value = written.inspect_err(|error| self.fail(error))?;
         self.shared.completed.fetch_add(1, Ordering::Relaxed);
         Ok(value)
     }
@@ -275,6 +306,9 @@ impl Storage {
         let ((value, is_checkpoint), changed) = open.transact(disk.as_ref(), |writer| {
             let value = work(writer)?;
             writer.is_synced |= writer.header.is_some() && writer.unflushed.space() > limit;
+            if let Some(header) = writer.header.as_ref().filter(|_| !writer.changes.is_empty()) {
+                self.shared.unpublished.send_replace(Some(header.revision));
+            }
             Ok((value, writer.is_synced))
         })?;
         if is_checkpoint {

@@ -1,7 +1,8 @@
 //! The map against a model, and merges of forked replicas.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
@@ -9,12 +10,13 @@ use proptest::prelude::*;
 
 use super::identity::Founding;
 use super::merge::Export;
+use super::mirror::Mirror;
 use super::{STATE, Storage, map};
 use crate::Transaction;
 use crate::command::{Command, LogEntry, Outcome, Payload, Proposal, Restore, RestoreRules, Stamp, encode};
 use crate::rules::group::Position;
 use crate::tests::world::{Process, TestDisk};
-use crate::transaction::{Operation, weight};
+use crate::transaction::{Operation, StateEntry, weight};
 
 /// A replica that applies commands directly.
 struct Replica {
@@ -27,13 +29,17 @@ struct Replica {
 impl Replica {
     /// Founds group `id`, from a copy of `parent` if there is one.
     fn found(id: u64, parent: Option<&Self>) -> Self {
+        Self::found_with_mirror(id, parent, None)
+    }
+
+    fn found_with_mirror(id: u64, parent: Option<&Self>, mirror: Option<Arc<dyn Mirror>>) -> Self {
         let disk = Arc::new(TestDisk::default());
         if let Some(parent) = parent {
             parent.storage.write(|_| Ok(())).unwrap();
             *disk.file.lock().unwrap() = parent.disk.file.lock().unwrap().clone();
         }
-        let (storage, node) =
-            (Storage::new(disk.clone(), Arc::new(Process::default()), None), NodeId::new("a").unwrap());
+        let storage = Storage::new(disk.clone(), Arc::new(Process::default()), mirror);
+        let node = NodeId::new("a").unwrap();
         storage.reopen(false).unwrap();
         storage.write(|writer| writer.detach(node.clone())).unwrap();
         let founding = Founding {
@@ -312,6 +318,36 @@ fn abandoned_restore_is_discarded_and_cannot_finish() {
     let outcomes = replica.propose(7, 1, 3_600_000, chunk(1, "", Some(0)));
     assert!(matches!(outcomes[..], [Outcome::ConditionFailed { .. }]));
     assert_eq!(Vec::from_iter(replica.entries("")), pairs("c=1"));
+}
+
+/// Holds up the publication of a commit, between two meetings at the barrier.
+impl Mirror for Barrier {
+    fn changed(&self, _keys: Vec<(String, Option<StateEntry>)>) {
+        self.wait();
+        self.wait();
+    }
+
+    fn replaced(&self, _entries: Vec<StateEntry>) {}
+}
+
+#[tokio::test(start_paused = true)]
+async fn read_returns_a_write_only_after_its_changes_are_published() {
+    let barrier = Arc::new(Barrier::new(2));
+    let mut replica = Replica::found_with_mirror(1, None, Some(barrier.clone()));
+    let storage = replica.storage.clone();
+    let changes = storage.changes();
+
+    let writer = std::thread::spawn(move || replica.commit(10, put_all("core/a=v")));
+    barrier.wait();
+
+    let mut read = std::pin::pin!(storage.read_published(|reader| map::entry(reader, "core/a")));
+    let early = tokio::time::timeout(Duration::from_secs(1), &mut read).await;
+    barrier.wait();
+    writer.join().unwrap();
+
+    assert!(early.is_err(), "{early:?}");
+    assert!(read.await.unwrap().is_some());
+    assert_eq!(changes.len(), 1);
 }
 
 #[test]
