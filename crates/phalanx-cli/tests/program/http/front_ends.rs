@@ -215,10 +215,7 @@ fn cases(file: &str) -> Vec<(Value, Result<usize, Refusal>)> {
         (json!({"items": ["a"], "script": "echo {in}"}), Ok(1)),
         (json!({"items": ["a"], "script": "echo {in}", "strict": true}), Err(Usage)),
         (json!({"items": ["-"], "command": ["sed", "/x/d"], "cache": true, "strict": true}), Ok(0)),
-        (
-            json!({"items": ["-"], "command": ["sed", "-f", file], "cache": true, "strict": true, "dry_run": true}),
-            Err(Usage),
-        ),
+        (json!({"items": ["-"], "command": ["sed", "-f", file], "cache": true, "strict": true}), Err(Usage)),
         (echo(json!({"items": ["//a/@href", "/^#/d"], "cache": true, "strict": true})), Ok(0)),
         (echo(json!({"items": ["a"], "cache": "false"})), Ok(0)),
         (echo(json!({"items": []})), Err(Usage)),
@@ -242,13 +239,16 @@ fn cases(file: &str) -> Vec<(Value, Result<usize, Refusal>)> {
 #[tokio::test(flavor = "multi_thread")]
 async fn same_form_gives_the_same_batch_warnings_and_error() {
     let fixture = Fixture::start().await;
-    for (form, expected) in cases("/etc/passwd") {
+    let file = fixture.env.path("script.sed").to_str().unwrap().to_owned();
+    fs::write(&file, "/x/d\n").unwrap();
+
+    for (form, expected) in cases(&file) {
         let mut outcomes = Vec::new();
         for front_end in FRONT_ENDS {
             let context = format!("{front_end:?}: {:.300}", form.to_string());
 
             // The server cannot know whether a text names a file, so it only warns.
-            let names_file = form["cache"] == true && form.to_string().contains("/etc/passwd");
+            let names_file = form["cache"] == true && form.to_string().contains(&file);
             let expected = if names_file && matches!(front_end, FrontEnd::Http) { Ok(1) } else { expected };
 
             let outcome = fixture.submit(front_end, &form).await;
