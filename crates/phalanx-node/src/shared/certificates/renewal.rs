@@ -121,24 +121,19 @@ impl Certificates {
         logins.filter(|login| login.until_unix_ms.abs_diff(now) < REPORTED_MS).collect()
     }
 
-    /// Records the use of lifetimes that a node of 0.1.15 has accepted, until the node stops. Searches whenever the members
-    /// change, and so also when the last such node is upgraded.
+    /// Records the use of lifetimes that a node of 0.1.15 has accepted, until the node stops. The search goes on after it has
+    /// succeeded, because such a node drops the record when it restores a snapshot.
     pub(crate) async fn record_earlier_lifetimes(self, releases: Releases) {
         let mut changes = self.records.changes();
-        let mut searched = Vec::new();
-
         self.records.wait_settled().await;
-        while !releases.is_in_use(&LOGIN_TERMS) {
-            let members = releases.members();
-            if members != searched {
-                if self.has_chosen_lifetimes() && releases.adopt(&LOGIN_TERMS).await.is_err() {
-                    sleep(SEARCH_PACE).await;
-                    continue;
-                }
-                searched = members;
-            }
 
-            if changes.changed().await.is_err() {
+        loop {
+            changes.mark_unchanged();
+            let is_missing = !releases.is_in_use(&LOGIN_TERMS) && self.has_chosen_lifetimes();
+            let has_failed = is_missing && releases.adopt(&LOGIN_TERMS).await.is_err();
+
+            sleep(SEARCH_PACE).await;
+            if !has_failed && changes.changed().await.is_err() {
                 return;
             }
         }

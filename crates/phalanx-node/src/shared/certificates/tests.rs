@@ -11,6 +11,7 @@ use super::public::CredentialState::{self, Revoked, Valid};
 use super::record::Renewal;
 use super::*;
 use crate::peering::node::Running;
+use crate::shared::records::{RecordError, RecordTable, Write};
 use crate::shared::tables::table;
 use crate::testing::{control, secret, setup};
 use crate::{Environment, SystemWallClock, WallClock};
@@ -349,8 +350,14 @@ async fn lifetime_that_0_1_15_has_stored_counts_as_a_feature_in_use() {
         certificates.limit_login(&invitation.name, invitation.key, lifetime).await.unwrap();
     }
 
-    certificates.clone().record_earlier_lifetimes(releases.clone()).await;
-    assert!(releases.is_in_use(&LOGIN_TERMS));
+    let mut changes = certificates.records.changes();
+    changes.wait_for(|_| releases.is_in_use(&LOGIN_TERMS)).await.unwrap();
+
+    // A node of 0.1.15 drops the record when it restores a snapshot.
+    let forget =
+        || Ok::<_, RecordError>((Write::new().delete(RecordTable::new("used-features"), "--lifetime"), ()));
+    certificates.records.update(forget).await.unwrap();
+    changes.wait_for(|_| releases.is_in_use(&LOGIN_TERMS)).await.unwrap();
 }
 
 #[test]

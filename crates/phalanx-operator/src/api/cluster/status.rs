@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::findings::query_metrics;
 use super::releases::{MemberVersionView, VersionsView, has};
 use crate::api::state::ClusterStateView;
-use crate::api::topics::live_controls;
 use crate::api::{ApiOperation, Context, Spec};
 use crate::doctor::build_version;
 use crate::forms::{ApiError, time, word};
-use crate::{ControlStatus, Formation, Member, NodeNotice, Part, Status};
+use crate::{ControlStatus, Formation, Liveness, Member, NodeNotice, Part, Status};
 
 /// Get the serving node's status and its view of the cluster.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -154,7 +153,7 @@ pub struct SocketView {
     pub error: Option<String>,
 }
 
-/// Like [`StatusView::node_without`], but asks each live control node if the serving node has no record of their versions.
+/// Like [`StatusView::node_without`], but asks each control node if the serving node has no record of their versions.
 pub(crate) async fn find_node_without(
     cx: &Context,
     feature: &Feature,
@@ -165,13 +164,22 @@ pub(crate) async fn find_node_without(
         return Ok(known);
     }
 
+    let Part::Control(control) = cx.status().await?.part else { return Ok(None) };
+    let replicas = status.cluster_state.unwrap_or_default().members;
     let calls = cx.calls().await?;
-    for node in live_controls(cx.status().await?) {
-        let (node, metrics) = query_metrics(&calls, node).await;
-        if let Some(version) =
-            build_version(&metrics.unwrap_or_default()).filter(|version| !has(version, feature))
-        {
-            let version = Some(version.to_owned());
+
+    for member in control.members {
+        let node = member.node.node;
+        let metrics = match member.liveness {
+            Liveness::Alive | Liveness::Suspect => query_metrics(&calls, node.clone()).await.1,
+            // A node that has left is expected to return only while it has a replica.
+            Liveness::Left if !replicas.iter().any(|replica| replica.node == node.as_str()) => continue,
+            _ => None,
+        };
+
+        let version = metrics.as_deref().and_then(build_version);
+        if !version.is_some_and(|version| has(version, feature)) {
+            let version = version.map(str::to_owned);
             return Ok(Some(MemberVersionView { node: node.to_string(), version, holds_back: true }));
         }
     }
