@@ -75,6 +75,27 @@ async fn commands_arrive_in_send_order() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn other_handles_make_no_command_fail() {
+    for control in shared().owner_and_non_owner(WORKER) {
+        let worker = shared().through(&control, WORKER);
+        let task = worker.start::<Probe>(Work::Listen).await.unwrap();
+        assert_eq!(task.command(ProbeCommand::Note(1)).await, Ok(1));
+
+        // The worker tracks 64 streams of commands for a task.
+        for _ in 0..70 {
+            let other = worker.task::<Probe>(task.id()).await.unwrap();
+            let reply = other.command(ProbeCommand::Refuse("no".into())).await;
+            assert_eq!(reply, Err(CallError::Failed(ProbeError("no".into()))));
+        }
+
+        let commands = (2..=20).map(|number| task.command(ProbeCommand::Note(number)));
+        let replies = soon("all commands get replies", join_all(commands)).await;
+        assert_eq!(replies, Vec::from_iter((2..=20).map(Ok)));
+        task.kill().await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stopped_task_returns_its_own_result() {
     for control in shared().owner_and_non_owner(WORKER) {
         let task = shared().through(&control, WORKER).start::<Probe>(Work::Listen).await.unwrap();

@@ -20,6 +20,7 @@ mod carrier;
 mod class;
 mod class_macro;
 mod codec;
+mod command_order;
 mod compat;
 mod config;
 mod context;

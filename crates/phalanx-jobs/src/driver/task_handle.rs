@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{Stream as ChunkStream, stream};
 use phalanx_base::{Generation, NodeId, TraceParent};
-use tokio::time::sleep;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout_at};
 
 use super::call::CallResult;
 use super::call::EntryPoint;
@@ -19,6 +20,7 @@ use super::now;
 use crate::attempts::{Attempts, CallOptions};
 use crate::class::JobClass;
 use crate::codec;
+use crate::command_order::{CommandOrder, Position, Ticket, Turn};
 use crate::outcome::{CallError, Outcome, Reason, TaskError};
 use crate::transfer::TransferError;
 use crate::wire::{CommandStream, Receipt, TaskId, Verb};
@@ -35,6 +37,9 @@ const OTHER_BOOT: Outcome = Outcome::NotExecuted(Reason::OtherGeneration);
 
 /// The outcome of a call to a task that did not survive its worker's restart.
 const NOT_KEPT: Outcome = Outcome::NotExecuted(Reason::NoSuchTask);
+
+/// The outcome of a command whose predecessor the worker lacks.
+const OUT_OF_ORDER: Outcome = Outcome::NotExecuted(Reason::CommandOutOfOrder);
 
 /// A handle to a task on a worker. Cheap to clone. Dropping it does not affect the task.
 ///
@@ -61,10 +66,7 @@ pub struct TaskHandle<C> {
     worker: NodeId,
     task: TaskId,
     options: CallOptions,
-    shared: Arc<Mutex<Shared>>,
-    /// A lock held while a command is numbered and sent, so that commands cannot be reordered. It is never
-    /// held across an await.
-    send_lock: Arc<Mutex<()>>,
+    shared: Arc<Shared>,
     class: PhantomData<fn() -> C>,
 }
 
@@ -78,7 +80,6 @@ impl<C> Clone for TaskHandle<C> {
             task: self.task.clone(),
             options: self.options.clone(),
             shared: self.shared.clone(),
-            send_lock: self.send_lock.clone(),
             class: PhantomData,
         }
     }
@@ -88,19 +89,36 @@ impl<C> Clone for TaskHandle<C> {
 struct Shared {
     /// The generation of the worker process that runs the task. It increases if the task survives a worker
     /// restart.
-    generation: Generation,
-    /// The stream of commands that this handle sends to the task. Commands are numbered consecutively within
-    /// a stream.
-    stream: CommandStream,
-    next: u64,
-    /// The number of commands in the stream that have received an outcome.
-    completed: u64,
+    generation: Mutex<Generation>,
+    order: watch::Sender<CommandOrder>,
+    /// A lock held while a command is numbered and sent, so that commands cannot be reordered. It is never
+    /// held across an await.
+    send_lock: Mutex<()>,
 }
 
-/// A command's position in its command stream.
-struct CommandPosition {
-    stream: CommandStream,
-    sequence: u64,
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Shared {
+    /// Changes the order of the commands, and wakes those that wait for their turn.
+    fn change_order<T>(&self, change: impl FnOnce(&mut CommandOrder) -> T) -> T {
+        let mut result = None;
+        self.order.send_modify(|order| result = Some(change(order)));
+        result.expect("`send_modify` calls its argument")
+    }
+}
+
+/// A command in flight. It leaves the order when it is dropped.
+struct InFlight<'a> {
+    shared: &'a Shared,
+    ticket: Ticket,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.shared.change_order(|order| order.leave(self.ticket));
+    }
 }
 
 impl<C: JobClass> TaskHandle<C> {
@@ -111,9 +129,12 @@ impl<C: JobClass> TaskHandle<C> {
         task: TaskId,
         options: CallOptions,
     ) -> Self {
-        let stream = CommandStream(entry_point.new_id());
-        let shared = Arc::new(Mutex::new(Shared { generation, stream, next: 0, completed: 0 }));
-        Self { entry_point, worker, task, options, shared, send_lock: Arc::default(), class: PhantomData }
+        let shared = Arc::new(Shared {
+            generation: Mutex::new(generation),
+            order: watch::Sender::new(CommandOrder::new(CommandStream(entry_point.new_id()))),
+            send_lock: Mutex::default(),
+        });
+        Self { entry_point, worker, task, options, shared, class: PhantomData }
     }
 
     /// Returns the task's cluster-wide ID.
@@ -138,7 +159,7 @@ impl<C: JobClass> TaskHandle<C> {
 
     /// Sends a command to the task and waits for its reply. Commands from one handle and its clones arrive in
     /// order or not at all: if one fails, the in-flight commands behind it fail too. Dropping the future
-    /// stops waiting but does not cancel the command.
+    /// stops waiting. The command may still arrive, and later ones do not depend on it.
     ///
     /// # Errors
     /// Returns a [`CallError`] that indicates whether the task may have received the command.
@@ -158,31 +179,77 @@ impl<C: JobClass> TaskHandle<C> {
     }
 
     /// Sends a command to the worker process with the generation `boot`, or to the current process if `boot`
-    /// is `None`. Returns the result, and whether this was the only command in flight when the result
-    /// arrived.
+    /// is `None`. Returns the result, and whether it is the failure of the only command in flight.
     async fn send_command(
         &self,
         boot: Option<Generation>,
         body: Bytes,
         attempts: &mut Attempts,
     ) -> (CallResult, bool) {
+        let command =
+            InFlight { shared: &self.shared, ticket: self.shared.change_order(CommandOrder::enter) };
+        let ticket = command.ticket;
+
+        let result = loop {
+            match self.send_in_turn(ticket, boot, body.clone(), attempts).await {
+                // The first command of a stream has no predecessor, so sending it again would not help.
+                Some((1.., result)) if result.outcome == OUT_OF_ORDER => {
+                    self.shared.change_order(|order| order.requeue(ticket, self.new_stream()));
+                }
+                Some((_, result)) => break result,
+                None => {}
+            }
+
+            // Boxed because most commands never wait.
+            if let Err(outcome) = Box::pin(self.wait_for_turn(ticket, attempts)).await {
+                break CallResult { id: self.entry_point.new_id(), generation: None, outcome };
+            }
+        };
+
+        let has_failed = matches!(result.outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_));
+        let alone = has_failed && self.shared.change_order(|order| order.fail(ticket, self.new_stream()));
+        (result, alone)
+    }
+
+    /// Sends a command, unless it is another one's turn. Returns its sequence number and its result.
+    async fn send_in_turn(
+        &self,
+        ticket: Ticket,
+        boot: Option<Generation>,
+        body: Bytes,
+        attempts: &mut Attempts,
+    ) -> Option<(u64, CallResult)> {
         let mut sending = pin!(async {
-            let position = self.begin_command();
-            let (task, stream) = (self.task.clone(), position.stream.clone());
-            let verb = Verb::Command { task, stream, sequence: position.sequence, body };
-            (position, self.entry_point.call_in(&self.worker, &verb, boot, attempts).await)
+            let Position { stream, sequence } = self.shared.change_order(|order| order.send(ticket))?;
+            let verb = Verb::Command { task: self.task.clone(), stream, sequence, body };
+            Some((sequence, self.entry_point.call_in(&self.worker, &verb, boot, attempts).await))
         });
+
         // If the worker's location is cached, the first poll sends the call.
         let first = poll_fn(|cx| {
-            let _guard = self.send_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            let _guard = lock(&self.shared.send_lock);
             Poll::Ready(sending.as_mut().poll(cx))
         });
-        let (position, result) = match first.await {
+        match first.await {
             Poll::Ready(sent) => sent,
             Poll::Pending => sending.await,
-        };
-        let alone = self.end_command(&position, &result.outcome);
-        (result, alone)
+        }
+    }
+
+    /// Waits until a command may be sent. The error is the outcome of a command that will not be.
+    async fn wait_for_turn(&self, ticket: Ticket, attempts: &Attempts) -> Result<(), Outcome> {
+        let mut order = self.shared.order.subscribe();
+        let decided = order.wait_for(|order| order.turn(ticket) != Turn::Later);
+
+        match timeout_at(attempts.deadline().into(), decided).await {
+            Ok(Ok(order)) if order.turn(ticket) == Turn::Now => Ok(()),
+            Ok(_) => Err(OUT_OF_ORDER),
+            Err(_) => Err(Outcome::NotExecuted(Reason::DeadlineExceeded)),
+        }
+    }
+
+    fn new_stream(&self) -> CommandStream {
+        CommandStream(self.entry_point.new_id())
     }
 
     /// Chooses the outcome of a call that was retried because the worker had restarted. Returns the retry's
@@ -198,42 +265,14 @@ impl<C: JobClass> TaskHandle<C> {
         again.outcome
     }
 
-    fn begin_command(&self) -> CommandPosition {
-        let mut shared = self.shared();
-        let sequence = shared.next;
-        shared.next += 1;
-        CommandPosition { stream: shared.stream.clone(), sequence }
-    }
-
-    /// Records a command's outcome, and returns whether no other command was in flight. If the command was
-    /// not accepted, its sequence number is missing from the command stream, so later commands start a new
-    /// stream.
-    fn end_command(&self, position: &CommandPosition, outcome: &Outcome) -> bool {
-        let mut shared = self.shared();
-        if shared.stream != position.stream {
-            return false;
-        }
-        let alone = shared.completed == position.sequence && shared.next == position.sequence + 1;
-        shared.completed += 1;
-        if matches!(outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_)) {
-            shared.stream = CommandStream(self.entry_point.new_id());
-            (shared.next, shared.completed) = (0, 0);
-        }
-        alone
-    }
-
-    fn shared(&self) -> MutexGuard<'_, Shared> {
-        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn generation(&self) -> Generation {
-        self.shared().generation
+        *lock(&self.shared.generation)
     }
 
     /// Records that the task runs in the worker process with the generation `boot`.
     fn update_generation(&self, boot: Option<Generation>) {
-        let mut shared = self.shared();
-        shared.generation = boot.map_or(shared.generation, |boot| shared.generation.max(boot));
+        let mut generation = lock(&self.shared.generation);
+        *generation = boot.map_or(*generation, |boot| generation.max(boot));
     }
 
     /// Waits for the task to end, without a time limit and across lost links and handovers. Cancellation
