@@ -1,4 +1,4 @@
-//! Handing over an event handler's state. A control node leaves while a task emits events. Another control
+//! Handing over an event handler's state. A control node leaves while a task sends events. Another control
 //! node continues with the same handler state, and no event is lost or repeated.
 //!
 //! ```text
@@ -35,7 +35,7 @@ async fn weigh(cx: TaskContext<Scale>, parcels: u64) -> Result<u64, String> {
     let mut sum = 0;
     for parcel in 1..=parcels {
         sum += parcel;
-        cx.emit(parcel).await?;
+        cx.send_event(parcel).await?;
         sleep(PARCEL_TIME).await;
     }
     Ok(sum)

@@ -46,7 +46,7 @@ impl JobHandler<Launch> for Pad {
         while let Some(chunk) = fuel.next().await {
             bytes += chunk?.len() as u64;
         }
-        cx.emit(Progress::Fuelled { bytes }).await?;
+        cx.send_event(Progress::Fuelled { bytes }).await?;
 
         let (mut count, mut holding) = (from, false);
         while count > 0 {
@@ -55,7 +55,7 @@ impl JobHandler<Launch> for Pad {
                 signal = cx.recv() => match signal {
                     Some(Signal::Command(Action::Hold, reply)) => {
                         holding = true;
-                        cx.emit(Progress::Holding).await?;
+                        cx.send_event(Progress::Holding).await?;
                         reply.send(Ok(count)).await;
                     }
                     Some(Signal::Command(Action::Resume, reply)) => {
@@ -66,7 +66,7 @@ impl JobHandler<Launch> for Pad {
                     Some(Signal::Status(_)) => {}
                 },
                 () = tokio::time::sleep(Duration::from_millis(100)), if !holding => {
-                    cx.emit(Progress::Count(count)).await?;
+                    cx.send_event(Progress::Count(count)).await?;
                     count -= 1;
                 }
             }

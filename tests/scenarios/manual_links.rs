@@ -58,22 +58,29 @@ async fn restarted_worker_without_discovery_is_redialed() {
 
     let secret = Secret::generate(&SystemEntropy::new());
     let control = control("back", &secret, "back-c").await;
-    let start = async |listen: &str| {
-        let builder = Worker::builder("back", secret.worker_credential()).id("back-w").listen(listen);
+    let start = async |name: &str, listen: &str| {
+        let builder = Worker::builder("back", secret.worker_credential()).id(name).listen(listen);
         builder.job::<Probe>(ProbeHandler::new(&Ledger::default())).start().await
     };
-    let first = start(OWN_ADDRESS).await.unwrap();
-    let listen = first.local_addr().to_string();
+    let mut worker = start("back-w", OWN_ADDRESS).await.unwrap();
+    let listen = worker.local_addr().to_string();
     control.connect(&listen).await.unwrap();
-    soon("the worker has an owner", first.wait_for(NodeStatus::Ready)).await;
-    drop(first);
-    // Without discovery or a store, the worker knows no address and must wait to be dialed.
-    let second = tests::first("the port is free", async || start(&listen).await.ok()).await;
-    soon("the control node reconnects to the worker", second.wait_for(NodeStatus::Ready)).await;
-    let answer =
-        control.worker(second.id()).request::<Probe>(ProbeRequest::Echo(1, "back".into())).await.unwrap();
-    assert_eq!(answer.text, "back");
-    second.shutdown().await;
+    soon("the worker has an owner", worker.wait_for(NodeStatus::Ready)).await;
+
+    // A worker without a configured name has another one after each restart.
+    for (name, is_graceful) in [("back-w", false), ("back-w", true), ("back-other", true)] {
+        if is_graceful {
+            worker.shutdown().await;
+        }
+        drop(worker);
+
+        // Without discovery or a store, the worker knows no address and must wait to be dialed.
+        worker = tests::first("the port is free", async || start(name, &listen).await.ok()).await;
+        soon("the control node reconnects to the worker", worker.wait_for(NodeStatus::Ready)).await;
+        let echo = ProbeRequest::Echo(1, "back".into());
+        assert_eq!(control.worker(worker.id()).request::<Probe>(echo).await.unwrap().text, "back");
+    }
+    worker.shutdown().await;
     control.shutdown().await;
 }
 

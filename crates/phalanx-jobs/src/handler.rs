@@ -130,6 +130,13 @@ pub trait JobHandler<C: JobClass>: Send + Sync + 'static {
         None
     }
 
+    /// Returns whether the class's requests and transfers follow the output of its tasks. Such calls can last as long as a
+    /// task, so a worker that shuts down does not wait for them, and serves them to the end.
+    #[doc(hidden)]
+    fn is_followed(&self) -> bool {
+        false
+    }
+
     /// Returns the launcher of the class's batch items. Without one, each item is a call of [`task`](Self::task).
     #[doc(hidden)]
     fn launcher(&self) -> Option<Arc<dyn Launcher>> {
@@ -186,8 +193,8 @@ impl EventContext {
 /// worker's next owner gets the unacknowledged events again.
 pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     /// The state that the handler keeps for each task. It moves with the worker's proxy. The worker also
-    /// stores it as a checkpoint as long as it does not exceed
-    /// [`CHECKPOINT_BYTES_MAX`](crate::wire::CHECKPOINT_BYTES_MAX).
+    /// stores it as a checkpoint, provided that it passes [`check_payload`](crate::check_payload) and does not exceed
+    /// [`CHECKPOINT_BYTES_MAX`](crate::wire::CHECKPOINT_BYTES_MAX). See [`state_lost`](Self::state_lost).
     type State: Default + Serialize + DeserializeOwned + Send + 'static;
 
     /// Handles one event of a task.
@@ -199,7 +206,7 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send;
 
     /// Handles a gap: the events with the `missing` sequence numbers did not fit in the worker's outbox and
-    /// are lost.
+    /// are lost. The gap before the end of a lost task reaches to `u64::MAX`, because its last event is unknown.
     fn gap(
         &self,
         cx: &EventContext,
@@ -211,6 +218,9 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     }
 
     /// Handles the end of a task. No more events of the task follow.
+    ///
+    /// The end is [`TaskError::Lost`] if the task's worker has restarted without it, was forgotten, or has been absent
+    /// for [`lost_after`](Self::lost_after).
     fn ended(
         &self,
         cx: &EventContext,
@@ -219,5 +229,30 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     ) -> impl Future<Output = ()> + Send {
         let _ = (cx, state, end);
         async {}
+    }
+
+    /// Handles the loss of a task's state, which has been replaced by the default value. This is called before the
+    /// next event, gap or end, and may rebuild the state.
+    ///
+    /// A state is lost if its task moves to another control node while the state cannot be stored or read back, and if
+    /// the task survives a restart of its worker.
+    fn state_lost(&self, cx: &EventContext, state: &mut Self::State) -> impl Future<Output = ()> + Send {
+        let _ = (cx, state);
+        async {}
+    }
+
+    /// Returns how long a task's worker may be unreachable before the task [ends](Self::ended) as lost. If the worker
+    /// returns later, the task is stopped, and the handler is not called again.
+    ///
+    /// The default is one day. A worker whose process is known to have exited gets at most two minutes. The control node
+    /// calls this once, at startup.
+    fn lost_after(&self) -> Duration {
+        Duration::from_secs(24 * 60 * 60)
+    }
+
+    /// Returns whether the handler has no use for the ends of tasks, so that none needs to be declared lost.
+    #[doc(hidden)]
+    fn ignores_ends(&self) -> bool {
+        false
     }
 }

@@ -68,7 +68,7 @@ pub fn request_fn<F, A>(answer: F) -> RequestFn<F, A> {
 /// # let mut jobs = JobHandlers::default();
 /// jobs.register::<Count, _>(task_fn(async |cx: TaskContext<Count>, end| {
 ///     for number in 1..=end {
-///         cx.emit(number).await?;
+///         cx.send_event(number).await?;
 ///     }
 ///     Ok(format!("counted to {end}"))
 /// }))?;
@@ -296,5 +296,9 @@ impl<C: JobClass, F: HandleEvent<C, A>, A: 'static> EventHandler<C> for EventFn<
 
     fn event(&self, cx: &EventContext, (): &mut (), event: C::Event) -> impl Future<Output = ()> + Send {
         self.0.handle(cx, event)
+    }
+
+    fn ignores_ends(&self) -> bool {
+        true
     }
 }

@@ -108,6 +108,8 @@ pub mod internal {
     pub use crate::driver::{ListedNode, NodeList, Refreshed, TaskOrigin, WorkerFeed};
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
+    pub use crate::observer::TaskObservation;
+    pub use crate::ownership::WorkerHistory;
     pub use crate::secrets::{SECRET_BYTES_MAX, SecretRef, SecretValues, check_secret_name};
     pub use crate::task_queries::TaskUser;
     pub use crate::task_usage::TaskUsage;

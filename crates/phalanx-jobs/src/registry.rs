@@ -1,13 +1,14 @@
 //! The registries of a node's handlers. They accept typed handlers and expose them to the driver with encoded
 //! messages.
 
-use std::any::Any;
+use std::any::{Any, type_name};
 use std::future::Future;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -17,18 +18,19 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either, lazy, poll_fn, ready};
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn, Work};
-use serde::Serialize;
 
 use crate::admission::Admission;
 pub(crate) use crate::class::BUILTIN_PREFIX;
-use crate::class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass};
+use crate::class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass, Payload};
 use crate::codec;
 use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared, ToTask};
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
 use crate::items::Launcher;
 use crate::items::artifact::ArtifactSource;
 use crate::items::s3::S3Access;
+use crate::observer::Observer;
 use crate::outcome::{Outcome, Reason, TaskEnd, panic_text};
+use crate::payload::{self, PayloadError};
 use crate::pinned_input::Shelf;
 use crate::spans::EventScopes;
 use crate::transfer::{OutgoingTransfer, Transfer};
@@ -154,6 +156,7 @@ impl JobHandlers {
 #[derive(Clone, Default)]
 pub struct EventHandlers {
     classes: SortedMap<ClassId, Arc<dyn AnyEvents>>,
+    pub(crate) observer: Option<Arc<dyn Observer>>,
 }
 
 phalanx_base::opaque_debug!(EventHandlers);
@@ -167,8 +170,25 @@ impl EventHandlers {
     pub fn register<C: JobClass, H: EventHandler<C>>(&mut self, handler: H) -> Result<(), RegisterError> {
         let class = codec::class_id::<C>();
         check_name(C::NAME, self.classes.contains_key(&class))?;
-        self.classes.insert(class, Arc::new(Events { handler: Arc::new(handler), class: PhantomData }));
+        let events = Events { handler, has_warned: AtomicBool::new(false), class: PhantomData };
+        self.classes.insert(class, Arc::new(events));
         Ok(())
+    }
+
+    /// Sets the observer of the control node's tasks.
+    #[doc(hidden)]
+    pub fn set_observer(&mut self, observer: Arc<dyn Observer>) {
+        self.observer = Some(observer);
+    }
+
+    /// Returns the classes whose handlers await the ends of their tasks, each with its
+    /// [`lost_after`](EventHandler::lost_after).
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver lists the classes"))]
+    pub(crate) fn awaiting_ends(&self) -> SortedMap<ClassId, Duration> {
+        self.classes
+            .iter()
+            .filter_map(|(class, handler)| Some((class.clone(), handler.lost_after()?)))
+            .collect()
     }
 
     /// Returns the names and versions of the registered classes.
@@ -226,6 +246,7 @@ pub(crate) trait AnyJob: Send + Sync {
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>>;
     fn shelf(&self) -> Option<Arc<dyn Shelf>>;
     fn launcher(&self) -> Option<Arc<dyn Launcher>>;
+    fn is_followed(&self) -> bool;
 }
 
 struct Job<C, H> {
@@ -349,6 +370,10 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
         self.handler.launcher()
     }
 
+    fn is_followed(&self) -> bool {
+        self.handler.is_followed()
+    }
+
     fn kept(&self) -> BoxFuture<'static, Vec<AnyKept>> {
         let handler = self.handler.clone();
         async move {
@@ -380,80 +405,152 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
 /// An event handler's type-erased state for one task.
 pub(crate) type AnyState = Box<dyn Any + Send>;
 
+/// A batch of a task's event log, ready for its handler.
+pub(crate) struct Delivery {
+    pub(crate) cx: EventContext,
+    /// The handler's state, or `None` if it starts from the default.
+    pub(crate) state: Option<AnyState>,
+    /// Whether the default replaces an earlier state.
+    pub(crate) is_state_lost: bool,
+    pub(crate) entries: Vec<(u64, EventBody)>,
+    pub(crate) scopes: Option<EventScopes>,
+}
+
 /// A type-erased [`EventHandler`].
 pub(crate) trait AnyEvents: Send + Sync {
-    /// Decodes the handler state from `checkpoint`. Returns the default state if there is no valid
-    /// checkpoint.
-    fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState;
-    /// Encodes an event handler's state. No size limit is applied. Returns `None` if encoding fails.
+    /// Returns the handler's [`lost_after`](EventHandler::lost_after), unless it ignores the ends of tasks.
+    fn lost_after(&self) -> Option<Duration>;
+    /// Decodes a handler state. Returns `None` if that fails.
+    fn restore(&self, checkpoint: &[u8]) -> Option<AnyState>;
+    /// Encodes a handler state, which may exceed the size of a checkpoint. Returns `None` if that fails.
     fn save(&self, state: &AnyState) -> Option<Bytes>;
-    /// Passes `entries` to the handler in order. Returns the new state, and its checkpoint if that is within
-    /// the size limit.
-    fn handle(
-        &self,
-        cx: EventContext,
-        state: AnyState,
-        entries: Vec<(u64, EventBody)>,
-        scopes: Option<EventScopes>,
-    ) -> BoxFuture<'static, (AnyState, Option<Bytes>)>;
+    /// Passes the entries to the handler in order. Returns the new state, and its checkpoint if it can be stored.
+    fn handle(self: Arc<Self>, delivery: Delivery) -> BoxFuture<'static, (AnyState, Option<Bytes>)>;
 }
 
 struct Events<C, H> {
-    handler: Arc<H>,
+    handler: H,
+    /// Whether a state that cannot be stored has been logged.
+    has_warned: AtomicBool,
     class: PhantomData<fn() -> C>,
 }
 
+/// Why a handler's state cannot be stored.
+#[derive(Debug, thiserror::Error)]
+enum StateError {
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
+    #[error("its {0} bytes exceed the limit of {CHECKPOINT_BYTES_MAX}; keep the data elsewhere")]
+    TooLarge(usize),
+    #[error("it cannot be deserialized: {0}")]
+    Unreadable(postcard::Error),
+    #[error("its serde implementation panicked: {0}")]
+    Panicked(String),
+}
+
+/// Runs an application's serde code, and turns a panic into an error.
+fn guarded<T>(code: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateError> {
+    catch_unwind(AssertUnwindSafe(code))
+        .unwrap_or_else(|panic| Err(StateError::Panicked(panic_text(panic.as_ref()))))
+}
+
+fn decode_state<S: Payload>(bytes: &[u8]) -> Result<S, StateError> {
+    guarded(|| {
+        postcard::from_bytes(bytes).map_err(|error| match error {
+            postcard::Error::WontImplement => payload::not_readable::<S>().into(),
+            error => StateError::Unreadable(error),
+        })
+    })
+}
+
+/// Encodes a state, and checks that a worker can store it and that the next owner can read it.
+fn checkpoint<S: Payload>(state: &S) -> Result<Bytes, StateError> {
+    let bytes = match guarded(|| Ok(payload::encode(state)?)) {
+        Ok(bytes) if bytes.len() > CHECKPOINT_BYTES_MAX => return Err(StateError::TooLarge(bytes.len())),
+        Err(StateError::Payload(PayloadError::TooLarge { bytes, .. })) => {
+            return Err(StateError::TooLarge(bytes));
+        }
+        encoded => encoded?,
+    };
+    decode_state::<S>(&bytes)?;
+    Ok(bytes)
+}
+
 impl<C: JobClass, H: EventHandler<C>> Events<C, H> {
-    async fn handle_entry(handler: &H, cx: &EventContext, state: &mut H::State, body: EventBody) {
+    async fn handle_entry(&self, cx: &EventContext, state: &mut H::State, body: EventBody) {
         match body {
             EventBody::Emitted(body) => match codec::decode(&body) {
-                Ok(event) => handler.event(cx, state, event).await,
+                Ok(event) => self.handler.event(cx, state, event).await,
                 Err(reason) => tracing::error!(
                     class = C::NAME, task = %cx.task, sequence = cx.sequence, %reason,
                     "cannot decode an event"
                 ),
             },
-            EventBody::Gap { through } => handler.gap(cx, state, cx.sequence..=through).await,
-            EventBody::Ended(end) => handler.ended(cx, state, end.typed()).await,
+            EventBody::Gap { through } => self.handler.gap(cx, state, cx.sequence..=through).await,
+            EventBody::Ended(end) => self.handler.ended(cx, state, end.typed()).await,
         }
+    }
+
+    async fn report_lost_state(&self, cx: &EventContext, state: &mut H::State) {
+        tracing::warn!(
+            class = C::NAME, task = %cx.task, state = type_name::<H::State>(),
+            "an event handler has lost its state for a task, and continues from the default"
+        );
+
+        let handling = AssertUnwindSafe(async { self.handler.state_lost(cx, state).await });
+        if let Err(panic) = handling.catch_unwind().await {
+            let panic = panic_text(panic.as_ref());
+            tracing::error!(class = C::NAME, task = %cx.task, panic, "an event handler panicked in `state_lost`");
+        }
+    }
+
+    fn checkpoint(&self, state: &H::State) -> Option<Bytes> {
+        let stored = checkpoint(state);
+        if let Err(reason) = &stored
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                class = C::NAME, state = type_name::<H::State>(), %reason,
+                "cannot store the state of an event handler; it will be lost if this control node fails"
+            );
+        }
+        stored.ok()
     }
 }
 
 impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
-    fn restore(&self, checkpoint: Option<&[u8]>) -> AnyState {
-        let state: H::State = match checkpoint.map(postcard::from_bytes) {
-            Some(Ok(state)) => state,
-            Some(Err(_)) => {
-                tracing::error!(
-                    class = C::NAME,
-                    "cannot decode a checkpoint; the task's event handler starts from its default state"
-                );
-                H::State::default()
+    fn lost_after(&self) -> Option<Duration> {
+        (!self.handler.ignores_ends()).then(|| self.handler.lost_after())
+    }
+
+    fn restore(&self, checkpoint: &[u8]) -> Option<AnyState> {
+        match decode_state::<H::State>(checkpoint) {
+            Ok(state) => Some(Box::new(state)),
+            Err(reason) => {
+                let state = type_name::<H::State>();
+                tracing::error!(class = C::NAME, state, %reason, "cannot read the state of an event handler");
+                None
             }
-            None => H::State::default(),
-        };
-        Box::new(state)
+        }
     }
 
     fn save(&self, state: &AnyState) -> Option<Bytes> {
         let state = state.downcast_ref::<H::State>()?;
-        postcard::to_stdvec(state).ok().map(Bytes::from)
+        guarded(|| Ok(payload::encode(state)?)).ok()
     }
 
-    fn handle(
-        &self,
-        mut cx: EventContext,
-        state: AnyState,
-        entries: Vec<(u64, EventBody)>,
-        scopes: Option<EventScopes>,
-    ) -> BoxFuture<'static, (AnyState, Option<Bytes>)> {
-        let handler = self.handler.clone();
+    fn handle(self: Arc<Self>, delivery: Delivery) -> BoxFuture<'static, (AnyState, Option<Bytes>)> {
         async move {
-            let mut state = state.downcast::<H::State>().unwrap_or_default();
+            let Delivery { mut cx, state, is_state_lost, entries, scopes } = delivery;
+            let mut state: Box<H::State> = state.and_then(|state| state.downcast().ok()).unwrap_or_default();
+            if is_state_lost {
+                self.report_lost_state(&cx, &mut state).await;
+            }
+
+            let has_ended = entries.last().is_some_and(|(_, body)| body.end().is_some());
             for (sequence, body) in entries {
                 cx.sequence = sequence;
-                let handling =
-                    AssertUnwindSafe(Self::handle_entry(&handler, &cx, &mut state, body)).catch_unwind();
+                let handling = AssertUnwindSafe(self.handle_entry(&cx, &mut state, body)).catch_unwind();
                 let event_id = (sequence, &cx.worker, &cx.task);
                 if let Err(panic) = EventScopes::instrument(scopes.as_ref(), event_id, handling).await {
                     tracing::error!(
@@ -462,16 +559,10 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
                     );
                 }
             }
-            let checkpoint = checkpoint(state.as_ref());
+
+            let checkpoint = if has_ended { None } else { self.checkpoint(&state) };
             (state as AnyState, checkpoint)
         }
         .boxed()
     }
-}
-
-/// Encodes a handler state as a checkpoint. Returns `None` if encoding fails or the result is too large for a
-/// worker to store.
-fn checkpoint<S: Serialize>(state: &S) -> Option<Bytes> {
-    let bytes = postcard::to_stdvec(state).ok()?;
-    (bytes.len() <= CHECKPOINT_BYTES_MAX).then(|| bytes.into())
 }

@@ -4,16 +4,51 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_jobs::internal::TaskObservation;
 use phalanx_jobs::{Drain, DrainOptions, Spawn};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::peering::node::{ControlSide, Node, Running};
 use crate::runtime::shutdown::ShutdownStage;
 use crate::service::StopPhase;
 use crate::shared::cluster::Ownership;
 
+/// The default time in which a shutdown finishes its calls, stops its tasks and delivers their events.
+const SHUTDOWN_LIMIT: Duration = Duration::from_secs(30);
+
+/// The cap on that time, which prevents clock overflow.
+const SHUTDOWN_LIMIT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
 /// How long a task without a grace period of its own may take to stop when its node shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+
+/// The time that is reserved after the tasks' grace period for the delivery of their last events.
+const DELIVERY_TIME: Duration = Duration::from_secs(5);
+
+/// The division of a shutdown's time among its steps. A step that ends early leaves its time to the later ones.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    /// When the tasks are asked to stop, even if requests and transfers are still running.
+    stop_tasks_at: Instant,
+    grace: Duration,
+    delivery: Duration,
+    deadline: Instant,
+}
+
+impl Schedule {
+    fn new(now: Instant, limit: Duration) -> Self {
+        let grace = SHUTDOWN_GRACE.min(limit / 3);
+        let delivery = DELIVERY_TIME.min(limit / 6);
+        let deadline = now + limit;
+        Self { stop_tasks_at: deadline - grace - delivery, grace, delivery, deadline }
+    }
+
+    /// Returns the deadline for a step that begins now. A job's own grace period, or the handover of workers, may have
+    /// taken longer than the whole schedule.
+    fn deadline_from_now(&self) -> std::time::Instant {
+        self.deadline.max(Instant::now() + self.delivery).into_std()
+    }
+}
 
 /// How long shutdown waits for the discovery strategies to withdraw the node's announcements.
 const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,14 +84,23 @@ impl ControlSide {
 impl Node {
     /// Stops the node gracefully. If the future is dropped, call this again to finish.
     pub async fn shutdown(&self) {
+        self.shutdown_within(SHUTDOWN_LIMIT).await;
+    }
+
+    /// Like [`shutdown`](Self::shutdown), with another time limit for calls, tasks and events.
+    pub async fn shutdown_within(&self, limit: Duration) {
+        let limit = limit.min(SHUTDOWN_LIMIT_MAX);
+        let schedule = Schedule::new(Instant::now(), limit);
+        self.environment.observer.observe_task(TaskObservation::Leaving { node: &self.boot, limit });
+
         match &self.control {
-            Some(control) => self.leave_cluster(control).await,
+            Some(control) => self.leave_cluster(control, schedule).await,
             None => {
-                let grace = self.request_task_stops().await;
-                ShutdownStage::Tasks.run_with_grace(&self.boot.node, grace, self.end_tasks(grace)).await;
+                self.finish_work(schedule, true).await;
                 self.stop_services(StopPhase::HandOver).await;
             }
         }
+
         // The application may have written more during shutdown, and acknowledged writes must survive a
         // restart.
         self.flush().await;
@@ -64,27 +108,58 @@ impl Node {
         if let Some(control) = &self.control {
             ShutdownStage::Store.run(&self.boot.node, control.state.close()).await;
         }
+
+        self.report_unfinished(self.worker.leave().await);
         self.stop().await;
     }
 
-    async fn leave_cluster(&self, control: &ControlSide) {
+    /// Finishes the local worker's calls, stops its tasks, and waits until their ends are known. `has_supervisors` says
+    /// whether a control node remains that can restart the tasks of jobs.
+    async fn finish_work(&self, schedule: Schedule, has_supervisors: bool) {
+        let me = &self.boot.node;
+        let calls_finished = self.worker.finish_calls(schedule.stop_tasks_at.into_std());
+        ShutdownStage::Tasks
+            .run_with_grace(me, schedule.stop_tasks_at - Instant::now(), calls_finished)
+            .await;
+
+        let grace = self.request_task_stops(schedule.grace).await;
+        ShutdownStage::Tasks.run_with_grace(me, grace, self.stop_tasks(grace)).await;
+
+        let supervisors_notified = async {
+            if has_supervisors {
+                self.worker.ends_heard().await;
+            }
+        };
+        let delivered = async {
+            tokio::join!(self.worker.finish_events(schedule.deadline_from_now()), supervisors_notified);
+        };
+        ShutdownStage::Tasks.run_with_grace(me, schedule.deadline - Instant::now(), delivered).await;
+    }
+
+    fn report_unfinished(&self, unfinished: usize) {
+        self.environment.observer.observe_task(TaskObservation::Left { node: &self.boot, unfinished });
+        if unfinished > 0 {
+            tracing::warn!(
+                node = %self.boot.node, unfinished,
+                "the shutdown has reached its time limit, and abandons the remaining calls, transfers and events"
+            );
+        }
+    }
+
+    async fn leave_cluster(&self, control: &ControlSide, schedule: Schedule) {
         let me = &self.boot.node;
         control.signals.withdraw.cancel();
         let handed_over = async { drop(control.drain(DrainOptions::default()).await.finished().await) };
-        let grace = self.request_task_stops().await;
-        let tasks_ended = async {
-            let view = control.membership.view().borrow().clone();
-            match view.members.iter().filter(|member| member.liveness.is_alive()).count() {
-                // No other control node is left to restart the tasks elsewhere.
-                0 | 1 => self.stop_tasks(grace).await,
-                _ => self.end_tasks(grace).await,
-            }
-        };
-        tokio::join!(
-            ShutdownStage::Workers.run(me, handed_over),
-            ShutdownStage::Tasks.run_with_grace(me, grace, tasks_ended)
-        );
+        let view = control.membership.view().borrow().clone();
+        let has_peers = view.members.iter().filter(|member| member.liveness.is_alive()).count() > 1;
+        tokio::join!(ShutdownStage::Workers.run(me, handed_over), self.finish_work(schedule, has_peers));
         self.stop_services(StopPhase::HandOver).await;
+
+        // The services have made their last calls. Transfers still use the old links of the workers that have moved.
+        let finished =
+            async { self.report_unfinished(control.service.finish(schedule.deadline_from_now()).await) };
+        ShutdownStage::Tasks.run_with_grace(me, schedule.deadline - Instant::now(), finished).await;
+
         ShutdownStage::Membership.run(me, control.state.depart()).await;
         control.signals.stop_dialling.cancel();
         self.flush().await;
@@ -101,9 +176,9 @@ impl Node {
     }
 
     /// Asks each task to stop within its own grace period, and returns the longest of these.
-    async fn request_task_stops(&self) -> Duration {
-        let mut longest = SHUTDOWN_GRACE;
-        let request_stop = async { longest = self.worker.stop_tasks_gracefully(SHUTDOWN_GRACE).await };
+    async fn request_task_stops(&self, default_grace: Duration) -> Duration {
+        let mut longest = default_grace;
+        let request_stop = async { longest = self.worker.stop_tasks_gracefully(default_grace).await };
         ShutdownStage::Tasks.run(&self.boot.node, request_stop).await;
         longest
     }

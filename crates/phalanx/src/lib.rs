@@ -54,6 +54,8 @@ pub use self::{
     state::*, task::*, topics::*,
 };
 
+/// The type of the chunks of transfers, from the `bytes` crate.
+pub use bytes::Bytes;
 /// A re-export of serde, whose traits the message types of a job class must implement. An application that
 /// does not depend on serde can put `#[serde(crate = "phalanx::serde")]` below
 /// `#[derive(Serialize, Deserialize)]`.

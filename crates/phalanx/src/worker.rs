@@ -287,17 +287,24 @@ impl Worker {
         self.node.spawn.panic().cloned()
     }
 
-    /// Asks all tasks to stop, waits for them, and closes the links. The worker's status becomes `Stopping`,
-    /// then `Stopped`.
+    /// Finishes the work that this worker has accepted, and closes the links. The worker's status becomes `Stopping`,
+    /// then `Stopped`. An idle worker stops at once. Otherwise these steps take at most 30 seconds:
     ///
-    /// A task that belongs to a job is killed after the job's `stop_grace`, and any other task after ten
-    /// seconds. Call [`stop_tasks`](Self::stop_tasks) first to give all tasks the same deadline.
-    ///
-    /// Job supervisors restart the jobs' tasks on other workers. This worker waits up to a few seconds for
-    /// the supervisors to learn how those tasks ended.
+    /// 1. New requests and tasks are refused as not executed. Running requests and transfers get 15 seconds to finish.
+    /// 2. All tasks are asked to stop, and are killed after ten seconds. A task of a job gets the job's `stop_grace`
+    ///    instead, which can extend the shutdown. Call [`stop_tasks`](Self::stop_tasks) first to give all tasks the same
+    ///    deadline.
+    /// 3. The worker waits for the remaining requests, and until the handlers have had the tasks' last events and ends.
     pub async fn shutdown(&self) {
         self.runner().begin_shutdown().await;
         self.node.shutdown().await;
+    }
+
+    /// Like [`shutdown`](Self::shutdown), with `limit` in place of 30 seconds. A longer limit gives requests, transfers
+    /// and events more time. A shorter one shortens all steps in proportion.
+    pub async fn shutdown_within(&self, limit: Duration) {
+        self.runner().begin_shutdown().await;
+        self.node.shutdown_within(limit).await;
     }
 
     /// Returns the runner of this node's batch items.

@@ -138,6 +138,10 @@ impl Containers {
 }
 
 impl JobHandler<Docker> for Containers {
+    fn is_followed(&self) -> bool {
+        true
+    }
+
     async fn task(&self, cx: TaskContext<Docker>, work: Work) -> Result<Done, DockerError> {
         cx.note_program(work.command_line()).await;
         let is_container = matches!(work, Work::Run(_));

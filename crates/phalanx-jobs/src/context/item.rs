@@ -1,6 +1,7 @@
 //! The part of a task's context that only a batch item has.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::SystemTime;
 
@@ -8,6 +9,7 @@ use async_channel::{Sender, WeakSender};
 
 use super::{FromUser, TaskContext};
 use crate::class::JobClass;
+use crate::events::{SendBudget, SendWindow};
 
 /// The attempt of a batch item that a handler runs, from [`TaskContext::item`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,14 +24,28 @@ pub struct ItemInfo {
 }
 
 /// Sends events to a worker's outbox. The default value discards them.
-#[derive(Clone, Default)]
-pub struct EventSink(pub(crate) Option<Sender<FromUser>>);
+#[derive(Clone)]
+pub struct EventSink {
+    pub(crate) driver: Option<Sender<FromUser>>,
+    pub(crate) budget: Arc<SendBudget>,
+}
+
+impl Default for EventSink {
+    fn default() -> Self {
+        Self { driver: None, budget: SendBudget::new(0) }
+    }
+}
 
 phalanx_base::opaque_debug!(EventSink);
 
 impl EventSink {
+    /// Returns the window for a new task.
+    pub(crate) fn window(&self) -> Arc<SendWindow> {
+        SendWindow::new(self.budget.clone())
+    }
+
     pub(crate) async fn send(&self, message: FromUser) {
-        if let Some(driver) = &self.0 {
+        if let Some(driver) = &self.driver {
             // A worker that has shut down delivers no events.
             let _ = driver.send(message).await;
         }

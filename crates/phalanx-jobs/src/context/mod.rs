@@ -26,6 +26,7 @@ pub use self::request::RequestContext;
 pub(crate) use self::request::RequestShared;
 pub(crate) use self::task::TaskShared;
 pub use self::task::{CommandReply, EmitError, Signal, TaskContext};
+use crate::events::{Credit, OpenCommand};
 use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason, TaskEnd};
 use crate::program_exit::ProgramExit;
@@ -42,11 +43,13 @@ pub(crate) enum FromUser {
     TransferEnd {
         link: LinkNumber,
         is_incoming: bool,
+        /// Whether a shutdown waits for the transfer.
+        is_awaited: bool,
         bytes: Option<u64>,
     },
-    Emit(TaskId, Bytes),
-    /// An event that a task emitted within a tracing span other than the task's own span.
-    TracedEmit(TaskId, Bytes, Box<TraceParent>),
+    /// An event. It has a trace if it was emitted within another span than the task's own, and a credit if it must
+    /// not be lost.
+    Emit(TaskId, Bytes, Option<Box<TraceParent>>, Option<Credit>),
     /// Log lines of a task, each within the line length limit.
     Log(TaskId, Vec<String>),
     Answer(CallId, Outcome),
@@ -72,7 +75,7 @@ pub(crate) enum FromUser {
 #[derive(Debug)]
 pub(crate) enum ToTask {
     /// A command, with its span if it is traced.
-    Command(CallId, Bytes, Option<Box<Scope>>),
+    Command(CallId, Bytes, Option<Box<Scope>>, OpenCommand),
     Status(NodeStatus),
     Stop(Instant),
 }

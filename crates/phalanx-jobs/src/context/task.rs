@@ -7,12 +7,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use async_channel::{Receiver, Sender};
+use bytes::Bytes;
 use phalanx_base::{NodeId, NodeStatus, Spawn, TraceParent};
 
 use super::{BlockingPanicked, Deadlines, FromUser, ItemShared, Refusal, ToTask, blocking};
 use crate::attempt_lease::FencingToken;
 use crate::class::JobClass;
 use crate::codec;
+use crate::events::{Credit, OpenCommand, SendWindow};
 use crate::exit_status::normalize_reason;
 use crate::extensions::{ExtensionError, Extensions};
 use crate::items::artifact::ArtifactSource;
@@ -46,6 +48,7 @@ pub struct CommandReply<C> {
     call: Option<CallId>,
     to_driver: Sender<FromUser>,
     scope: Option<Box<Scope>>,
+    open: Option<OpenCommand>,
     class: PhantomData<fn() -> C>,
 }
 
@@ -60,6 +63,7 @@ impl<C: JobClass> CommandReply<C> {
 
     /// Replies to the command. Waits while the worker's inbox is full. Dropping the future sends no reply.
     pub async fn send(mut self, answer: Result<C::CommandReply, C::Error>) {
+        self.open = None;
         if let Some(call) = self.call.take() {
             let outcome = match &answer {
                 Ok(reply) => codec::encode_from_worker(reply).map(Outcome::Done),
@@ -77,6 +81,7 @@ impl<C: JobClass> CommandReply<C> {
 
 impl<C> Drop for CommandReply<C> {
     fn drop(&mut self) {
+        self.open = None;
         if let Some(call) = self.call.take() {
             // If the inbox is full, the command fails at its deadline instead.
             let _ = self.to_driver.try_send(FromUser::Answer(call, Outcome::Aborted(Reason::NoReply)));
@@ -114,6 +119,7 @@ pub(crate) struct TaskShared {
     pub(crate) on_disconnect: OnDisconnect,
     pub(crate) stop_requested: Arc<AtomicBool>,
     pub(crate) deadlines: Arc<Deadlines>,
+    pub(crate) window: Arc<SendWindow>,
     /// The span of the task's start, if it was traced.
     pub(crate) scope: Option<Arc<Scope>>,
 }
@@ -354,15 +360,22 @@ impl<C: JobClass> TaskContext<C> {
                     self.note_stop_seen();
                     return Some(Signal::Stop { deadline });
                 }
-                ToTask::Command(call, body, scope) => match codec::decode(&body) {
+                ToTask::Command(call, body, scope, open) => match codec::decode(&body) {
                     Ok(command) => {
                         let to_driver = self.to_driver.clone();
                         return Some(Signal::Command(
                             command,
-                            CommandReply { call: Some(call), to_driver, scope, class: PhantomData },
+                            CommandReply {
+                                call: Some(call),
+                                to_driver,
+                                scope,
+                                open: Some(open),
+                                class: PhantomData,
+                            },
                         ));
                     }
                     Err(reason) => {
+                        drop(open);
                         let _ = self.to_driver.send(FromUser::Answer(call, Outcome::Aborted(reason))).await;
                     }
                 },
@@ -370,17 +383,34 @@ impl<C: JobClass> TaskContext<C> {
         }
     }
 
-    /// Sends an event to the control node's [`EventHandler`](crate::EventHandler). The call waits only until
-    /// the worker has queued the event, never for the network. If the worker's buffer of unacknowledged
-    /// events is full, the oldest events are dropped, and the handler gets a notice of lost events instead.
+    /// Sends an event to the control node's [`EventHandler`](crate::EventHandler), without loss. Waits while too many
+    /// of the task's events are unacknowledged, so a slow handler or a lost link slows the task down. The event is lost
+    /// only if the worker's process ends before it can deliver the event.
+    ///
+    /// The handler may send commands to this task. While a command is unanswered, the task can send up to
+    /// [`outbox_bytes_max`](crate::Config::outbox_bytes_max) before it waits, so that it can reach
+    /// [`recv`](Self::recv) and reply.
+    ///
+    /// Cancellation safe: if the future is dropped, the event was not sent.
     ///
     /// # Errors
     /// Returns an [`EmitError`] if the event was not accepted. It then has no sequence number and is never
     /// delivered.
+    pub async fn send_event(&self, event: C::Event) -> Result<(), EmitError> {
+        let body = codec::encode_from_worker(&event).map_err(EmitError::Refused)?;
+        let credit = self.shared.window.reserve(body.len()).await;
+        self.queue_event(body, None, Some(credit)).await
+    }
+
+    /// Sends an event like [`send_event`](Self::send_event), but never waits for the handler or the network. If the
+    /// worker's outbox is full, the oldest emitted events are dropped, and the handler gets a gap instead. Use this for
+    /// events that later ones supersede, such as progress.
+    ///
+    /// # Errors
+    /// Fails like [`send_event`](Self::send_event).
     pub async fn emit(&self, event: C::Event) -> Result<(), EmitError> {
         let body = codec::encode_from_worker(&event).map_err(EmitError::Refused)?;
-        let message = FromUser::Emit(self.task.clone(), body);
-        self.to_driver.send(message).await.map_err(|_| EmitError::ShuttingDown)
+        self.queue_event(body, None, None).await
     }
 
     /// Sends an event like [`emit`](Self::emit), but within the tracing span `trace` instead of the task's
@@ -391,7 +421,16 @@ impl<C: JobClass> TaskContext<C> {
     /// Fails like [`emit`](Self::emit).
     pub async fn emit_in(&self, trace: TraceParent, event: C::Event) -> Result<(), EmitError> {
         let body = codec::encode_from_worker(&event).map_err(EmitError::Refused)?;
-        let message = FromUser::TracedEmit(self.task.clone(), body, Box::new(trace));
+        self.queue_event(body, Some(Box::new(trace)), None).await
+    }
+
+    async fn queue_event(
+        &self,
+        body: Bytes,
+        trace: Option<Box<TraceParent>>,
+        credit: Option<Credit>,
+    ) -> Result<(), EmitError> {
+        let message = FromUser::Emit(self.task.clone(), body, trace, credit);
         self.to_driver.send(message).await.map_err(|_| EmitError::ShuttingDown)
     }
 

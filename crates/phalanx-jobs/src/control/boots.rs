@@ -1,14 +1,16 @@
 //! A worker's event logs across restarts. Each run of the worker's process is a boot. The logs of an earlier
-//! boot are kept until their handlers have processed the tasks' ends.
+//! boot are kept until their handlers have processed the tasks' ends. So are the logs of the tasks that were lost
+//! during an [`Absence`] of the worker.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
 use bytes::Bytes;
-use phalanx_base::{Generation, NodeId, planted};
+use phalanx_base::{Fence, Generation, NodeId, planted};
 
+use super::absence::Absence;
 use super::event_logs::{BootLogs, PendingAck};
-use super::{ControlEvent, DriverRequest, Effects, HandledClasses};
+use super::{ControlEvent, DriverRequest, Effects, HandledClasses, LinkEnd};
 use crate::wire::TaskId;
 
 /// The maximum number of a worker's earlier incarnations whose event logs are retained because their event
@@ -39,11 +41,20 @@ pub(super) struct Boots {
     closing: VecDeque<BootLogs>,
     /// Whether the driver has been asked for the tasks that survived the last restart.
     has_requested_survivors: bool,
+    /// Set from the loss of the current boot's link until it is known to have an owner again.
+    absence: Option<Absence>,
 }
 
 impl Boots {
     pub(super) fn new(worker: NodeId, handled: HandledClasses) -> Self {
-        Self { worker, handled, current: None, closing: VecDeque::new(), has_requested_survivors: false }
+        Self {
+            worker,
+            handled,
+            current: None,
+            closing: VecDeque::new(),
+            has_requested_survivors: false,
+            absence: None,
+        }
     }
 
     /// Returns the event logs of the current worker process, or `None` if the worker has never connected.
@@ -78,12 +89,14 @@ impl Boots {
     /// Switches to the event logs of a restarted worker's new process. The tasks of the old process are
     /// reported as lost, but only after the worker has listed those that survived the restart.
     pub(super) fn begin(&mut self, now: Instant, generation: Generation, fx: &mut Effects) {
+        self.notice_other_owner(fx);
+        self.absence = None;
+
         let next = BootLogs::new(self.worker.clone(), generation, self.handled.clone());
-        let Some(mut last) = self.current.replace(next) else { return };
-        last.lose();
+        let Some(last) = self.current.replace(next) else { return };
         self.closing.push_back(last);
         self.closing.retain(|closing| !closing.is_done());
-        if self.closing.len() > CLOSING_BOOTS_MAX
+        while self.closing.len() > CLOSING_BOOTS_MAX
             && let Some(oldest) = self.closing.pop_front()
         {
             oldest.abandon(fx);
@@ -99,6 +112,7 @@ impl Boots {
     /// Discards this node's state of the event logs of the current worker process. Another control node
     /// handles the events now, so the local state would become stale.
     pub(super) fn reset(&mut self, generation: Generation, fx: &mut Effects) {
+        self.absence = None;
         let next = BootLogs::new(self.worker.clone(), generation, self.handled.clone());
         if let Some(last) = self.current.replace(next) {
             last.abandon(fx);
@@ -107,9 +121,12 @@ impl Boots {
         fx.event(ControlEvent::Forgotten(self.worker.clone()));
     }
 
-    /// Marks the session with the current worker process as lost.
-    pub(super) fn lose(&mut self) {
-        self.current.iter_mut().for_each(BootLogs::lose);
+    /// Records that another control node has become the owner of the current boot without a handover.
+    pub(super) fn supersede(&mut self) {
+        self.absence = None;
+        if let Some(current) = &mut self.current {
+            current.supersede();
+        }
     }
 
     /// After a worker has restarted, tells the event handlers of the tasks from its earlier incarnations that
@@ -171,6 +188,7 @@ impl Boots {
     /// from earlier runs of the worker process are always included, and those from the current run only if
     /// `serves_current` is set.
     pub(super) fn dispatch_held_back(&mut self, now: Instant, serves_current: bool, fx: &mut Effects) {
+        let serves_current = serves_current || self.has_exited();
         let current = self.current.iter_mut().filter(|_| serves_current);
         for logs in current.chain(&mut self.closing) {
             logs.dispatch_held_back(now, fx);
@@ -186,16 +204,23 @@ impl Boots {
         fx: &mut Effects,
     ) -> Option<PendingAck> {
         let BatchResult { generation, task, through, checkpoint } = result;
-        if self.generation() == Some(generation) {
-            return self.current.as_mut()?.handled(task, through, checkpoint);
-        }
+
+        // Lost tasks of the current boot have their logs here too.
         for closing in self.closing.iter_mut().filter(|closing| closing.generation() == generation) {
             if closing.handled(task, through, None).is_some() {
                 closing.dispatch(now, task, fx);
+                self.drop_done();
+                return None;
             }
         }
-        self.drop_done();
-        None
+
+        let has_exited = self.has_exited();
+        let current = self.current.as_mut().filter(|current| current.generation() == generation)?;
+        let handled = current.handled(task, through, checkpoint);
+        if has_exited {
+            current.dispatch(now, task, fx);
+        }
+        handled
     }
 
     fn drop_done(&mut self) {
@@ -208,5 +233,121 @@ impl Boots {
     fn update_state_budget(&mut self) {
         let taken = self.closing.iter().map(BootLogs::states_bytes).sum();
         self.current.iter_mut().for_each(|current| current.reserve_for_earlier_boots(taken));
+    }
+}
+
+// The absence of the current boot.
+impl Boots {
+    /// Records that this node has lost the link of the worker that it hosted under `fence`.
+    pub(super) fn begin_absence(&mut self, now: Instant, fence: Fence, end: LinkEnd, fx: &mut Effects) {
+        self.absence = Some(Absence::new(now, fence, end));
+
+        // No other owner can get the entries of a process that has exited.
+        if self.has_exited() {
+            self.dispatch_all(now, fx);
+        }
+    }
+
+    /// Records that the worker has connected again. It is absent until it has an owner.
+    pub(super) fn handle_link(&mut self) {
+        if let Some(absence) = &mut self.absence {
+            absence.handle_link();
+        }
+    }
+
+    /// Records that this node hosts the current boot.
+    pub(super) fn end_absence(&mut self) {
+        self.absence = None;
+    }
+
+    /// Makes the tasks of an absent worker lost at the next timeout, which is due at once.
+    pub(super) fn expire(&mut self) {
+        if let Some(absence) = &mut self.absence {
+            absence.expire();
+        }
+    }
+
+    /// Like [`expire`](Self::expire), but only if the worker's process has crashed.
+    pub(super) fn expire_if_crashed(&mut self) {
+        if self.absence.as_ref().is_some_and(Absence::has_crashed) {
+            self.expire();
+        }
+    }
+
+    fn has_exited(&self) -> bool {
+        self.absence.as_ref().is_some_and(Absence::has_exited)
+    }
+
+    /// Returns when to call [`handle_timeout`](Self::handle_timeout). Only a handler that awaits an end needs a timer.
+    pub(super) fn poll_timeout(&self) -> Option<Instant> {
+        let absence = self.absence.as_ref()?;
+        self.current.as_ref()?.awaited(|_| true).next()?;
+        Some(absence.check_at())
+    }
+
+    /// Ends the tasks that the absence has made lost. `has_majority` says whether this node sees most control nodes.
+    pub(super) fn handle_timeout(&mut self, now: Instant, has_majority: bool, fx: &mut Effects) {
+        if self.poll_timeout().is_none_or(|at| now < at) {
+            return;
+        }
+
+        self.notice_other_owner(fx);
+        let (Some(absence), Some(current)) = (&mut self.absence, &mut self.current) else { return };
+        absence.advance(now, has_majority && fx.history.is_some());
+
+        // The worker has restarted at another control node, and may have kept some tasks.
+        if let Some((generation, _)) =
+            fx.history.as_ref().and_then(|history| history.last_grant(&self.worker))
+            && generation > current.generation()
+        {
+            let tasks: Vec<TaskId> = current.awaited(|_| true).cloned().collect();
+            self.closing.push_back(current.split_off(&tasks));
+            return fx.request(DriverRequest::ListSurvivors(self.worker.clone(), generation));
+        }
+
+        let tasks: Vec<TaskId> = current.awaited(|lost_after| absence.exceeds(lost_after)).cloned().collect();
+        if tasks.is_empty() {
+            return;
+        }
+
+        tracing::warn!(worker = %self.worker, tasks = tasks.len(), "ending the tasks of an absent worker as lost");
+        let mut lost = current.split_off(&tasks);
+        lost.close(now, |_| false, fx);
+        if let Some(history) = &fx.history
+            && !absence.has_exited()
+        {
+            history.record_lost(&self.worker, lost.generation(), tasks);
+        }
+        self.closing.push_back(lost);
+    }
+
+    /// Ends the absence if another control node has hosted the current boot since.
+    fn notice_other_owner(&mut self, fx: &Effects) {
+        if let (Some(absence), Some(history)) = (&self.absence, &fx.history)
+            && let Some((generation, fence)) = history.last_grant(&self.worker)
+            && Some(generation) == self.generation()
+            && fence > absence.fence
+        {
+            self.supersede();
+        }
+    }
+
+    /// Ends the current boot's tasks, so that a process with the lower `generation` can take the worker's name.
+    pub(super) fn restart_below(&mut self, now: Instant, generation: Generation, fx: &mut Effects) {
+        self.expire();
+        self.handle_timeout(now, false, fx);
+        self.reset(generation, fx);
+    }
+
+    /// Returns the number of tasks of absent or earlier processes whose handlers have yet to finish.
+    pub(super) fn backlog(&self) -> usize {
+        let current = self.current.iter().filter(|_| self.has_exited());
+        let closing = self.closing.iter().map(|logs| logs.backlog().max(1));
+        current.map(BootLogs::backlog).chain(closing).sum()
+    }
+
+    /// Returns whether handlers still expect something from these logs.
+    pub(super) fn are_needed(&self) -> bool {
+        self.poll_timeout().is_some() || self.backlog() > 0
     }
 }

@@ -30,6 +30,14 @@ impl Proxy {
         self.in_flight.reply(id, outcome, fx);
     }
 
+    /// Handles the last outcome of a worker that shuts down. It has answered every call that it has started.
+    pub(super) fn handle_farewell(&mut self, fx: &mut Effects) {
+        self.has_left = true;
+        for id in self.in_flight.ids() {
+            self.handle_outcome(&id, Outcome::NotExecuted(Reason::NotConnected), fx);
+        }
+    }
+
     /// Forwards a call to the worker, or rejects it. Each call produces exactly one [`ControlEvent::Reply`].
     pub(crate) fn handle_call(
         &mut self,
@@ -40,6 +48,7 @@ impl Proxy {
         fx: &mut Effects,
     ) {
         let reason = match (&self.link, self.fence()) {
+            (Some(_), Some(_)) if self.has_left => Reason::NotConnected,
             (Some(link), Some(_))
                 if link.boot.generation != call.generation && !planted!("no-generation-check") =>
             {

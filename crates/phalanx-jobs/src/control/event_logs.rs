@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use phalanx_base::sorted::{SharedSort, SortedMap};
@@ -57,8 +57,20 @@ pub(crate) struct BootLogs {
     expected: usize,
     /// The number of task event logs whose final entry has been acknowledged in the current session.
     closed: u64,
-    /// Whether this worker process has ended and the loss of its tasks has been reported.
-    is_closed: bool,
+    /// The acknowledgements to send for the entries of dismissed tasks, which reach no handler.
+    pub(super) discarded: Vec<PendingAck>,
+    stage: Stage,
+}
+
+/// Whether this node is responsible for the ends of a boot's tasks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// This node is the boot's last known owner.
+    Open,
+    /// Another control node has hosted the boot since, so these logs are stale.
+    Superseded,
+    /// The loss of the tasks has been queued for their handlers.
+    Closed,
 }
 
 /// An acknowledgement to send for a task's events up to `through`.
@@ -89,7 +101,8 @@ impl BootLogs {
             ended: VecDeque::new(),
             expected: 0,
             closed: 0,
-            is_closed: false,
+            discarded: Vec::new(),
+            stage: Stage::Open,
         }
     }
 
@@ -192,6 +205,26 @@ impl BootLogs {
         true
     }
 
+    /// Returns whether a control node has declared the task lost. The task is then stopped, and its handler must not be
+    /// called again.
+    pub(super) fn dismiss_if_lost(&mut self, task: &TaskId, fx: &mut Effects) -> bool {
+        let Some(log) = self.tasks.get_mut(task) else { return false };
+        if log.is_dismissed {
+            return true;
+        }
+
+        log.is_dismissed = self.stage == Stage::Open
+            && !planted!("lost-task-resumes")
+            && fx
+                .history
+                .as_ref()
+                .is_some_and(|history| history.is_lost(&self.worker, self.generation, task));
+        if log.is_dismissed {
+            fx.request(DriverRequest::StopLost(self.worker.clone(), self.generation, task.clone()));
+        }
+        log.is_dismissed
+    }
+
     /// Reports that a task has started, and also that it has ended if `end` is set. Called when an entry of
     /// the task's event log arrives. The start and the end are each reported only once.
     pub(crate) fn report_lifecycle(&mut self, task: &TaskId, end: Option<EndSummary>, fx: &mut Effects) {
@@ -238,14 +271,19 @@ impl BootLogs {
         (waiting, with_handler)
     }
 
-    /// Closes the event logs after a worker restart. Each task's handler is sent a notice of lost events,
-    /// followed by a `Lost` outcome. Skips tasks that survived the restart, because they get new logs.
+    /// Closes the event logs because their tasks are lost. Each handler gets the entries that have arrived, a gap, and
+    /// the end `Lost`. Skips the tasks that survived a restart, because they get new logs.
     pub(super) fn close(&mut self, now: Instant, continues: impl Fn(&TaskId) -> bool, fx: &mut Effects) {
-        if std::mem::replace(&mut self.is_closed, true) {
+        if std::mem::replace(&mut self.stage, Stage::Closed) != Stage::Open {
             return;
         }
-        self.lose();
-        for (task, log) in self.tasks.iter_mut().filter(|(task, log)| !log.ended && !continues(task)) {
+
+        for (task, log) in self.tasks.iter_mut().filter(|(_, log)| !log.has_end()) {
+            if continues(task) || log.is_dismissed {
+                log.waiting.clear();
+                continue;
+            }
+
             log.report_end(&self.worker, task, EndSummary::Lost, fx);
             let first = log.cursor.received().saturating_add(1);
             let end = EventBody::Ended(TaskEnd::Lost);
@@ -254,10 +292,44 @@ impl BootLogs {
         self.dispatch_all(now, fx);
     }
 
+    /// Records that another control node has hosted this boot, and is now responsible for its tasks.
+    pub(super) fn supersede(&mut self) {
+        self.rewind();
+        self.stage = Stage::Superseded;
+    }
+
+    /// Returns the tasks whose handlers await an end from this node, and whose `lost_after` satisfies `is_due`.
+    pub(super) fn awaited(&self, is_due: impl Fn(Duration) -> bool) -> impl Iterator<Item = &TaskId> {
+        let is_awaited = move |log: &TaskEventLog| {
+            self.stage == Stage::Open
+                && !log.is_dismissed
+                && self.handled.lost_after(&log.class).is_some_and(&is_due)
+        };
+        self.tasks.iter().filter(move |(_, log)| is_awaited(log)).map(|(task, _)| task)
+    }
+
+    /// Moves the logs of `tasks` to a new value. Their ends are then passed only to their handlers. A job's supervisor
+    /// has its own rules for lost workers.
+    pub(super) fn split_off(&mut self, tasks: &[TaskId]) -> Self {
+        let mut other = Self::new(self.worker.clone(), self.generation, self.handled.clone());
+        for task in tasks {
+            let Some(log) = self.tasks.remove(task) else { continue };
+            let waiting_bytes: usize = log.waiting.iter().map(|(_, body)| body.bytes()).sum();
+            self.waiting = self.waiting.saturating_sub(log.waiting.len());
+            self.waiting_bytes = self.waiting_bytes.saturating_sub(waiting_bytes);
+            self.states_bytes -= log.state_bytes();
+            self.dispatched.move_to(&mut other.dispatched, task);
+
+            other.states_bytes += log.state_bytes();
+            other.tasks.insert(task.clone(), TaskEventLog { reported: Reported::Ended, ..log });
+        }
+        other
+    }
+
     /// Drops the event logs, and cancels the handlers that are still running.
     pub(super) fn abandon(mut self, fx: &mut Effects) {
         if !self.is_idle() {
-            if self.is_closed {
+            if self.stage == Stage::Closed {
                 self.warn_limit_exceeded(LimitExceeded::Boots);
             }
             fx.request(DriverRequest::CancelHandlers(self.worker, self.generation));
@@ -266,13 +338,17 @@ impl BootLogs {
 
     /// Returns whether [`close`](Self::close) could report a task as lost.
     pub(super) fn has_open_tasks(&self) -> bool {
-        !self.is_closed && self.tasks.values().any(|log| !log.ended)
+        self.stage == Stage::Open && self.tasks.values().any(|log| !log.has_end())
     }
 
     /// Returns whether this worker process has ended and all entries of its event logs have been handled.
     pub(crate) fn is_done(&self) -> bool {
-        self.is_closed
-            && self.tasks.values().all(|log| log.dispatched_through.is_none() && log.waiting.is_empty())
+        self.stage == Stage::Closed && self.backlog() == 0
+    }
+
+    /// Returns the number of tasks with entries that have arrived and have not been handled.
+    pub(super) fn backlog(&self) -> usize {
+        self.tasks.values().filter(|log| log.dispatched_through.is_some() || !log.waiting.is_empty()).count()
     }
 }
 
@@ -308,6 +384,8 @@ struct TaskEventLog {
     /// the acknowledgement that carries the checkpoint is still in flight.
     kept_by_worker: bool,
     ended: bool,
+    /// Whether the task's handler has had the end `Lost`, so that the entries are discarded.
+    is_dismissed: bool,
     /// Whether the worker has confirmed during the current session that it still has this event log.
     confirmed: bool,
 }
@@ -327,8 +405,14 @@ impl TaskEventLog {
             checkpoint: None,
             kept_by_worker: true,
             ended: false,
+            is_dismissed: false,
             confirmed: true,
         }
+    }
+
+    /// Returns whether the task's end has arrived.
+    fn has_end(&self) -> bool {
+        self.ended || self.waiting.back().is_some_and(|(_, body)| body.end().is_some())
     }
 
     /// Reports the task's end, if its start was reported and its end was not.
@@ -445,11 +529,21 @@ impl BootLogs {
         self.states_bytes -= log.state_bytes();
         let restore = log.restore.take();
         self.states_bytes += log.state_bytes();
+
+        let class = log.class.clone();
+        if let Some(through) = log.dispatched_through
+            && self.dismiss_if_lost(task, fx)
+        {
+            let discarded = self.handled(task, through, None);
+            self.discarded.extend(discarded);
+            return self.dispatch(now, task, fx);
+        }
+
         fx.event(ControlEvent::Handle(Handle {
             worker: self.worker.clone(),
             generation: self.generation,
             task: task.clone(),
-            class: log.class.clone(),
+            class,
             restore,
             entries,
         }));
@@ -515,11 +609,12 @@ fn shuffled(task: &TaskId) -> u64 {
 // Resumption of event logs in a new session, which reconciles the worker's snapshots with this node's
 // cursors.
 impl BootLogs {
-    /// Drops the queued event log entries after the session with the worker is lost. The worker will resend
-    /// them.
-    pub(crate) fn lose(&mut self) {
+    /// Drops the queued entries, which the worker sends again in its next session. They are kept until then, in case
+    /// the worker never returns.
+    pub(super) fn rewind(&mut self) {
         (self.waiting, self.waiting_bytes) = (0, 0);
         self.held_back.clear();
+        self.discarded.clear();
         for log in self.tasks.values_mut() {
             log.waiting.clear();
             log.cursor.lose(log.dispatched_through);
@@ -536,6 +631,8 @@ impl BootLogs {
         if self.expected > LOGS_MAX {
             return Err(Violation::Flood);
         }
+        self.rewind();
+        self.stage = Stage::Open;
         (self.closed, self.has_warned) = (0, false);
         if self.tasks.len() > TASKS_MAX {
             self.warn_limit_exceeded(LimitExceeded::Tasks);
@@ -543,6 +640,8 @@ impl BootLogs {
         }
         for log in self.tasks.values_mut() {
             log.confirmed = false;
+            // The request to stop may have been lost with the last session.
+            log.is_dismissed = false;
         }
         self.forget_unconfirmed();
         Ok(())

@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use phalanx_base::{Fence, Generation, planted};
+use phalanx_base::{Fence, planted};
 
 use super::boots::BatchResult;
 use super::event_logs::{BootLogs, PendingAck};
@@ -12,14 +12,9 @@ use super::{ControlEvent, Effects};
 use crate::lifecycle::EndSummary;
 use crate::ownership::Owners;
 use crate::session::Violation;
-use crate::wire::{Ack, Beat, Ending, EventEntry, TaskId, TaskSnapshot};
+use crate::wire::{Ack, Beat, Ending, EventEntry, TaskSnapshot};
 
 impl Proxy {
-    /// Returns whether this proxy tracks the events of `task` for the worker process with this generation.
-    pub(crate) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
-        self.boots.follows(generation, task)
-    }
-
     /// Handles a snapshot, in which the worker reports the position of one of its event logs.
     pub(super) fn handle_snapshot(
         &mut self,
@@ -32,6 +27,7 @@ impl Proxy {
         let (fence, task) = (snapshot.fence, snapshot.task.clone());
         let handled = logs.resume(snapshot)?;
         logs.report_started(&task, fx);
+        logs.dismiss_if_lost(&task, fx);
         if let Some(handled) = handled {
             self.ack(fence, handled, fx);
         }
@@ -102,6 +98,14 @@ impl Proxy {
         }
         // A finished batch frees capacity for deferred ones.
         self.boots.dispatch_held_back(now, self.claim.serves_events(), fx);
+    }
+
+    /// Acknowledges the entries of tasks that have been declared lost.
+    pub(super) fn ack_discarded(&mut self, fx: &mut Effects) {
+        let (Some(fence), Some(logs)) = (self.fence(), self.boots.current_mut()) else { return };
+        for discarded in std::mem::take(&mut logs.discarded) {
+            self.ack(fence, discarded, fx);
+        }
     }
 
     /// Injected bug: acknowledges an event on arrival, before its handler has run.

@@ -55,6 +55,10 @@ impl InFlight {
         }
     }
 
+    pub(crate) fn ids(&self) -> Vec<CallId> {
+        self.calls.ids_where(|_| true)
+    }
+
     /// Fails all calls with an unknown outcome after the link is lost.
     pub(crate) fn lose_all(&mut self, end: LinkEnd, fx: &mut Effects) {
         for (id, _) in self.calls.take() {

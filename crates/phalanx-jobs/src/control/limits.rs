@@ -3,11 +3,11 @@
 //! | data from a worker | limit |
 //! |---|---|
 //! | task states, for classes whose events are handled here | [`STATES_BYTES_MAX`] |
-//! | queued events, and the dispatched events of each of five boots | [`EVENTS_BYTES_MAX`] each |
+//! | the queued and the dispatched events of each of five boots | [`EVENTS_BYTES_MAX`] each |
 //! | task IDs with their classes and instances | [`TASKS_MAX`], about 500 bytes each |
 //! | labels and classes | one frame, 16 KiB |
 //!
-//! The total is about 370 MiB across all boots of the worker. Each limit is the sum of the largest legal
+//! The total is about 440 MiB across all boots of the worker. Each limit is the sum of the largest legal
 //! values, so a typically configured worker stays far below it. Exceeding a limit affects only that worker,
 //! which loses a task state or its link.
 
@@ -79,6 +79,16 @@ impl DispatchedBatches {
         self.batches.insert(task.clone(), (entries.len(), bytes));
         self.entries += entries.len();
         self.bytes += bytes;
+    }
+
+    /// Moves a task's batch, if it has one, to `other`.
+    pub(super) fn move_to(&mut self, other: &mut Self, task: &TaskId) {
+        if let Some(&(entries, bytes)) = self.batches.get(task) {
+            other.batches.insert(task.clone(), (entries, bytes));
+            other.entries += entries;
+            other.bytes += bytes;
+            self.end(task);
+        }
     }
 
     pub(super) fn end(&mut self, task: &TaskId) {

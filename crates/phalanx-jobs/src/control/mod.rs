@@ -9,6 +9,7 @@
 //! [`ShardCore::poll_event`]. Call [`ShardCore::handle_timeout`] once the time from
 //! [`ShardCore::poll_timeout`] has passed. The caller supplies the current time.
 
+mod absence;
 mod block_reason;
 mod blockers;
 mod boots;
@@ -42,10 +43,10 @@ pub use shard::{Forgotten, ShardCore};
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use phalanx_base::sorted::SortedSet;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Fence, Generation, NodeId, NodeStatus, TraceParent};
 
 use self::change_log::ChangeLog;
@@ -53,6 +54,7 @@ use crate::counts::HandoverCounts;
 use crate::exit_status::TaskEnding;
 use crate::lifecycle::EndSummary;
 use crate::outcome::Outcome;
+use crate::ownership::WorkerHistory;
 use crate::session::LinkNumber;
 use crate::transmit::Transmit;
 use crate::wire::{
@@ -181,13 +183,22 @@ pub struct Handle {
     pub entries: Vec<(u64, EventBody)>,
 }
 
-/// The classes whose events this node handles. `None` means all classes.
+/// The classes whose events this node handles.
 #[derive(Debug, Clone, Default)]
-struct HandledClasses(Option<Arc<SortedSet<ClassId>>>);
+struct HandledClasses {
+    /// `None` means all classes.
+    classes: Option<Arc<SortedSet<ClassId>>>,
+    /// The classes whose handlers await the ends of their tasks, with the absence after which a task is lost.
+    lost_after: Arc<SortedMap<ClassId, Duration>>,
+}
 
 impl HandledClasses {
     fn has(&self, class: &ClassId) -> bool {
-        self.0.as_ref().is_none_or(|classes| classes.contains(class))
+        self.classes.as_ref().is_none_or(|classes| classes.contains(class))
+    }
+
+    fn lost_after(&self, class: &ClassId) -> Option<Duration> {
+        self.lost_after.get(class).copied()
     }
 }
 
@@ -206,6 +217,8 @@ pub(crate) enum DriverRequest {
     CancelHandlers(NodeId, Generation),
     /// Query the tasks of a worker that has restarted, and pass them to [`ShardCore::handle_survivors`].
     ListSurvivors(NodeId, Generation),
+    /// Stop a task that has been declared lost, because its worker has returned.
+    StopLost(NodeId, Generation, TaskId),
 }
 
 /// The output of the proxies that the I/O driver has not yet acted on. The driver drains it after each call.
@@ -226,6 +239,7 @@ pub(crate) struct Effects {
     handovers: HandoverCounts,
     /// The workers for which [`ShardCore::hosted`] may return something new. This is never drained either.
     changes: ChangeLog,
+    history: Option<Arc<dyn WorkerHistory>>,
 }
 
 impl Effects {

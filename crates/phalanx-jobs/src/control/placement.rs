@@ -111,6 +111,7 @@ impl Proxy {
             logs.expect_states(states.unwrap_or_default());
             logs.begin(attached.tasks)?;
         }
+        self.boots.end_absence();
         if let Some(session) = &mut self.session {
             session.grant(now, attached.fence);
         }
@@ -168,7 +169,7 @@ impl Proxy {
         self.boots.request_survivors(now, fx);
         match (was_handed_over, self.generation()) {
             (true, Some(generation)) => self.boots.reset(generation, fx),
-            _ => self.boots.lose(),
+            _ => self.boots.supersede(),
         }
         self.set_status(NodeStatus::Connecting, fx);
         self.apply_placement(now, owners, fx);

@@ -6,7 +6,7 @@
 //! | handovers | `handover`, with the state in `outgoing_handover` and `incoming_handover` |
 //! | a worker that cannot reach its owner | `failover` |
 //! | calls | `calls`, `in_flight` |
-//! | event logs | `events`, with the logs of each boot in `boots` and `event_logs` |
+//! | event logs | `events`, with the logs of each boot in `boots` and `event_logs`, and their expiry in `absence` |
 //! | heartbeats | `heartbeat` |
 //! | reports about the worker | `hosting`, `missing`, `blockers` |
 
@@ -21,7 +21,7 @@ use super::incoming_handover::HandoverReceiver;
 use super::loss::Loss;
 use super::mass::Presence;
 use super::outgoing_handover::HandoverSender;
-use super::{ControlEvent, Effects, HandledClasses, LinkEnd};
+use super::{ControlEvent, Effects, LinkEnd};
 use crate::config::Config;
 use crate::ownership::{Acting, Owners};
 use crate::session::{Admitted, LinkNumber, Session, SessionLink, Side, Violation};
@@ -79,6 +79,8 @@ pub struct Proxy {
     pub(super) receiver: HandoverReceiver,
 
     pub(super) in_flight: InFlight,
+    /// Whether the worker has sent its [farewell](crate::wire::OutcomeOf::farewell) on the current link.
+    pub(super) has_left: bool,
     pub(super) boots: Boots,
 
     pub(super) status: NodeStatus,
@@ -92,9 +94,9 @@ pub struct Proxy {
 }
 
 impl Proxy {
-    pub(super) fn new(worker: NodeId, handled: HandledClasses) -> Self {
+    pub(super) fn new(worker: NodeId, boots: Boots) -> Self {
         Self {
-            boots: Boots::new(worker.clone(), handled),
+            boots,
             worker,
             link: None,
             session: None,
@@ -111,6 +113,7 @@ impl Proxy {
             sender: HandoverSender::default(),
             receiver: HandoverReceiver::default(),
             in_flight: InFlight::default(),
+            has_left: false,
             status: NodeStatus::Connecting,
             reported: WorkerReport::default(),
             last_emitted_status: None,
@@ -166,6 +169,8 @@ impl Proxy {
             self.receiver.drop_offer();
             self.boots.begin(now, link.boot.generation, fx);
         }
+        self.boots.handle_link();
+        self.has_left = false;
         self.role = link.role;
         let (boot, session_link) = (link.boot.clone(), SessionLink::new(link.link, link.role));
         self.session = Some(Session::new(now, Side::Control, boot, &self.worker, session_link, config));
@@ -213,7 +218,13 @@ impl Proxy {
         self.session = None;
         assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
-        self.boots.lose();
+        if let Some(fence) = self.fence() {
+            self.boots.begin_absence(now, fence, end, fx);
+            // No task can have outlived a process that had none left.
+            if left && self.status == NodeStatus::Stopped && self.reported.tasks == 0 {
+                self.boots.expire();
+            }
+        }
         self.boots.request_survivors(now, fx);
         if self.claim != Claim::Redirected {
             self.claim = Claim::None;
@@ -263,6 +274,7 @@ impl Proxy {
                 self.reported.usage = gauge.usage;
                 fx.changes.record(&self.worker);
             }
+            Message::Outcome(outcome) if outcome.is_farewell() => self.handle_farewell(fx),
             Message::Outcome(outcome) => self.handle_outcome(&outcome.id, outcome.outcome, fx),
             Message::Event(event) => return self.handle_event(now, event, fx),
             Message::Ending(ending) => self.handle_exit_status(ending, fx),
@@ -309,8 +321,15 @@ impl Proxy {
             Claim::None | Claim::Redirected | Claim::Active(_) => self.sender.backoff_until(),
         };
         let (lost, returns) = (self.loss.map(Loss::kept_until), self.loss.and_then(Loss::reconnect_deadline));
-        let times =
-            [step, lost, returns, self.linger_until, self.claim_own_at, self.in_flight.poll_timeout()];
+        let times = [
+            step,
+            lost,
+            returns,
+            self.linger_until,
+            self.claim_own_at,
+            self.in_flight.poll_timeout(),
+            self.boots.poll_timeout(),
+        ];
         times.into_iter().flatten().min()
     }
 
@@ -324,6 +343,7 @@ impl Proxy {
             self.apply_placement(now, owners, fx);
         }
         self.sender.handle_timeout(now);
+        self.boots.handle_timeout(now, owners.may_give(), fx);
         if let Some(loss) = &mut self.loss {
             loss.is_reconnecting = loss.reconnect_deadline().is_some_and(|until| now < until);
         }

@@ -121,7 +121,7 @@ fn ended_tasks_are_remembered_while_their_ack_may_be_lost() {
         assert!(!logs.contains(&task(number)), "the ended task's log is removed");
     }
     assert!(logs.ended_capacity() < 2 * EVENTS_IN_FLIGHT_MAX, "the full queue does not grow");
-    logs.lose();
+    logs.rewind();
     logs.begin(2).unwrap();
     let again = logs.resume(snapshot(&task(last), 0)).unwrap().unwrap();
     assert_eq!((again.task, again.through, again.checkpoint), (task(last), 1, None));
@@ -184,7 +184,8 @@ fn restart_loses_only_tasks_that_do_not_continue() {
         _ => None,
     });
     let lost = vec![
-        (1, EventBody::Gap { through: u64::MAX }),
+        (1, EventBody::Emitted(Bytes::new())),
+        (2, EventBody::Gap { through: u64::MAX }),
         (u64::MAX, EventBody::Ended(crate::outcome::TaskEnd::Lost)),
     ];
     assert_eq!(delivered.collect::<Vec<_>>(), [(task(1), lost)]);
@@ -232,7 +233,7 @@ fn state_limit_fits_default_worker_and_caps_larger_one() {
     assert!(restored(&mut greedy, 1).is_some());
     assert_eq!(restored(&mut greedy, LOGS_MAX as u64), None, "the handler starts without a state");
 
-    let other = HandledClasses(Some(std::sync::Arc::default()));
+    let other = HandledClasses { classes: Some(std::sync::Arc::default()), ..HandledClasses::default() };
     let mut unhandled = BootLogs::new(NodeId::new("w").unwrap(), Generation::from_u64(1), other);
     resume_tasks(&mut unhandled, LOGS_MAX);
     assert_eq!(
@@ -250,7 +251,7 @@ fn interrupted_sessions_leave_bounded_number_of_tasks() {
         for number in 1..LOGS_MAX as u64 {
             logs.resume(snapshot(&task(session * LOGS_MAX as u64 + number), 0)).unwrap();
         }
-        logs.lose();
+        logs.rewind();
         assert!(logs.len() <= TASKS_MAX + LOGS_MAX);
     }
 }
@@ -285,14 +286,13 @@ fn stuck_handlers_neither_block_later_boots_nor_accumulate() {
 #[test]
 fn interrupted_list_of_tasks_loses_only_those_that_the_worker_lacks() {
     let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(2));
-    let ((mut boots, mut fx), mut proxy) =
-        (new_boots(), Proxy::new(worker.clone(), HandledClasses::default()));
+    let (mut boots, mut fx) = new_boots();
     boots.begin(now(), Generation::from_u64(1), &mut fx);
     (1..=3).for_each(|number| boots.current_mut().unwrap().open(task(number), class(), None));
     boots.begin(now(), generation, &mut fx);
     boots.current_mut().unwrap().begin(2).unwrap();
     boots.current_mut().unwrap().resume(snapshot(&task(1), 0)).unwrap();
-    proxy.boots = boots;
+    let mut proxy = Proxy::new(worker.clone(), boots);
     (0..2).for_each(|_| proxy.lose(now(), LinkEnd::Lost, &mut fx));
     assert!(batches(&mut fx).is_empty() && !proxy.is_disposable());
     assert_eq!(fx.requests.take().unwrap(), [DriverRequest::ListSurvivors(worker, generation)]);

@@ -12,6 +12,7 @@ use tokio::sync::mpsc::error::{SendError, TrySendError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{timeout, timeout_at};
 
+use super::activity::is_awaited;
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::gateway::Gateway;
@@ -21,6 +22,7 @@ use super::reply::Reply;
 use super::{now, shard};
 use crate::attempts::{Attempts, CallOptions, Next};
 use crate::control::ProxyCall;
+use crate::observer::TaskObservation;
 use crate::outcome::{Outcome, Reason};
 use crate::transfer::TransferError;
 use crate::wire::{CallId, Forward, ForwardCancel, Receipt, TaskId, Verb};
@@ -93,6 +95,15 @@ impl EntryPoint {
             Self::Control(_) | Self::Guarded(_) => false,
             Self::Gateway(gateway) => gateway.is_lost(),
             Self::InTrace(traced) => traced.1.is_lost(),
+        }
+    }
+
+    /// Reports a step in the life of a task to the control node's observer, if this is a control node.
+    pub(super) fn observe(&self, observation: TaskObservation<'_>) {
+        match self {
+            Self::Control(service) => service.0.observer.observe_task(observation),
+            Self::InTrace(traced) => traced.1.observe(observation),
+            Self::Guarded(_) | Self::Gateway(_) => {}
         }
     }
 
@@ -257,6 +268,11 @@ impl ControlService {
         attempts: &mut Attempts,
     ) -> CallResult {
         let (mut id, mut target_generation, mut lookup_repeated) = (self.new_id(), bound, false);
+        let active = is_awaited(verb).then(|| self.0.activity.begin());
+        if let Some(None) = active {
+            return CallResult { id, generation: bound, outcome: Outcome::NotExecuted(Reason::ShuttingDown) };
+        }
+
         attempts.trace.begin(self.0.tracer.as_ref(), worker, verb);
         // The control node that was tried last, and the worker's last known location in the directory.
         let (mut tried, mut known) = (None, None);

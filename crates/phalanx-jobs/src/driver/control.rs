@@ -11,6 +11,7 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Boot, Generation, NodeId, Role, Spawn, TraceParent};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
+use super::activity::Activity;
 use super::counters::CallerCounts;
 use super::exit_statuses::ExitStatuses;
 use super::forgotten_workers::ForgottenWorkers;
@@ -26,6 +27,7 @@ use crate::config::Config;
 use crate::control::{LinkEnd, LossCounts};
 use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
+use crate::observer::{NoObserver, Observer};
 use crate::ownership::{Directory, Owners};
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
@@ -80,6 +82,8 @@ pub(super) struct Inner {
     /// The number of times that another control node was asked whether it hosts a worker.
     pub(super) location_lookups: AtomicU64,
     pub(super) callers: CallerCounts,
+    pub(super) activity: Arc<Activity>,
+    pub(super) observer: Arc<dyn Observer>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
 }
 
@@ -103,12 +107,15 @@ impl ControlService {
         let (changes, _) = broadcast::channel(CHANGES_MAX);
         let (peers, inbox) = mpsc::channel(INBOX_MAX);
         let exit_statuses = Arc::<ExitStatuses>::default();
-        let (count, list_survivors) = (shards.max(1), Arc::new(OnceLock::new()));
+        let count = shards.max(1);
+        let service = Arc::new(OnceLock::new());
         let (losses, losses_receiver) = watch::channel(vec![LossCounts::default(); count]);
         let shards: Vec<mpsc::Sender<shard::Input>> = (0..count)
             .map(|number| {
                 let (sender, inbox) = mpsc::channel(INBOX_MAX);
                 let settings = ShardSettings {
+                    boot: boot.clone(),
+                    history: directory.clone().history(),
                     config: config.clone(),
                     owners: owners.clone(),
                     handlers: handlers.clone(),
@@ -119,7 +126,7 @@ impl ControlService {
                     losses: (number, losses.clone()),
                     peers: peers.downgrade(),
                     tracer: tracer.clone(),
-                    list_survivors: list_survivors.clone(),
+                    service: service.clone(),
                 };
                 spawn.spawn(Box::pin(Shard::new(settings, inbox, sender.downgrade()).run()));
                 sender
@@ -150,17 +157,12 @@ impl ControlService {
             forgotten: ForgottenWorkers::default(),
             location_lookups: AtomicU64::new(0),
             callers: CallerCounts::default(),
+            activity: Arc::default(),
+            observer: handlers.observer.unwrap_or_else(|| Arc::new(NoObserver)),
             tracer,
         });
-        let service = Arc::downgrade(&inner);
+        let service = service.get_or_init(|| Arc::downgrade(&inner));
         inner.spawn.spawn(Box::pin(mass::find_rehosted(service.clone(), inner.mass_failure.clone())));
-        let list: shard::ListSurvivors = Box::new(move |worker, generation| {
-            service
-                .upgrade()
-                .into_iter()
-                .for_each(|inner| Self(inner).list_survivors(worker.clone(), generation));
-        });
-        list_survivors.get_or_init(|| list);
         Self(inner)
     }
 
@@ -250,8 +252,8 @@ impl ControlService {
     }
 
     /// Drops this node's state for a lost worker that will not return. Calls on this node, including those
-    /// waiting for the worker, fail immediately, and the worker no longer counts as missing. Other control
-    /// nodes are not affected.
+    /// waiting for the worker, fail immediately, its tasks end as lost, and the worker no longer counts as missing.
+    /// Other control nodes are not affected.
     pub async fn forget(&self, worker: &NodeId) -> crate::Forgotten {
         let (reply, response) = oneshot::channel();
         // A stopped service reports the worker as unknown.
@@ -262,6 +264,14 @@ impl ControlService {
             self.0.forgotten.insert(now(), worker);
         }
         forgotten
+    }
+
+    /// Drops the proxy of a lost worker early, which frees its name for a lower generation. The worker may still return.
+    #[doc(hidden)]
+    pub async fn evict(&self, worker: &NodeId) {
+        // A stopped service has no proxies.
+        let _ = self.0.local.shard(worker).send(shard::Input::Evict(worker.clone())).await;
+        self.cache_location(worker, None);
     }
 
     /// Returns this node's counters since it started, and its current gauges. Cancellation safe.

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use futures_util::future::{AbortHandle, Abortable};
-use phalanx_base::sorted::SortedMap;
-use phalanx_base::{Generation, NodeId, Spawn};
+use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_base::{Boot, Generation, NodeId, Spawn, planted};
 use tokio::sync::mpsc;
 
 use super::now;
@@ -14,9 +14,13 @@ use super::shard::Input;
 use crate::control::{EventTraces, Handle};
 use crate::counts::{ByClass, ControlCounts, Durations};
 use crate::handler::EventContext;
-use crate::registry::{AnyState, EventHandlers};
+use crate::observer::TaskObservation;
+use crate::registry::{AnyState, Delivery, EventHandlers};
 use crate::spans::{EventScopes, Tracer};
 use crate::wire::{ClassId, EventBody, OFFER_STATES_BYTES_MAX, Offer, TaskId, TaskState};
+
+/// The number of class versions without a handler after which a shard logs no further one.
+const UNHANDLED_MAX: usize = 64;
 
 /// The result of an event handler for one batch.
 pub(super) struct HandledBatch {
@@ -36,13 +40,25 @@ pub(super) struct HandledBatch {
 
 /// The event handler states of a shard's tasks, stored between batches.
 pub(super) struct HandlerStates {
+    control: Boot,
     handlers: EventHandlers,
     states: SortedMap<(NodeId, TaskId), StoredState>,
     latest_batches: LatestBatches,
     /// The running handlers, by the numbers of their batches.
-    running: SortedMap<u64, (NodeId, Generation, AbortHandle)>,
+    running: SortedMap<u64, RunningHandler>,
     durations: ByClass<Durations>,
+    /// The classes whose handlers await the ends of their tasks.
+    awaited: SortedSet<ClassId>,
+    /// The class versions that have been logged for lack of a handler.
+    unhandled: SortedSet<ClassId>,
     tracer: Option<Arc<dyn Tracer>>,
+}
+
+struct RunningHandler {
+    worker: NodeId,
+    generation: Generation,
+    task: TaskId,
+    abort: AbortHandle,
 }
 
 /// The latest batch of events that was dispatched to a handler, for each task. If an earlier batch returns a
@@ -81,18 +97,23 @@ impl LatestBatches {
 
 /// The event handler's state for one task, with the task's job class.
 pub(super) struct StoredState {
-    pub(super) class: ClassId,
-    pub(super) state: AnyState,
+    class: ClassId,
+    /// The generation of the worker process whose events the state reflects.
+    generation: Generation,
+    state: AnyState,
 }
 
 impl HandlerStates {
-    pub(super) fn new(handlers: EventHandlers, tracer: Option<Arc<dyn Tracer>>) -> Self {
+    pub(super) fn new(control: Boot, handlers: EventHandlers, tracer: Option<Arc<dyn Tracer>>) -> Self {
         let mut durations = ByClass::default();
         for class in handlers.names() {
             durations.index_of(&class.name);
         }
         Self {
+            control,
+            awaited: handlers.awaiting_ends().keys().cloned().collect(),
             handlers,
+            unhandled: SortedSet::new(),
             states: SortedMap::new(),
             latest_batches: LatestBatches::default(),
             running: SortedMap::new(),
@@ -129,20 +150,36 @@ impl HandlerStates {
         let mut handled =
             HandledBatch { worker, generation, task, through, checkpoint, state, number, timer };
         let Some(handler) = self.handlers.class(&class) else {
-            tracing::debug!(class = %class.name, version = class.version, "events of a class have no handler here");
+            self.log_unhandled(class);
             return Some(handled);
         };
         handled.timer = Some((self.durations.index_of(&class.name), now()));
-        let state = match (restore, before) {
-            (Some(checkpoint), _) => handler.restore(checkpoint.as_deref()),
-            (None, Some(kept)) => kept.state,
-            (None, None) => handler.restore(None),
+
+        let first = entries.first().map_or(1, |(sequence, _)| *sequence);
+        // A task that has survived a restart of its worker numbers its events from 1 again.
+        let had_state = first > 1 || before.is_some();
+        let state = match restore {
+            Some(checkpoint) => checkpoint.and_then(|checkpoint| handler.restore(&checkpoint)),
+            None => before.map(|kept| kept.state),
         };
+        let is_state_lost = had_state && state.is_none() && !planted!("state-loss-unreported");
+
+        if let Some(observer) = &self.handlers.observer {
+            observer.observe_task(TaskObservation::Dispatched {
+                control: &self.control,
+                worker: &Boot { node: handled.worker.clone(), generation },
+                task: &handled.task,
+                entries: &entries,
+                has_state: state.is_some(),
+                is_loss_reported: is_state_lost,
+            });
+        }
+
         let cx = EventContext {
             worker: handled.worker.clone(),
             generation,
             task: handled.task.clone(),
-            sequence: 0,
+            sequence: first,
         };
         let inbox = inbox.clone();
         let scopes = (!traces.is_empty()).then(|| EventScopes {
@@ -151,16 +188,40 @@ impl HandlerStates {
             traces,
         });
         let (abort, aborted) = AbortHandle::new_pair();
-        self.running.insert(number, (key.0, generation, abort));
+        let (worker, task) = key;
+        self.running.insert(number, RunningHandler { worker, generation, task, abort });
         spawn.spawn_user(Box::pin(async move {
-            let handling = Abortable::new(handler.handle(cx, state, entries, scopes), aborted);
+            let delivery = Delivery { cx, state, is_state_lost, entries, scopes };
+            let handling = Abortable::new(handler.handle(delivery), aborted);
             let Ok((state, checkpoint)) = handling.await else { return };
-            let state = (!ended).then_some(StoredState { class, state });
+            let state = (!ended).then_some(StoredState { class, generation, state });
             let handled = HandledBatch { checkpoint, state, ..handled };
             // A stopped shard no longer tracks its tasks.
             let _ = inbox.send(Input::Handled(handled)).await;
         }));
         None
+    }
+
+    /// Logs that the events of `class` are discarded. That is a warning if another version of the class has a handler.
+    fn log_unhandled(&mut self, class: ClassId) {
+        let version = class.version;
+        if !self.handlers.names().any(|handled| handled.name == class.name) {
+            tracing::debug!(class = %class.name, version, "events of a class have no handler here");
+        } else if self.unhandled.len() < UNHANDLED_MAX && self.unhandled.insert(class.clone()) {
+            tracing::warn!(
+                class = %class.name, version,
+                "discarding the events of a class version that has no handler here; register one with `.events::<…>(…)`"
+            );
+        }
+    }
+
+    /// Reports to the observer that this node follows a task, if the task's handler awaits its end.
+    pub(super) fn observe_start(&self, worker: &Boot, task: &TaskId, class: &ClassId) {
+        if let Some(observer) = &self.handlers.observer
+            && self.awaited.contains(class)
+        {
+            observer.observe_task(TaskObservation::Followed { control: &self.control, worker, task });
+        }
     }
 
     /// Stores the state that an event handler returned, so that it can be passed in with the task's next
@@ -180,11 +241,21 @@ impl HandlerStates {
         }
     }
 
-    /// Drops the futures of the handlers that run for one boot of a worker. Their batches never count as handled.
-    pub(super) fn cancel(&mut self, worker: &NodeId, generation: Generation) {
-        let cancelled = self.running.extract_if(|_, (node, boot, _)| node == worker && *boot == generation);
-        cancelled.for_each(|(_, (.., handler))| handler.abort());
-        self.latest_batches.forget(worker, |boot, _| boot != generation);
+    /// Drops the futures of the handlers that run for one boot of a worker, unless this node still `follows` their
+    /// tasks. Their batches never count as handled.
+    pub(super) fn cancel(
+        &mut self,
+        worker: &NodeId,
+        generation: Generation,
+        follows: impl Fn(&TaskId) -> bool,
+    ) {
+        let cancelled = self.running.extract_if(|_, running| {
+            running.worker == *worker && running.generation == generation && !follows(&running.task)
+        });
+        for (_, running) in cancelled {
+            running.abort.abort();
+        }
+        self.latest_batches.forget(worker, |boot, task| boot != generation || follows(task));
     }
 
     /// Adds the event handler state of each of `tasks` to a handover offer, as long as the offer has space.
@@ -201,15 +272,15 @@ impl HandlerStates {
                 }
                 _ => tracing::warn!(
                     worker = %offer.worker, %task, class = %kept.class.name,
-                    "the state of an event handler is too large to move: the next owner starts without it"
+                    "cannot move the state of an event handler: the next owner starts without it"
                 ),
             }
         }
     }
 
-    /// Drops the event handlers' stored states for all tasks of a worker.
+    /// Drops the event handlers' stored states for the tasks of a worker that this node no longer `follows`.
     pub(super) fn forget(&mut self, worker: &NodeId, follows: impl Fn(Generation, &TaskId) -> bool) {
-        self.states.retain(|(node, _), _| node != worker);
+        self.states.retain(|(node, task), kept| node != worker || follows(kept.generation, task));
         self.latest_batches.forget(worker, follows);
     }
 }
@@ -223,7 +294,7 @@ fn remaining_state_bytes(offer: &Offer) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use phalanx_base::{Boot, Fence};
+    use phalanx_base::Fence;
 
     use super::*;
     use crate::wire::{CallId, Message, rule};

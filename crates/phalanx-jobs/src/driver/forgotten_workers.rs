@@ -1,7 +1,7 @@
 //! The workers that operators recently declared dead, so that calls waiting for them can fail.
 
 use std::collections::VecDeque;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use phalanx_base::NodeId;
 use tokio::sync::watch;
@@ -39,8 +39,10 @@ impl ForgottenWorkers {
         self.0.receiver_count()
     }
 
-    /// Waits until `worker` has been declared dead at or after `since`.
-    pub(super) async fn wait(&self, worker: &NodeId, since: Instant) {
+    /// Waits until `worker` has been declared dead after `after`. The same instant does not count, or a call would
+    /// retry forever under a simulated clock.
+    pub(super) async fn wait(&self, worker: &NodeId, after: Instant) {
+        let since = after + Duration::from_nanos(1);
         // This cannot fail, because `self` holds the sender.
         let _ = self.0.subscribe().wait_for(|workers| is_among(workers, worker, since)).await;
     }
@@ -53,8 +55,6 @@ fn is_among(workers: &VecDeque<(Instant, NodeId)>, worker: &NodeId, since: Insta
 #[cfg(test)]
 #[allow(clippy::disallowed_methods, reason = "any instant will do")]
 mod tests {
-    use std::time::Duration;
-
     use futures_util::FutureExt;
 
     use super::*;
@@ -67,6 +67,7 @@ mod tests {
         assert!(forgotten.wait(&ours, now).now_or_never().is_none());
         forgotten.insert(now + second, &ours);
         assert!(forgotten.wait(&ours, now).now_or_never().is_some());
+        assert!(forgotten.wait(&ours, now + second).now_or_never().is_none());
         assert!(forgotten.has(&ours, now + second) && !forgotten.has(&ours, now + 2 * second));
         assert!(!forgotten.has(&other, now));
         for _ in 0..FORGOTTEN_MAX {

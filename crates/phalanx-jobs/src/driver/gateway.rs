@@ -150,7 +150,7 @@ impl Gateway {
         note: Bytes,
     ) -> Result<Fetch, TransferError> {
         let (stream, first, transfer) = self.begin(worker, generation, task, Direction::from(note)?).await?;
-        Ok(Fetch::new(transfer, stream, Some(first)))
+        Ok(Fetch::new(transfer, stream, Some(first), None))
     }
 
     /// Opens a transfer through the control node, and returns the stream, the first reply frame and the

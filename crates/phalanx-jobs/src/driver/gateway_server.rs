@@ -213,6 +213,9 @@ async fn run(
     } else {
         service.call_in(&worker, &verb, bound, &mut attempts).await
     };
+    if result.outcome == Outcome::NotExecuted(Reason::ShuttingDown) && service.0.activity.is_closed() {
+        result.outcome = Outcome::NotExecuted(service.refusal_for_others());
+    }
     report_outcome(ended, &result.outcome);
     authorizer.redact(&verb, &mut result.outcome);
     outcome_frame(GatewayOutcome {

@@ -1,5 +1,6 @@
 //! Finds the kept tasks, which have survived a restart of a worker's process. The worker collects them from its
-//! handlers. A control node that has no session with the worker queries it.
+//! handlers. A control node that has no session with the worker queries it. A control node also stops the tasks that
+//! have survived their own loss.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,10 +10,13 @@ use phalanx_base::{Generation, NodeId, Spawn};
 use tokio::time::{sleep, timeout};
 
 use super::control::ControlService;
+use super::now;
 use super::shard::Input;
 use super::worker_handle::WorkerHandle;
+use crate::attempts::{Attempts, CallOptions};
+use crate::config::DISCONNECT_GRACE;
 use crate::registry::{AnyKept, JobHandlers};
-use crate::wire::TaskId;
+use crate::wire::{TaskId, Verb};
 
 /// How long a handler is given to report its tasks that outlived the previous worker process. The handler may
 /// have to read the disk for this. The worker has no owner during this time.
@@ -65,6 +69,19 @@ impl ControlService {
         self.spawn().spawn(Box::pin(async move {
             // A stopped shard no longer tracks its tasks.
             let _ = shard.send(Input::Survivors(worker, generation, tasks.await)).await;
+        }));
+    }
+
+    /// Stops a task that was declared lost while its worker was unreachable. If the call fails with the worker's link,
+    /// the worker's next owner repeats it.
+    pub(super) fn stop_lost(&self, worker: NodeId, generation: Generation, task: TaskId) {
+        tracing::warn!(%worker, %task, "stopping a task that was declared lost while its worker was absent");
+
+        let service = self.clone();
+        self.spawn().spawn(Box::pin(async move {
+            let verb = Verb::Stop { task, grace_ms: DISCONNECT_GRACE.as_secs() * 1_000 };
+            let mut attempts = Attempts::new(now(), &CallOptions::default(), true);
+            service.call_in(&worker, &verb, Some(generation), &mut attempts).await;
         }));
     }
 }

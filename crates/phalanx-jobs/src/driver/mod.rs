@@ -4,6 +4,7 @@
 //! the calls between control nodes, and the application's calls on this node. Each core is owned by one async
 //! task, which others reach through a bounded inbox.
 
+mod activity;
 mod alarm;
 mod builtin_classes;
 mod call;

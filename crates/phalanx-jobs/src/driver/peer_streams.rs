@@ -147,8 +147,12 @@ async fn relay_to(
         return;
     };
     let forwarding = relay::forward(stream, lane, opener.clone(), target);
-    // The opener sees a failure as the end of its stream.
-    let work = Box::pin(async move { forwarding.await.unwrap_or_default() });
+    let active = if lane == Lane::Bulk { control.0.activity.begin() } else { None };
+    let work = Box::pin(async move {
+        // The opener sees a failure as the end of its stream.
+        forwarding.await.unwrap_or_default();
+        drop(active);
+    });
     if lane == Lane::Bulk { spawn.spawn_bulk(work) } else { spawn.spawn(work) }
 }
 

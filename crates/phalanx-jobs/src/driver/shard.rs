@@ -1,20 +1,21 @@
 //! The I/O driver of one shard, which runs the proxies of many workers on one async task.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
-use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
+use phalanx_base::{Boot, Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::alarm::Alarm;
+use super::control::{ControlService, Inner};
 use super::event_dispatch::{HandledBatch, HandlerStates};
 use super::exit_statuses::ExitStatuses;
 use super::pages::{ShardChanges, ShardPage};
 use super::reply::Reply;
 use super::streams::{StreamEvent, Streams};
 use super::worker_change::WorkerChange;
-use super::{BURST_MAX, now, peers};
+use super::{BURST_MAX, INBOX_MAX, now, peers};
 use crate::call_map::CallMap;
 use crate::carrier::Carrier;
 use crate::config::Config;
@@ -24,7 +25,7 @@ use crate::control::{
 };
 use crate::counts::{CallTally, CallTimer, ControlCounts};
 use crate::extensions::Extensions;
-use crate::ownership::Owners;
+use crate::ownership::{Owners, WorkerHistory};
 use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
@@ -51,6 +52,8 @@ pub(super) enum Input {
     Page(Option<NodeId>, oneshot::Sender<ShardPage>),
     Changes(Option<u64>, oneshot::Sender<ShardChanges>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
+    Evict(NodeId),
+    FinishAbsent(oneshot::Sender<usize>),
     Rehosted(NodeId, Generation, Fence),
     WhenDrained(oneshot::Sender<()>),
     TasksOf(Arc<BTreeSet<String>>, oneshot::Sender<Vec<(NodeId, TaskId, Instance)>>),
@@ -64,11 +67,10 @@ pub(super) enum Input {
     Declined(NodeId, Declined),
 }
 
-/// Starts a query that ends with [`Input::Survivors`].
-pub(super) type ListSurvivors = Box<dyn Fn(&NodeId, Generation) + Send + Sync>;
-
 /// The settings and dependencies of a shard's driver.
 pub(super) struct ShardSettings {
+    pub(super) boot: Boot,
+    pub(super) history: Option<Arc<dyn WorkerHistory>>,
     pub(super) config: Config,
     pub(super) owners: Arc<dyn Owners>,
     pub(super) handlers: EventHandlers,
@@ -83,7 +85,7 @@ pub(super) struct ShardSettings {
     pub(super) peers: mpsc::WeakSender<peers::Input>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
     /// Set as soon as the service that owns the shard exists.
-    pub(super) list_survivors: Arc<OnceLock<ListSurvivors>>,
+    pub(super) service: Arc<OnceLock<Weak<Inner>>>,
 }
 
 pub(super) struct Shard {
@@ -106,7 +108,7 @@ pub(super) struct Shard {
     /// The callers of `handed_over` that are waiting for this shard to drain.
     drain_waiters: Vec<oneshot::Sender<()>>,
     alarm: Alarm,
-    list_survivors: Arc<OnceLock<ListSurvivors>>,
+    service: Arc<OnceLock<Weak<Inner>>>,
     tracer: Option<Arc<dyn Tracer>>,
 }
 
@@ -118,10 +120,11 @@ impl Shard {
     ) -> Self {
         let mut core = ShardCore::new(settings.config, settings.owners, settings.shards);
         core.set_handled_classes(settings.handlers.names());
+        core.end_lost_tasks(settings.handlers.awaiting_ends(), settings.history);
         Self {
             core,
             streams: Streams::new(Some(Opening::Session)),
-            states: HandlerStates::new(settings.handlers, settings.tracer.clone()),
+            states: HandlerStates::new(settings.boot, settings.handlers, settings.tracer.clone()),
             replies: CallMap::default(),
             calls: CallTally::default(),
             read_at: now(),
@@ -135,7 +138,7 @@ impl Shard {
             published_losses: LossCounts::default(),
             drain_waiters: Vec::new(),
             alarm: Alarm::default(),
-            list_survivors: settings.list_survivors,
+            service: settings.service,
             tracer: settings.tracer,
         }
     }
@@ -210,7 +213,14 @@ impl Shard {
                 self.core.handle_link(now(), WorkerLink { link, boot, role });
                 self.core.handle_wire(link, wire);
             }
-            Input::LinkEnded(link, end) => self.forget_link(link, end),
+            Input::LinkEnded(link, end) => {
+                if end == LinkEnd::Left {
+                    self.read_last_frames();
+                }
+                self.forget_link(link, end);
+            }
+            Input::Evict(worker) => drop(self.core.handle_evict(&worker)),
+            Input::FinishAbsent(reply) => drop(reply.send(self.core.finish_absent(now()))),
             Input::Hosted(worker, reply) => drop(reply.send(self.core.hosted(&worker))),
             Input::Missed(worker, reply) => drop(reply.send(self.core.missed(now(), &worker))),
             Input::Page(after, reply) => drop(reply.send(ShardPage::read(&self.core, after.as_ref()))),
@@ -247,6 +257,15 @@ impl Shard {
             Input::Wanted(by, wanted) => self.core.handle_wanted(now(), &by, &wanted),
             Input::Offer(from, offer) => self.core.handle_offer(now(), from, offer),
             Input::Declined(by, declined) => self.core.handle_declined(now(), &by, &declined),
+        }
+    }
+
+    /// Handles the frames that have already arrived, so that the end of a link does not overtake its last outcomes.
+    fn read_last_frames(&mut self) {
+        // The limit matters only if other links keep delivering.
+        for _ in 0..16 * INBOX_MAX {
+            let Some(event) = self.streams.ready() else { return };
+            self.handle_stream(event);
         }
     }
 
@@ -296,12 +315,7 @@ impl Shard {
             } else if let Some((worker, task, exit_status)) = self.core.poll_ending() {
                 self.exit_statuses.insert(&worker, task, exit_status);
             } else if let Some(request) = self.core.poll_request() {
-                match request {
-                    DriverRequest::CancelHandlers(worker, boot) => self.states.cancel(&worker, boot),
-                    DriverRequest::ListSurvivors(worker, boot) => {
-                        self.list_survivors.get().into_iter().for_each(|list| list(&worker, boot))
-                    }
-                }
+                self.handle_request(request);
             } else if let Some(event) = self.core.poll_event() {
                 self.handle_event(event);
             } else {
@@ -319,6 +333,23 @@ impl Shard {
                 // The caller may have stopped waiting.
                 let _ = waiter.send(());
             }
+        }
+    }
+
+    fn handle_request(&mut self, request: DriverRequest) {
+        let service = self.service.get().and_then(Weak::upgrade).map(ControlService);
+        match (request, service) {
+            (DriverRequest::CancelHandlers(worker, boot), _) => {
+                self.states.cancel(&worker, boot, |task| self.core.follows(&worker, boot, task));
+            }
+            (DriverRequest::ListSurvivors(worker, boot), Some(service)) => {
+                service.list_survivors(worker, boot)
+            }
+            (DriverRequest::StopLost(worker, boot, task), Some(service)) => {
+                service.stop_lost(worker, boot, task)
+            }
+            // The service has stopped.
+            (_, None) => {}
         }
     }
 
@@ -355,6 +386,9 @@ impl Shard {
                 drop(self.changes.send(WorkerChange::Status { worker, status, hosted }));
             }
             ControlEvent::TaskStarted { worker, task, class, instance } => {
+                if let Some(generation) = self.core.generation(&worker) {
+                    self.states.observe_start(&Boot { node: worker.clone(), generation }, &task, &class);
+                }
                 drop(self.changes.send(WorkerChange::TaskStarted { worker, task, class, instance }));
             }
             ControlEvent::TaskEnded { worker, task, class, instance, end } => {

@@ -1,16 +1,45 @@
-//! Delays a worker's shutdown until the job supervisors have received the results of its tasks.
+//! The waits of a graceful shutdown: for calls and transfers, for the acknowledgement of events, and for the job
+//! supervisors to receive the results of tasks.
 
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use phalanx_base::planted;
 use phalanx_base::sorted::SortedMap;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
-use super::now;
+use super::control::ControlService;
 use super::streams::Streams;
 use super::worker::{Input, WorkerService};
+use super::{now, shard};
 use crate::operations::{OperationReply, TaskDetails};
 use crate::tasks::END_HEARD_MAX;
 use crate::wire::{CallId, TaskId};
-use crate::worker::WorkerCore;
+use crate::worker::{ShutdownStage, WorkerCore};
+
+/// How often a shutdown checks whether the work that it waits for has finished.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The work that a worker's shutdown waits for.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Unfinished {
+    /// The number of requests and transfers.
+    pub(super) calls: usize,
+    /// The number of unacknowledged events and ends.
+    pub(super) entries: usize,
+}
+
+/// Waits until `unfinished` returns 0 or the deadline has passed, and returns its last result.
+async fn poll_until<F: Future<Output = usize>>(deadline: Instant, unfinished: impl Fn() -> F) -> usize {
+    loop {
+        let count = unfinished().await;
+        if count == 0 || now() >= deadline {
+            return count;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
 
 /// Delays a worker's shutdown until its task results have been sent. Holds the unsent results and the callers
 /// that wait for the shutdown.
@@ -62,5 +91,63 @@ impl WorkerService {
         self.send_input(Input::AwaitEndsReported(sender)).await;
         // An error means that the worker's driver has already stopped.
         let _ = timeout(END_HEARD_MAX, delivered).await;
+    }
+
+    /// Begins a shutdown. Refuses new requests, tasks and transfers, and waits for the running requests and transfers.
+    #[doc(hidden)]
+    pub async fn finish_calls(&self, deadline: Instant) {
+        poll_until(deadline, || async {
+            let unfinished = self.advance(ShutdownStage::FinishingCalls).await;
+            if planted!("shutdown-skips-waits") { 0 } else { unfinished.calls }
+        })
+        .await;
+        self.advance(ShutdownStage::StoppingTasks).await;
+    }
+
+    /// Waits for the remaining calls, and until the last events of the ended tasks are acknowledged.
+    #[doc(hidden)]
+    pub async fn finish_events(&self, deadline: Instant) {
+        poll_until(deadline, || async {
+            let Unfinished { calls, entries } = self.advance(ShutdownStage::StoppingTasks).await;
+            if planted!("shutdown-skips-waits") { 0 } else { calls + entries }
+        })
+        .await;
+    }
+
+    /// Ends a shutdown: refuses all calls, and notifies the owner. Returns the number of calls, transfers and events that
+    /// are abandoned.
+    #[doc(hidden)]
+    pub async fn leave(&self) -> usize {
+        let Unfinished { calls, entries } = self.advance(ShutdownStage::Left).await;
+        calls + entries
+    }
+
+    async fn advance(&self, stage: ShutdownStage) -> Unfinished {
+        let (reply, unfinished) = oneshot::channel();
+        self.send_input(Input::Shutdown(stage, reply)).await;
+        // A worker that has stopped finishes nothing more.
+        unfinished.await.unwrap_or_default()
+    }
+}
+
+impl ControlService {
+    /// Refuses new calls and transfers, except those of the built-in classes. Waits for the others, and for the handlers
+    /// of the tasks of absent workers. Returns how many were unfinished at the deadline.
+    #[doc(hidden)]
+    pub async fn finish(&self, deadline: Instant) -> usize {
+        // These handlers may make calls, so they finish first.
+        poll_until(deadline, || self.finish_absent()).await;
+
+        let deadline = if planted!("shutdown-skips-waits") { now() } else { deadline };
+        poll_until(deadline, || async { self.0.activity.close() + self.finish_absent().await }).await
+    }
+
+    async fn finish_absent(&self) -> usize {
+        let requests = self.0.local.shards().map(|shard| async move {
+            let (reply, response) = oneshot::channel();
+            shard.send(shard::Input::FinishAbsent(reply)).await.ok()?;
+            response.await.ok()
+        });
+        join_all(requests).await.into_iter().flatten().sum()
     }
 }

@@ -7,6 +7,7 @@ use phalanx_base::{Fence, Generation, Lane, NodeId};
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use super::activity::Active;
 use super::control::ControlService;
 use super::fetch::Fetch;
 use super::{now, peers, transfers};
@@ -96,6 +97,7 @@ impl ControlService {
         options: &CallOptions,
         chunks: impl ChunkStream<Item = Result<Bytes, E>> + Send,
     ) -> Result<Receipt, TransferError> {
+        let _active = self.begin_own_transfer()?;
         let route = self.route(worker, generation, task, Direction::Into);
         let (stream, first) = self.begin(&route, options).await?;
         transfers::send(stream, &first, chunks).await
@@ -110,9 +112,20 @@ impl ControlService {
         options: &CallOptions,
         note: Bytes,
     ) -> Result<Fetch, TransferError> {
+        let active = self.begin_own_transfer()?;
         let route = self.route(worker, generation, task, Direction::from(note)?);
         let (stream, first) = self.begin(&route, options).await?;
-        Ok(Fetch::new(route.transfer, stream, Some(first)))
+        Ok(Fetch::new(route.transfer, stream, Some(first), Some(active)))
+    }
+
+    fn begin_own_transfer(&self) -> Result<Active, TransferError> {
+        self.0.activity.begin().ok_or(TransferError::Refused(Reason::ShuttingDown))
+    }
+
+    /// Returns the reason with which a node that shuts down refuses a client or a peer. Callers of every release retry
+    /// after it.
+    pub(super) fn refusal_for_others(&self) -> Reason {
+        Reason::OwnerUnreachable(self.0.boot.node.clone())
     }
 
     /// Opens a transfer through the control node that hosts the worker, and waits for the first response
@@ -211,6 +224,11 @@ impl ControlService {
     /// Relays a gateway client's transfer to or from a worker, through whichever node hosts it. Returns
     /// whether the transfer started.
     pub(super) async fn relay_anywhere(&self, mut from: Stream, route: Route) -> bool {
+        let Some(_active) = self.0.activity.begin() else {
+            refuse(from, TransferError::Refused(self.refusal_for_others())).await;
+            return false;
+        };
+
         let options = CallOptions::default();
         let begun = tokio::select! {
             biased;
@@ -226,6 +244,10 @@ impl ControlService {
 
     /// Relays another control node's transfer to or from a worker that this node hosts.
     pub(super) async fn relay(&self, from: Stream, route: Route) {
+        let Some(_active) = self.0.activity.begin() else {
+            return refuse(from, TransferError::Refused(self.refusal_for_others())).await;
+        };
+
         let begun = match self.open_local(&route).await {
             Ok((stream, opening)) => transfers::begin(stream, &opening).await,
             // Nothing was sent to the worker, so the caller may retry.

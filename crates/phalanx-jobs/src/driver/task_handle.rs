@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{Stream as ChunkStream, stream};
-use phalanx_base::{Generation, NodeId, TraceParent};
+use phalanx_base::{Generation, NodeId, TraceParent, planted};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout_at};
 
@@ -21,6 +21,7 @@ use crate::attempts::{Attempts, CallOptions};
 use crate::class::JobClass;
 use crate::codec;
 use crate::command_order::{CommandOrder, Position, Ticket, Turn};
+use crate::observer::TaskObservation;
 use crate::outcome::{CallError, Outcome, Reason, TaskError};
 use crate::transfer::TransferError;
 use crate::wire::{CommandStream, Receipt, TaskId, Verb};
@@ -193,7 +194,7 @@ impl<C: JobClass> TaskHandle<C> {
         let result = loop {
             match self.send_in_turn(ticket, boot, body.clone(), attempts).await {
                 // The first command of a stream has no predecessor, so sending it again would not help.
-                Some((1.., result)) if result.outcome == OUT_OF_ORDER => {
+                Some((1.., result)) if result.outcome == OUT_OF_ORDER && !planted!("command-not-resent") => {
                     self.shared.change_order(|order| order.requeue(ticket, self.new_stream()));
                 }
                 Some((_, result)) => break result,
@@ -207,6 +208,11 @@ impl<C: JobClass> TaskHandle<C> {
         };
 
         let has_failed = matches!(result.outcome, Outcome::NotExecuted(_) | Outcome::Unknown(_));
+        if has_failed {
+            let is_out_of_order = result.outcome == OUT_OF_ORDER;
+            self.entry_point.observe(TaskObservation::CommandFailed { task: &self.task, is_out_of_order });
+        }
+
         let alone = has_failed && self.shared.change_order(|order| order.fail(ticket, self.new_stream()));
         (result, alone)
     }

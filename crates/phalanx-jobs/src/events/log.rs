@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use phalanx_base::TraceParent;
 
+use super::Credit;
 use crate::wire::{ClassId, EventBody, Instance};
 
 /// The memory charged for each log entry in addition to its payload.
@@ -41,8 +42,13 @@ pub struct Log {
     entries: VecDeque<Entry>,
     /// The trace of each traced entry, by sequence number.
     traces: BTreeMap<u64, TraceParent>,
+    /// The size of the entries that have no credit.
     pub(super) bytes: usize,
     next: u64,
+    /// The sequence numbers of the events that may be evicted, in order.
+    evictable: VecDeque<u64>,
+    /// The credits of the other events, with their sequence numbers.
+    credits: VecDeque<(u64, Credit)>,
     sent: u64,
     /// The highest sequence number that was sent in any session. The worker's owner cannot have handled later
     /// events, so a valid acknowledgement never exceeds this.
@@ -68,7 +74,7 @@ pub(super) struct InFlight {
 /// The buffer space and send window that are freed when a task's events are acknowledged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Freed {
-    /// The total size of the entries removed from the log.
+    /// The total size of the entries removed from the log, except those that had a credit.
     pub(super) bytes: usize,
     /// The number of log entries that had been sent and have just stopped counting as in flight.
     pub(super) in_flight: usize,
@@ -85,6 +91,8 @@ impl Log {
             traces: BTreeMap::new(),
             bytes: 0,
             next: 1,
+            evictable: VecDeque::new(),
+            credits: VecDeque::new(),
             sent: 0,
             highest_sent: 0,
             acked: 0,
@@ -95,15 +103,34 @@ impl Log {
         }
     }
 
-    /// Appends an entry and returns its size in bytes.
-    pub(super) fn push(&mut self, body: EventBody) -> usize {
+    /// Appends an entry, and returns the number of bytes that it takes in the outbox. An event with a credit takes
+    /// none, and is never evicted.
+    pub(super) fn push(&mut self, body: EventBody, credit: Option<Credit>) -> usize {
         self.ended = matches!(body, EventBody::Ended(_));
         let entry = Entry { from: self.next, body };
-        let bytes = entry.bytes();
         self.next += 1;
+
+        let bytes = if credit.is_some() { 0 } else { entry.bytes() };
+        match credit {
+            Some(credit) => self.credits.push_back((entry.from, credit)),
+            // A task's end is never evicted, because callers wait for it.
+            None if self.ended => {}
+            None => self.evictable.push_back(entry.from),
+        }
+
         self.bytes += bytes;
         self.entries.push_back(entry);
         bytes
+    }
+
+    /// Returns the sequence number of the newest entry.
+    pub(super) fn last_sequence(&self) -> u64 {
+        self.next - 1
+    }
+
+    /// Returns whether an event with a credit is unacknowledged.
+    pub(super) fn has_credits(&self) -> bool {
+        !self.credits.is_empty()
     }
 
     /// Assigns `trace` to the next entry that is appended.
@@ -121,9 +148,9 @@ impl Log {
         self.entries.len()
     }
 
-    /// Returns whether the log has an entry that can be evicted.
-    pub(super) fn has_victim(&self) -> bool {
-        self.victim().is_some()
+    /// Returns the number of events that may be evicted.
+    pub(super) fn victims(&self) -> usize {
+        self.evictable.len()
     }
 
     /// Rewinds the send position for a new session, so that unacknowledged entries are resent.
@@ -158,6 +185,10 @@ impl Log {
         while let Some(first) = self.entries.pop_front_if(|first| first.through() <= through) {
             freed.bytes += first.bytes();
         }
+        while let Some((_, credit)) = self.credits.pop_front_if(|(number, _)| *number <= through) {
+            freed.bytes -= credit.bytes;
+        }
+        while self.evictable.pop_front_if(|number| *number <= through).is_some() {}
         while let Some(first) = self.in_flight.pop_front_if(|first| first.through <= through) {
             freed.in_flight += 1;
             freed.in_flight_bytes += first.bytes;
@@ -182,36 +213,29 @@ impl Log {
         self.entries.get(at)
     }
 
-    /// Returns the index of the next entry to evict, if any. A task's end is never evicted, because callers
-    /// wait for it.
-    fn victim(&self) -> Option<usize> {
-        let head_is_gap = matches!(self.entries.front(), Some(Entry { body: EventBody::Gap { .. }, .. }));
-        let at = usize::from(head_is_gap);
-        matches!(self.entries.get(at), Some(Entry { body: EventBody::Emitted(_), .. })).then_some(at)
-    }
-
-    /// Evicts the oldest event, and records it in the notice of lost events at the head of the log. Returns
-    /// the number of bytes freed, or `None` if nothing can be evicted.
+    /// Evicts the oldest event that has no credit, and records it in a gap. Returns the number of bytes freed, or
+    /// `None` if nothing can be evicted.
     pub(super) fn evict_oldest(&mut self) -> Option<usize> {
         let before = self.bytes;
-        let victim = self.victim()?;
-        let entry = self.entries.remove(victim)?;
-        self.traces.remove(&entry.from);
-        self.bytes -= entry.bytes();
-        let through = entry.through();
-        match self.entries.front_mut() {
-            Some(gap) if victim == 1 => {
+        let through = self.evictable.pop_front()?;
+        let at = self.entries.partition_point(|entry| entry.from < through);
+        self.traces.remove(&through);
+        self.bytes -= self.entries.remove(at)?.bytes();
+
+        let previous = at.checked_sub(1).and_then(|previous| self.entries.get_mut(previous));
+        match previous {
+            Some(gap @ Entry { body: EventBody::Gap { .. }, .. }) => {
                 // If the gap was already sent, resend it with its new end. The receiver accepts a gap whose
                 // start it already knows.
                 if self.sent >= gap.from && self.sent < through {
-                    self.sent = self.sent.min(gap.from - 1);
+                    self.sent = gap.from - 1;
                 }
                 gap.body = EventBody::Gap { through };
             }
             _ => {
-                let gap = Entry { from: entry.from, body: EventBody::Gap { through } };
+                let gap = Entry { from: through, body: EventBody::Gap { through } };
                 self.bytes += gap.bytes();
-                self.entries.push_front(gap);
+                self.entries.insert(at, gap);
             }
         }
         Some(before.saturating_sub(self.bytes))

@@ -8,7 +8,9 @@
 mod cursor;
 mod log;
 mod outbox;
+mod window;
 
 pub use cursor::{Cursor, Received};
 pub use log::{Entry, Log};
 pub use outbox::{EVENTS_IN_FLIGHT_BYTES_MAX, EVENTS_IN_FLIGHT_MAX, LOGS_MAX, Outbox};
+pub(crate) use window::{Credit, OpenCommand, SendBudget, SendWindow};

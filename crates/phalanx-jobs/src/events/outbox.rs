@@ -2,12 +2,13 @@
 //!
 //! Emitting an event never waits for the network. When the outbox is full, the oldest entries of the largest
 //! log are evicted and replaced by a gap, so a noisy task loses its own events rather than those of other
-//! tasks.
+//! tasks. An event with a [`Credit`] has a budget of its own, and is never evicted.
 
 use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{TraceParent, planted};
 
+use super::Credit;
 use super::log::{Entry, Log};
 use crate::counts::WorkerCounts;
 use crate::wire::{ClassId, CursorsDigest, EventBody, Instance, TaskId, TaskSnapshot};
@@ -24,9 +25,9 @@ pub const EVENTS_IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 /// acknowledgement.
 pub const LOGS_MAX: usize = 8_192;
 
-/// The maximum number of entries in one task's event log, including notices of lost events. The count is
-/// limited because small events use more memory than their payload size suggests.
-const LOG_ENTRIES_MAX: usize = 65_536;
+/// The maximum number of evictable events in one task's log. The count is limited because small events use more
+/// memory than their payload size suggests.
+const LOG_EVENTS_MAX: usize = 65_535;
 
 /// A worker's buffer of unacknowledged events, with one log per task.
 #[derive(Debug)]
@@ -88,10 +89,26 @@ impl Outbox {
 
     /// Appends an entry to a task's log. Returns `false` if the log does not exist or the task has ended.
     pub fn push(&mut self, task: &TaskId, body: EventBody) -> bool {
-        let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) else { return false };
+        self.append(task, body, None, None).is_some()
+    }
+
+    /// Appends an entry like [`push`](Self::push), with its trace and its credit. Returns its sequence number.
+    pub(crate) fn append(
+        &mut self,
+        task: &TaskId,
+        body: EventBody,
+        trace: Option<TraceParent>,
+        credit: Option<Credit>,
+    ) -> Option<u64> {
+        let log = self.logs.get_mut(task).filter(|log| !log.ended)?;
+        if let Some(trace) = trace {
+            log.set_next_trace(trace);
+        }
         self.emitted += u64::from(matches!(body, EventBody::Emitted(_)));
-        self.bytes += log.push(body);
-        while log.len() > LOG_ENTRIES_MAX
+        self.bytes += log.push(body, credit.filter(|_| !planted!("sent-event-evicted")));
+        let sequence = log.last_sequence();
+
+        while log.victims() > LOG_EVENTS_MAX
             && let Some(freed) = log.evict_oldest()
         {
             self.bytes -= freed;
@@ -99,22 +116,19 @@ impl Outbox {
         }
         while self.bytes > self.bytes_max {
             // Skip logs with nothing to evict: the largest one may hold only its task's end.
-            let with_victims = self.logs.values_mut().filter(|log| log.has_victim());
+            let with_victims = self.logs.values_mut().filter(|log| log.victims() > 0);
             let Some(largest) = with_victims.max_by_key(|log| log.bytes) else { break };
             let Some(freed) = largest.evict_oldest() else { break };
             self.bytes -= freed;
             self.lost += 1;
         }
-        true
+        Some(sequence)
     }
 
     /// Appends an entry that belongs to `trace` to a task's log. Returns `false` if the log does not exist or
     /// the task has ended.
     pub fn push_traced(&mut self, task: &TaskId, body: EventBody, trace: TraceParent) -> bool {
-        if let Some(log) = self.logs.get_mut(task).filter(|log| !log.ended) {
-            log.set_next_trace(trace);
-        }
-        self.push(task, body)
+        self.append(task, body, Some(trace), None).is_some()
     }
 
     /// Returns the trace of a task's entry, if the entry is traced and not yet acknowledged.
@@ -189,6 +203,16 @@ impl Outbox {
         counts.outbox_bytes = self.bytes as u64;
     }
 
+    /// Returns the number of unacknowledged entries in the logs of the tasks that have ended.
+    pub(crate) fn last_entries(&self) -> usize {
+        self.logs.values().filter(|log| log.ended).map(Log::len).sum()
+    }
+
+    /// Returns whether an event that must not be lost is unacknowledged.
+    pub(crate) fn has_credits(&self) -> bool {
+        self.logs.values().any(Log::has_credits)
+    }
+
     /// Returns the number of task event logs in the outbox.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -222,9 +246,10 @@ mod tests {
 
     use super::super::log::ENTRY_OVERHEAD_BYTES;
     use super::*;
-    use crate::events::{Cursor, Received};
+    use crate::events::{Cursor, Received, SendBudget, SendWindow};
     use crate::outcome::TaskEnd;
     use crate::wire::CallId;
+    use futures_util::FutureExt;
     use phalanx_base::{Boot, Generation, NodeId};
     use proptest::prelude::*;
 
@@ -285,6 +310,7 @@ mod tests {
     #[derive(Debug, Clone)]
     enum Action {
         Emit(usize, usize),
+        EmitWithCredit(usize, usize),
         Send,
         Handle,
         Lose,
@@ -293,6 +319,7 @@ mod tests {
     fn action() -> impl Strategy<Value = Action> {
         prop_oneof![
             4 => (0usize..2, 0usize..200).prop_map(|(task, bytes)| Action::Emit(task, bytes)),
+            1 => (0usize..2, 0usize..200).prop_map(|(task, bytes)| Action::EmitWithCredit(task, bytes)),
             4 => Just(Action::Send),
             2 => Just(Action::Handle),
             1 => Just(Action::Lose),
@@ -302,7 +329,7 @@ mod tests {
     proptest! {
         /// Each task's sequence numbers must be handled in order and exactly once, either as an event or as
         /// part of a notice of lost events. This must hold despite lost sessions, redelivery and overflow.
-        /// The outbox must also stay within its size limit.
+        /// No gap may cover an event with a credit, and the outbox must stay within its size limit.
         #[test]
         fn each_number_is_handled_once(actions in prop::collection::vec(action(), 1..300)) {
             let mut outbox = Outbox::new(1_500);
@@ -310,6 +337,8 @@ mod tests {
             let mut cursors = [Cursor::default(); 2];
             let mut handled = [0u64; 2];
             let mut waiting: VecDeque<(usize, Entry)> = VecDeque::new();
+            let window = SendWindow::new(SendBudget::new(usize::MAX));
+            let mut with_credit = [Vec::new(), Vec::new()];
             for id in &tasks {
                 outbox.open(id.clone(), class(), None);
             }
@@ -318,9 +347,17 @@ mod tests {
                     Action::Emit(at, bytes) => {
                         outbox.push(&tasks[at], EventBody::Emitted(Bytes::from(vec![0; bytes])));
                     }
+                    Action::EmitWithCredit(at, bytes) => {
+                        let credit = window.reserve(bytes).now_or_never();
+                        let body = EventBody::Emitted(Bytes::from(vec![0; bytes]));
+                        with_credit[at].extend(outbox.append(&tasks[at], body, None, credit));
+                    }
                     Action::Send => {
                         if let Some((id, entry)) = outbox.poll_send() {
                             let at = usize::from(id == tasks[1]);
+                            if let EventBody::Gap { through } = entry.body {
+                                prop_assert!(!with_credit[at].iter().any(|number| (entry.from..=through).contains(number)));
+                            }
                             match cursors[at].receive(entry.from, &entry.body) {
                                 Received::Next => waiting.push_back((at, entry)),
                                 Received::Repeat => {}
@@ -344,7 +381,9 @@ mod tests {
                         }
                     }
                 }
-                prop_assert!(outbox.bytes <= 1_500 + 2 * ENTRY_OVERHEAD_BYTES);
+                // Each event with a credit can split a gap in two.
+                let gaps = 2 + with_credit[0].len() + with_credit[1].len();
+                prop_assert!(outbox.bytes <= 1_500 + 2 * ENTRY_OVERHEAD_BYTES || outbox.bytes <= gaps * ENTRY_OVERHEAD_BYTES);
                 prop_assert_eq!(outbox.in_flight, outbox.logs.values().map(|log| log.in_flight.len()).sum::<usize>());
                 prop_assert!(outbox.in_flight <= EVENTS_IN_FLIGHT_MAX);
                 prop_assert_eq!(outbox.bytes, outbox.logs.values().map(|log| log.bytes).sum::<usize>());

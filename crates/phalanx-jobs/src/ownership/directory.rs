@@ -1,11 +1,15 @@
 //! Hints about which control node actually hosts a worker. In contrast, [`Owners`](super::Owners) determines
 //! which one should.
 
+use std::fmt::Debug;
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
-use phalanx_base::NodeId;
+use phalanx_base::{Fence, Generation, NodeId};
+
+use crate::wire::TaskId;
 
 /// A source of hints about where workers' proxies are, such as a table that all control nodes replicate.
 /// Correctness does not depend on it: the named node is queried, and a stale entry costs one extra query.
@@ -26,10 +30,29 @@ pub trait Directory: Send + Sync + 'static {
     fn last_departure(&self, _worker: &NodeId) -> Option<Instant> {
         None
     }
+
+    /// Returns what the control nodes share about absent workers, if the directory keeps that.
+    #[doc(hidden)]
+    fn history(self: Arc<Self>) -> Option<Arc<dyn WorkerHistory>> {
+        None
+    }
+}
+
+/// What the control nodes share about absent workers. Without it, a node cannot distinguish an unreachable worker from
+/// one that has moved, and never declares its tasks lost. No method may block.
+pub trait WorkerHistory: Debug + Send + Sync {
+    /// Returns the latest grant under which a control node has hosted `worker`, even if the worker has left since.
+    fn last_grant(&self, worker: &NodeId) -> Option<(Generation, Fence)>;
+
+    /// Records that `tasks` have ended at their handlers as lost, although their worker may be alive.
+    fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>);
+
+    /// Returns whether any control node has recorded `task` as lost.
+    fn is_lost(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool;
 }
 
 /// A [`Directory`] without entries. A call tries the control node that should host the worker, and then all
-/// the others.
+/// the others. The tasks of an unreachable worker do not expire, because the worker may have moved.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoDirectory;
 

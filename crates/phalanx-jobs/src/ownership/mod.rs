@@ -14,7 +14,7 @@ mod pacer;
 mod policy;
 
 pub use arbiter::{Arbiter, Present, Verdict};
-pub use directory::{Directory, NoDirectory};
+pub use directory::{Directory, NoDirectory, WorkerHistory};
 pub use finder::{Dialled, Finder, FinderConfig, Target};
 pub use handover::{GIVING_PAUSE, GIVING_STEP_MAX, Handover, Stage};
 pub use pacer::{MOVES_IN_FLIGHT_MAX, MOVES_PER_SECOND, Pacer};

@@ -181,6 +181,7 @@ impl TaskLauncher {
             on_disconnect: OnDisconnect::Keep,
             stop_requested: Arc::default(),
             deadlines: Arc::new(Deadlines::new(OnDisconnect::Keep, None)),
+            window: run.events.window(),
             scope: None,
         };
 

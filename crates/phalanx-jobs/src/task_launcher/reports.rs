@@ -35,7 +35,7 @@ impl<'a> Reports<'a> {
                 self.log.extend(lines.iter().flat_map(|line| line.bytes().chain([b'\n'])));
             }
             FromUser::ExitReason(_, reason) => self.reason = Some(reason),
-            FromUser::Emit(ref task, _) | FromUser::TracedEmit(ref task, ..) => {
+            FromUser::Emit(ref task, ..) => {
                 if self.opened.is_none() {
                     self.opened = Some(task.clone());
                     self.sink.send(FromUser::OpenItemLog(task.clone(), self.class.clone())).await;

@@ -314,6 +314,10 @@ impl TaskTable {
         Ok(())
     }
 
+    pub(crate) fn pending_commands(&self, task: &TaskId) -> usize {
+        self.running.get(task).map_or(0, |running| running.commands.len())
+    }
+
     /// Removes a command from the task's pending list once it has been answered.
     pub fn command_done(&mut self, task: &TaskId, call: &CallId) {
         if let Some(running) = self.running.get_mut(task) {

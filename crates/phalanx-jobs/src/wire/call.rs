@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Fence, Generation, NodeId};
+use phalanx_base::{Boot, Fence, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::encoding::encode;
 use super::{CallId, ClassId, CommandStream, Frame, Instance, Kind, TaskId};
-use crate::outcome::Outcome;
+use crate::outcome::{Outcome, Reason};
 
 /// Converts the time until a call's deadline for the wire. The time is rounded up, because the receiver would otherwise end
 /// the call before its deadline.
@@ -117,6 +117,17 @@ pub struct OutcomeOf {
 }
 
 impl OutcomeOf {
+    /// Returns the message that follows the last real outcome of a worker that shuts down. The calls that are still in
+    /// flight on the link were not executed. No call has the sequence number 0, so an older owner ignores this.
+    pub(crate) fn farewell(worker: &Boot) -> Self {
+        let id = CallId { caller: worker.clone(), sequence: 0 };
+        Self { id, outcome: Outcome::NotExecuted(Reason::ShuttingDown) }
+    }
+
+    pub(crate) fn is_farewell(&self) -> bool {
+        self.id.sequence == 0 && self.outcome == Outcome::NotExecuted(Reason::ShuttingDown)
+    }
+
     /// Encodes an [`OutcomeOf`] frame from borrowed fields, without cloning them.
     pub(crate) fn encode_borrowed(id: &CallId, outcome: &Outcome) -> Frame {
         /// A borrowed form of [`OutcomeOf`] with the same encoding.
@@ -166,6 +177,14 @@ pub struct ForwardOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn farewell_is_stable() {
+        let worker = Boot { node: NodeId::new("w").unwrap(), generation: Generation::from_u64(7) };
+        let bytes = [1, b'w', 7, 0, 3, 22];
+        assert_eq!(postcard::to_stdvec(&OutcomeOf::farewell(&worker)).unwrap(), bytes);
+        assert!(postcard::from_bytes::<OutcomeOf>(&bytes).unwrap().is_farewell());
+    }
 
     #[test]
     fn deadline_on_the_wire_is_never_early() {

@@ -67,6 +67,8 @@ impl WorkerCore {
         if call.remaining_ms == 0 {
             return Err(Reason::DeadlineExceeded);
         }
+        self.check_shutdown(&call.verb)?;
+
         match &call.verb {
             Verb::Request { class, .. } => {
                 self.check_class(class)?;
@@ -138,6 +140,7 @@ impl WorkerCore {
         if !self.arbiter.holds(link, fence) {
             return Err(Reason::Fenced);
         }
+        self.check_shutdown_for_transfer(task)?;
         self.tasks.check_running(task)
     }
 
@@ -147,7 +150,13 @@ impl WorkerCore {
         let (id, under) = (call.id, (call.generation, call.fence));
         match call.verb {
             Verb::Request { class, body } => {
-                self.begin_running(id.clone(), link, deadline, CallKind::Request(class.version));
+                let is_awaited = self.is_awaited(&class);
+                self.begin_running(
+                    id.clone(),
+                    link,
+                    deadline,
+                    CallKind::Request { version: class.version, is_awaited },
+                );
                 self.traces.record(&id);
                 self.events.push_back(WorkerEvent::RunRequest {
                     call: id,
@@ -204,7 +213,7 @@ impl WorkerCore {
     }
 
     fn begin_running(&mut self, id: CallId, link: LinkNumber, deadline: Instant, kind: CallKind) {
-        self.running_requests += usize::from(matches!(kind, CallKind::Request(_)));
+        self.running_requests += usize::from(matches!(kind, CallKind::Request { .. }));
         self.begun.begin(id.clone(), link);
         self.earliest.record(deadline);
         self.running.insert(id, RunningCall { deadline, kind });
@@ -222,7 +231,7 @@ impl WorkerCore {
     pub(super) fn cancel(&mut self, id: &CallId, reason: Reason) {
         let Some(running) = self.running.get(id) else { return };
         match &running.kind {
-            CallKind::Request(_) => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
+            CallKind::Request { .. } => self.events.push_back(WorkerEvent::CancelRequest(id.clone())),
             // The command was already delivered. Just stop waiting for its reply.
             CallKind::Command(_) => {}
             CallKind::Output(task) => self.tasks.unwatch(task, id),
@@ -235,7 +244,7 @@ impl WorkerCore {
     pub(super) fn finish(&mut self, id: &CallId, outcome: Outcome) {
         let Some(running) = self.running.remove(id) else { return };
         self.traces.forget(id);
-        self.running_requests -= usize::from(matches!(running.kind, CallKind::Request(_)));
+        self.running_requests -= usize::from(matches!(running.kind, CallKind::Request { .. }));
         if let CallKind::Command(task) = &running.kind {
             self.tasks.command_done(task, id);
         }

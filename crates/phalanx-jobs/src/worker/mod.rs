@@ -15,6 +15,7 @@ mod lease;
 mod reports;
 mod resources;
 mod sessions;
+mod shutdown;
 mod status;
 mod traces;
 
@@ -29,13 +30,14 @@ use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, Tr
 use self::lease::Lease;
 use self::reports::ReportSchedule;
 use self::resources::Accounts;
+pub(crate) use self::shutdown::ShutdownStage;
 use self::traces::Traces;
 use crate::call_map::CallMap;
 use crate::codec;
 use crate::config::{Config, DISCONNECT_GRACE};
 use crate::counts::WorkerCounts;
 use crate::earliest_deadline::EarliestDeadline;
-use crate::events::Outbox;
+use crate::events::{Credit, Outbox};
 use crate::extensions::Extensions;
 use crate::instances::InstanceTable;
 use crate::outcome::{Outcome, Reason, TaskEnd};
@@ -157,6 +159,11 @@ pub struct WorkerCore {
     start_extensions: SortedMap<TaskId, Extensions>,
     status: NodeStatus,
     arbiter: Arbiter,
+    /// When the worker last lost its owner.
+    orphaned_at: Option<Instant>,
+    shutdown: ShutdownStage,
+    /// The classes whose calls follow the output of their tasks.
+    followed_classes: SortedSet<ClassId>,
     sessions: SortedMap<LinkNumber, Session>,
     /// The most recent ownership claim that the worker refused on each session. If the worker loses its
     /// current owner, it immediately grants the stored claim that has the newest roster version.
@@ -205,8 +212,11 @@ struct RunningCall {
 
 #[derive(Debug)]
 enum CallKind {
-    /// A request, with the version of its class.
-    Request(u32),
+    /// A request, with the version of its class and whether a shutdown waits for it.
+    Request {
+        version: u32,
+        is_awaited: bool,
+    },
     Command(TaskId),
     Output(TaskId),
 }
@@ -224,6 +234,9 @@ impl WorkerCore {
             start_extensions: SortedMap::new(),
             status: NodeStatus::Ready,
             arbiter: Arbiter::default(),
+            orphaned_at: None,
+            shutdown: ShutdownStage::default(),
+            followed_classes: SortedSet::new(),
             sessions: SortedMap::new(),
             refused_claims: SortedMap::new(),
             redirected_by: SortedSet::new(),
@@ -266,7 +279,7 @@ impl WorkerCore {
     /// Returns the version of a running request's class, which [`WorkerEvent::RunRequest`] lacks.
     pub(crate) fn request_version(&self, call: &CallId) -> Option<u32> {
         match self.running.get(call)?.kind {
-            CallKind::Request(version) => Some(version),
+            CallKind::Request { version, .. } => Some(version),
             CallKind::Command(_) | CallKind::Output(_) => None,
         }
     }
@@ -372,7 +385,7 @@ impl WorkerCore {
             self.start_extensions.remove(task);
         }
         let output = crate::codec::encode_end(&end);
-        self.push_event(task, EventBody::Ended(end));
+        self.push_end(task, end);
         self.traces.forget(&task.0);
         for call in waiting.commands {
             self.finish(&call, Outcome::Aborted(Reason::TaskEnded));
@@ -453,15 +466,33 @@ impl WorkerCore {
     /// Appends an event that a task emitted to the outbox. Events that do not fit there are replaced by a
     /// notice of lost events.
     pub fn handle_emit(&mut self, task: &TaskId, body: Bytes) {
-        self.push_event(task, EventBody::Emitted(body));
-        self.send_events();
+        self.handle_event(task, body, None, None);
     }
 
     /// Queues an event that a task emitted, together with its trace context. Use this when the event's
     /// tracing span differs from the span in which the task started.
     pub fn handle_traced_emit(&mut self, task: &TaskId, body: Bytes, trace: TraceParent) {
-        self.outbox.push_traced(task, EventBody::Emitted(body), trace);
+        self.handle_event(task, body, Some(trace), None);
+    }
+
+    /// Queues an event under `trace`, or else under the task's own trace. An event with a credit is never dropped.
+    /// Returns the event's sequence number, unless its task has ended.
+    pub(crate) fn handle_event(
+        &mut self,
+        task: &TaskId,
+        body: Bytes,
+        trace: Option<TraceParent>,
+        credit: Option<Credit>,
+    ) -> Option<u64> {
+        let trace = trace.or_else(|| self.traces.get(&task.0));
+        let sequence = self.outbox.append(task, EventBody::Emitted(body), trace, credit);
         self.send_events();
+        sequence
+    }
+
+    /// Returns the number of a task's commands whose callers are waiting.
+    pub(crate) fn awaited_commands(&self, task: &TaskId) -> usize {
+        self.tasks.pending_commands(task)
     }
 
     /// Opens the event log of a batch item's attempt. Without a log, its events are discarded.
@@ -474,16 +505,13 @@ impl WorkerCore {
     }
 
     pub(crate) fn close_item_log(&mut self, task: &TaskId, end: TaskEnd) {
-        self.push_event(task, EventBody::Ended(end));
+        self.push_end(task, end);
         self.send_events();
     }
 
-    /// Appends an entry to a task's event log, under the task's trace if it has one.
-    fn push_event(&mut self, task: &TaskId, body: EventBody) {
-        match self.traces.get(&task.0) {
-            None => self.outbox.push(task, body),
-            Some(trace) => self.outbox.push_traced(task, body, trace),
-        };
+    /// Appends a task's end to its event log, under the task's trace if it has one.
+    fn push_end(&mut self, task: &TaskId, end: TaskEnd) {
+        self.outbox.append(task, EventBody::Ended(end), self.traces.get(&task.0), None);
     }
 
     /// Sends pending events to the current owner, as far as the in-flight window allows.

@@ -234,6 +234,7 @@ impl WorkerCore {
             return;
         }
         self.tasks.on_disconnect(now);
+        self.orphaned_at = Some(now);
         self.events.push_back(WorkerEvent::Orphaned);
         self.events.push_back(WorkerEvent::Status(self.status()));
         // Claims refused only because of the lost owner need not be repeated. Accept the one with the newest

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Labels, NodeStatus};
 
-use super::{WorkerCore, WorkerEvent};
+use super::{ShutdownStage, WorkerCore, WorkerEvent};
 use crate::extensions::Extensions;
 use crate::operations::{EndedTask, STOPPING_NAMED_MAX, StopProgress, StoppingTask, TaskDetails, TaskInfo};
 use crate::program_exit::ProgramExit;
@@ -222,13 +222,16 @@ impl WorkerCore {
     /// Changes the status from `Stopping` to `Stopped` once the only remaining tasks are those that outlive
     /// the worker's process.
     pub(super) fn update_stopped_status(&mut self) {
-        if self.status == NodeStatus::Stopping && self.running_tasks() == self.tasks.outliving() {
+        if self.status == NodeStatus::Stopping
+            && self.shutdown != ShutdownStage::FinishingCalls
+            && self.running_tasks() == self.tasks.outliving()
+        {
             self.accounts.handle_stopped();
             self.set_status(NodeStatus::Stopped);
         }
     }
 
-    fn set_status(&mut self, status: NodeStatus) {
+    pub(super) fn set_status(&mut self, status: NodeStatus) {
         if self.status == status {
             return;
         }

@@ -306,7 +306,7 @@ fn worker_restart_ends_the_tracked_tasks() {
     world.automatic = true;
     world.settle();
     assert!(!world.control("a").core.follows(&node("w"), generation, &task));
-    assert_eq!(world.control("a").lost_tasks, [(task, 2)], "the queued events should be lost with the link");
+    assert_eq!(world.control("a").lost_tasks, [(task, 4)], "the queued events should precede the gap");
     assert_eq!(world.fence("a"), Some(1), "a new boot should restart its fences at 1");
     assert_eq!(world.worker.core.running_tasks(), 0);
 }

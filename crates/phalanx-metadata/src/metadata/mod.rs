@@ -224,6 +224,21 @@ impl Metadata {
         self.table(table).map(|entry| (entry.key, entry.value)).collect()
     }
 
+    /// Returns the order of a key's winning record if that is a tombstone.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn removal(&self, key: &Key) -> Option<Order> {
+        let (_, record) = self.replica.winner(key)?;
+        self.value(key).is_none().then_some(record.order)
+    }
+
+    /// Returns the [`removal`](Self::removal) of each removed key of a table.
+    #[doc(hidden)]
+    pub fn removals<'a>(&'a self, table: &'a Table) -> impl Iterator<Item = (&'a Key, Order)> {
+        let keys = self.replica.winners().map(|(key, _)| key).filter(move |key| key.table() == table);
+        keys.filter_map(|key| Some((key, self.removal(key)?)))
+    }
+
     /// Returns each key with the Unix time in milliseconds of its last write, and its value unless it was removed.
     #[doc(hidden)]
     pub fn last_writes(&self) -> impl Iterator<Item = (Key, u64, Option<Bytes>)> {

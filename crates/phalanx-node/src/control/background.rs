@@ -21,6 +21,8 @@ pub(super) fn publish_locations(node: &Node) {
     let ControlSide { service, metadata, .. } = node.control();
     let publisher = LocationPublisher::new(metadata.clone(), service.clone(), node.links.clone());
     node.spawn.spawn(Box::pin(publisher.run()));
+    let lost_tasks = node.control().locations.lost_tasks.clone();
+    node.spawn.spawn(Box::pin(lost_tasks.publish(metadata.clone(), node.environment.wall_clock.clone())));
     node.spawn.spawn(Box::pin(follow_time(node.links.clone(), metadata.sync_state())));
 }
 

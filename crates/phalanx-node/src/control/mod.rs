@@ -28,6 +28,7 @@ use crate::peering::judge::Judge;
 use crate::peering::node::{ControlSide, LostWorker, Running, ShutdownSignals};
 use crate::peering::operator::Operators;
 use crate::peering::operator_requests::OperatorClass;
+use crate::peering::redial::ConnectedWorkers;
 use crate::service::Service;
 use crate::setup::NodeContext;
 use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer, RevocationObserver};
@@ -175,6 +176,7 @@ impl ControlContext {
             registry,
             gossip,
             lost_workers: lost_sender,
+            connected_workers: ConnectedWorkers::default(),
             operators,
             listener,
             judge: Judge::default(),
@@ -194,6 +196,7 @@ impl ControlContext {
 
     fn declare_own_tables(&mut self) {
         self.mirrored_table(locations::TABLE, self.control.locations.clone());
+        self.mirrored_table(locations::LOST_TASKS, self.control.locations.lost_tasks.clone());
         let revocations = Arc::new(RevocationObserver(self.control.registry.clone()));
         self.observed_table(certificates::PASSPORTS, self.control.registry.clone());
         self.observed_table(certificates::REVOCATIONS, revocations.clone());
@@ -335,10 +338,11 @@ fn start_membership(
 /// Starts the control service of the job layer.
 fn start_service(
     node: &NodeContext,
-    handlers: EventHandlers,
+    mut handlers: EventHandlers,
     ownership: &Ownership,
     directory: Arc<Locations>,
 ) -> ControlService {
+    handlers.set_observer(node.environment.observer.clone());
     let settings = ControlConfig {
         boot: node.boot.clone(),
         config: node.config.jobs.clone(),

@@ -56,6 +56,12 @@ impl Node {
     /// # Errors
     /// Returns [`ConnectError`] if no link could be established.
     pub async fn connect(self: &Arc<Self>, address: &Address) -> Result<NodeId, ConnectError> {
+        let peer = self.dial_address(address).await?;
+        self.keep_connected(address, peer.clone());
+        Ok(peer)
+    }
+
+    pub(super) async fn dial_address(self: &Arc<Self>, address: &Address) -> Result<NodeId, ConnectError> {
         let mut last = ConnectError::Unresolved { address: address.clone() };
         for dial_target in resolve_targets(address, self.environment.resolver.as_ref()).await {
             match dial(self.clone(), dial_target, &SetOnce::new()).await {

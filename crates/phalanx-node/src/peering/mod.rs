@@ -14,4 +14,5 @@ pub(crate) mod operator;
 pub(crate) mod operator_counts;
 pub(crate) mod operator_requests;
 pub(crate) mod outdated;
+pub(crate) mod redial;
 pub(crate) mod secrets;

@@ -24,6 +24,7 @@ use super::follower::Follower;
 use super::judge::Judge;
 use super::operator::{OperatorListener, Operators};
 use super::operator_counts::OperatorCounts;
+use super::redial::ConnectedWorkers;
 use super::secrets::SECRET_RETIRED;
 use crate::link::carrier::{
     ANCHOR_FRAME, SERVICE_FRAME, STATE_FRAME, Trust, carrier, link_id, stream, unread,
@@ -96,6 +97,7 @@ pub struct ControlSide {
     pub(crate) judge: Judge,
     /// The queue of workers whose links were cut, for the task that redials them.
     pub(crate) lost_workers: mpsc::Sender<LostWorker>,
+    pub(crate) connected_workers: ConnectedWorkers,
     pub(crate) operators: Operators,
     pub(crate) listener: OperatorListener,
     pub(crate) forgotten: broadcast::Sender<NodeId>,
@@ -245,9 +247,9 @@ impl Node {
                 let (service, worker) = (control.service.clone(), peer.boot.node.clone());
                 self.spawn.spawn(Box::pin(async move {
                     sleep(IMPLAUSIBLE_BOOT_TTL).await;
-                    // Forget the worker, because its implausible generation would otherwise lock its name out
+                    // Drop the worker's proxy, because its implausible generation would otherwise lock its name out
                     // after every restart. A worker that has reconnected is not affected.
-                    service.forget(&worker).await;
+                    service.evict(&worker).await;
                 }));
             }
             // Redial only workers that were linked over QUIC. Over TCP, a worker dials from a port on which
@@ -416,13 +418,6 @@ impl Node {
             // An error means that the worker service has stopped.
             let _ = self.worker.view().wait_for(|view| view.tasks == view.outliving).await;
         }
-    }
-
-    /// Stops the tasks of a node that is leaving, and waits until the control nodes have learned how they
-    /// ended, so that they can restart them elsewhere.
-    pub(crate) async fn end_tasks(&self, grace: Duration) {
-        self.stop_tasks(grace).await;
-        self.worker.ends_heard().await;
     }
 
     /// Stops this node because a peer has seen a later generation of it, `known`, which is no longer running.

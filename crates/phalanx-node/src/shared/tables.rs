@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use phalanx_base::sorted::SortedMap;
-use phalanx_metadata::{Entry, Metadata, MetadataConfig, MetadataEvent, Rule, Table};
+use phalanx_metadata::{Entry, Metadata, MetadataConfig, MetadataEvent, Order, Rule, Table};
 
 /// A table's name and the rule by which its records are merged.
 pub type TableSpec = (&'static str, Rule);
@@ -23,6 +23,8 @@ pub trait Mirror: Send + Sync {
     fn changed(&self, name: &str, entry: Option<Entry<'_>>);
     /// Replaces all records with `entries`.
     fn replaced(&self, entries: &mut dyn Iterator<Item = Entry<'_>>);
+    /// Reports the order of a record's tombstone, after the removal itself.
+    fn removed(&self, _name: &str, _order: Order) {}
 }
 
 /// The tables of a control node.
@@ -60,6 +62,9 @@ impl Tables {
             MetadataEvent::Changed(key) => match self.mirrors.get(key.table()) {
                 Some(mirror) => {
                     mirror.changed(key.name(), core.value(key));
+                    if let Some(order) = core.removal(key) {
+                        mirror.removed(key.name(), order);
+                    }
                     false
                 }
                 None => true,
@@ -67,6 +72,9 @@ impl Tables {
             MetadataEvent::Everything => {
                 for (table, mirror) in &self.mirrors {
                     mirror.replaced(&mut core.table(table));
+                    for (key, order) in core.removals(table) {
+                        mirror.removed(key.name(), order);
+                    }
                 }
                 true
             }

@@ -138,6 +138,9 @@ impl Control {
     /// at that address joins the cluster, and a worker is assigned its owner. An existing link is kept. If
     /// the future is dropped, the link may or may not be established.
     ///
+    /// While this node runs, it dials a worker's address again whenever no control node hosts that worker, until the
+    /// worker is [forgotten](Self::forget).
+    ///
     /// # Errors
     /// Returns [`ConnectError`] if no link could be established. Nothing has changed in that case.
     pub async fn connect(&self, address: &str) -> Result<NodeId, ConnectError> {
@@ -312,13 +315,21 @@ impl Control {
     }
 
     /// Leaves the cluster gracefully. Hands every worker over to another control node within a minute, as
-    /// [`drain`](Self::drain) does, stops this node's tasks, waits for calls in flight, notifies the other
-    /// control nodes, and closes all links. Call `drain` first to set another deadline or to watch progress.
+    /// [`drain`](Self::drain) does, and stops this node's tasks, as [`Worker::shutdown`](crate::Worker::shutdown) does.
+    /// It then refuses new calls, and waits until 30 seconds after the start for the calls and transfers that pass
+    /// through this node. Finally it notifies the other control nodes, and closes all links. Call `drain` first to set
+    /// another deadline for the handovers, or to watch their progress.
     ///
     /// If the future is dropped, the node stays partly shut down. Call this again to finish.
     pub async fn shutdown(&self) {
         self.runner().begin_shutdown().await;
         self.node.shutdown().await;
+    }
+
+    /// Like [`shutdown`](Self::shutdown), with `limit` in place of 30 seconds.
+    pub async fn shutdown_within(&self, limit: std::time::Duration) {
+        self.runner().begin_shutdown().await;
+        self.node.shutdown_within(limit).await;
     }
 
     /// Returns the runner of this node's batch items.
@@ -504,7 +515,8 @@ impl Control {
     }
 
     /// Drops the state that all control nodes keep for a permanently lost worker, so that calls to it fail
-    /// immediately. A connected worker is not affected, and a forgotten one may still reconnect. Labels from
+    /// immediately, and its tasks end at their handlers as lost. A connected worker is not affected. A forgotten one may
+    /// still reconnect, and then stops those tasks. Labels from
     /// [`set_labels`](Self::set_labels) and an operator's drain are removed too, if the cluster state has a
     /// quorum and it is certain that no control node hosts the worker. So is a temporary worker's certificate.
     ///

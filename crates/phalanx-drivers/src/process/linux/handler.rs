@@ -235,6 +235,10 @@ impl JobHandler<Process> for Programs {
         RunOptions::TAGS
     }
 
+    fn is_followed(&self) -> bool {
+        true
+    }
+
     fn admission(&self) -> Option<Arc<dyn Admission>> {
         Some(ports::admission(&self.ports))
     }

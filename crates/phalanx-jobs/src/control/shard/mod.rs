@@ -6,15 +6,15 @@ mod timers;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
-use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent};
+use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent, planted};
 
 use self::moves::Moves;
 use self::timers::Timers;
-use super::boots::BatchResult;
+use super::boots::{BatchResult, Boots};
 use super::change_log::ChangeLog;
 use super::drain::{Blocked, BlockedList, DrainProgress, Draining};
 use super::event_logs::BootLogs;
@@ -28,7 +28,7 @@ use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
 use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
-use crate::ownership::Owners;
+use crate::ownership::{Owners, WorkerHistory};
 use crate::session::LinkNumber;
 use crate::transmit::Transmit;
 use crate::wire::{
@@ -120,6 +120,8 @@ pub struct ShardCore {
     config: Config,
     owners: Arc<dyn Owners>,
     proxies: SortedMap<NodeId, Proxy>,
+    /// The event logs of dropped proxies, for as long as handlers expect something from them.
+    orphaned: SortedMap<NodeId, Boots>,
     links: SortedMap<LinkNumber, NodeId>,
     timers: Timers,
     moves: Moves,
@@ -141,6 +143,7 @@ impl ShardCore {
             config,
             owners,
             proxies: SortedMap::new(),
+            orphaned: SortedMap::new(),
             links: SortedMap::new(),
             timers: Timers::default(),
             draining: None,
@@ -153,7 +156,18 @@ impl ShardCore {
     /// Declares the job classes for which this node has event handlers. The node does not store handler
     /// states for tasks of other classes. Call this before the first worker connects.
     pub fn set_handled_classes(&mut self, classes: impl IntoIterator<Item = ClassId>) {
-        self.handled = HandledClasses(Some(Arc::new(classes.into_iter().collect())));
+        self.handled.classes = Some(Arc::new(classes.into_iter().collect()));
+    }
+
+    /// Makes the tasks of absent workers end at their handlers, after the time that `lost_after` has for their class.
+    /// Call this before the first worker connects.
+    pub(crate) fn end_lost_tasks(
+        &mut self,
+        lost_after: SortedMap<ClassId, Duration>,
+        history: Option<Arc<dyn WorkerHistory>>,
+    ) {
+        self.handled.lost_after = Arc::new(lost_after);
+        self.effects.history = history;
     }
 
     /// Applies a change of placement or membership to every proxy.
@@ -197,10 +211,15 @@ impl ShardCore {
             return self.effects.event(ControlEvent::CloseLink(link.link, "a control node has this name"));
         }
         self.links.insert(link.link, worker.clone());
-        let proxy = self
-            .proxies
-            .entry(worker.clone())
-            .or_insert_with(|| Proxy::new(worker.clone(), self.handled.clone()));
+        let proxy = self.proxies.entry(worker.clone()).or_insert_with(|| {
+            let orphaned = self.orphaned.remove(&worker);
+            let mut boots = orphaned.unwrap_or_else(|| Boots::new(worker.clone(), self.handled.clone()));
+            // Only a proxy keeps earlier generations out.
+            if boots.generation() > Some(link.boot.generation) {
+                boots.restart_below(now, link.boot.generation, &mut self.effects);
+            }
+            Proxy::new(worker.clone(), boots)
+        });
         proxy.handle_link(now, link, &self.config, self.owners.as_ref(), &mut self.effects);
         self.refresh(&worker);
     }
@@ -214,6 +233,7 @@ impl ShardCore {
                 self.handle_link_lost(now, link, false);
             }
             self.drop_proxy(control);
+            self.orphaned.remove(control);
         }
     }
 
@@ -261,15 +281,47 @@ impl ShardCore {
         self.refresh(&worker);
     }
 
-    /// Drops a lost worker's state immediately, because it has been declared dead. A
+    /// Drops a lost worker's state immediately, because it has been declared dead. Its tasks end as lost. A
     /// connected worker is left alone.
     pub fn handle_forget(&mut self, worker: &NodeId) -> Forgotten {
+        let forgotten = self.handle_evict(worker);
+        let Some(boots) = self.orphaned.get_mut(worker) else { return forgotten };
+
+        boots.expire();
+        self.refresh(worker);
+        Forgotten::Dropped
+    }
+
+    /// Drops a lost worker's proxy, as its expiry would. The worker's tasks may continue if it returns.
+    pub(crate) fn handle_evict(&mut self, worker: &NodeId) -> Forgotten {
         let Some(proxy) = self.proxies.get(worker) else { return Forgotten::Unknown };
         if !proxy.is_lost() {
             return Forgotten::Connected;
         }
         self.drop_proxy(worker);
         Forgotten::Dropped
+    }
+
+    /// Ends the tasks of the workers that have crashed, because this node shuts down and no other one knows them.
+    /// Returns the number of tasks of absent workers whose handlers have yet to finish.
+    pub(crate) fn finish_absent(&mut self, now: Instant) -> usize {
+        let hosted = self.proxies.values_mut().map(|proxy| &mut proxy.boots);
+        let mut backlog = 0;
+        for boots in hosted.chain(self.orphaned.values_mut()) {
+            boots.expire_if_crashed();
+            boots.handle_timeout(now, false, &mut self.effects);
+            backlog += boots.backlog();
+        }
+        backlog
+    }
+
+    fn boots(&self, worker: &NodeId) -> Option<&Boots> {
+        self.proxies.get(worker).map(|proxy| &proxy.boots).or_else(|| self.orphaned.get(worker))
+    }
+
+    /// Returns the generation of the process whose events this shard follows.
+    pub(crate) fn generation(&self, worker: &NodeId) -> Option<Generation> {
+        self.boots(worker)?.generation()
     }
 
     /// Handles a report that another control node hosts `worker`.
@@ -290,8 +342,10 @@ impl ShardCore {
         generation: Generation,
         tasks: &BTreeSet<TaskId>,
     ) {
-        if let Some(proxy) = self.proxies.get_mut(worker) {
-            proxy.boots.handle_survivors(now, generation, tasks, &mut self.effects);
+        let hosted = self.proxies.get_mut(worker).map(|proxy| &mut proxy.boots);
+        if let Some(boots) = hosted.or_else(|| self.orphaned.get_mut(worker)) {
+            boots.handle_survivors(now, generation, tasks, &mut self.effects);
+            self.refresh(worker);
         }
     }
 
@@ -317,8 +371,15 @@ impl ShardCore {
 
     /// Removes a proxy and emits [`ControlEvent::Forgotten`].
     fn drop_proxy(&mut self, worker: &NodeId) {
-        if let Some(proxy) = self.proxies.remove(worker) {
-            self.losses.change(worker, proxy.counted, Presence::Away);
+        if let Some(Proxy { counted, mut boots, .. }) = self.proxies.remove(worker) {
+            self.losses.change(worker, counted, Presence::Away);
+
+            if self.orphaned.len() >= PROXIES_MAX {
+                boots.expire();
+            }
+            if boots.are_needed() && !planted!("forgotten-tasks-stay") {
+                self.orphaned.insert(worker.clone(), boots);
+            }
         }
         self.refresh(worker);
         self.effects.event(ControlEvent::Forgotten(worker.clone()));
@@ -365,9 +426,12 @@ impl ShardCore {
         through: u64,
         checkpoint: Option<Bytes>,
     ) {
+        let result = BatchResult { generation, task, through, checkpoint };
         if let Some(proxy) = self.proxies.get_mut(worker) {
-            let result = BatchResult { generation, task, through, checkpoint };
             proxy.handle_returned(now, result, &mut self.effects);
+        } else if let Some(boots) = self.orphaned.get_mut(worker) {
+            boots.handle_returned(now, result, &mut self.effects);
+            boots.dispatch_held_back(now, false, &mut self.effects);
         }
         self.refresh(worker);
     }
@@ -398,8 +462,12 @@ impl ShardCore {
     /// Handles all timers that have expired by `now`.
     pub fn handle_timeout(&mut self, now: Instant) {
         while let Some(worker) = self.timers.pop(now) {
-            let Some(proxy) = self.proxies.get_mut(&worker) else { continue };
-            if proxy.handle_timeout(now, self.owners.as_ref(), &mut self.effects) {
+            if let Some(boots) = self.orphaned.get_mut(&worker) {
+                boots.handle_timeout(now, self.owners.may_give(), &mut self.effects);
+            }
+
+            let proxy = self.proxies.get_mut(&worker);
+            if proxy.is_some_and(|proxy| proxy.handle_timeout(now, self.owners.as_ref(), &mut self.effects)) {
                 self.drop_proxy(&worker);
             } else {
                 self.refresh(&worker);
@@ -428,7 +496,8 @@ impl ShardCore {
         if let Some(draining) = &mut self.draining {
             draining.update(worker, proxy.as_deref());
         }
-        let Some(proxy) = proxy else { return self.timers.remove(worker) };
+        let Some(proxy) = proxy else { return self.refresh_orphaned(worker) };
+        proxy.ack_discarded(&mut self.effects);
         // A leaving node closes its links on purpose, so its workers do not count as lost.
         let presence = match proxy.presence() {
             Presence::Missing(_) if self.owners.is_leaving() => Presence::Away,
@@ -441,6 +510,19 @@ impl ShardCore {
         let check_at = proxy.poll_session().map(|at| self.timers.next_check(at));
         if let Some(next) = [proxy.poll_timeout(), check_at].into_iter().flatten().min() {
             self.timers.set(worker, next);
+        }
+    }
+
+    /// Sets the timer of a worker that has no proxy, or drops its event logs once they are no longer needed.
+    fn refresh_orphaned(&mut self, worker: &NodeId) {
+        self.timers.remove(worker);
+        let Some(boots) = self.orphaned.get(worker) else { return };
+
+        if let Some(next) = boots.poll_timeout() {
+            self.timers.set(worker, next);
+        } else if !boots.are_needed() {
+            self.orphaned.remove(worker);
+            self.effects.event(ControlEvent::Forgotten(worker.clone()));
         }
     }
 }
@@ -493,7 +575,7 @@ impl ShardCore {
     /// generation.
     #[must_use]
     pub fn follows(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
-        self.proxies.get(worker).is_some_and(|proxy| proxy.follows(generation, task))
+        self.boots(worker).is_some_and(|boots| boots.follows(generation, task))
     }
 
     /// Returns the details of a worker that disconnected without leaving gracefully. They are available for

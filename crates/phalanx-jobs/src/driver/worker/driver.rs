@@ -8,7 +8,7 @@ use std::time::Instant;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use phalanx_base::{Boot, Spawn};
+use phalanx_base::{Boot, NodeStatus, Spawn};
 use tokio::sync::{mpsc, watch};
 
 use super::counters::{Counters, Request};
@@ -17,19 +17,20 @@ use super::spans::Spans;
 use super::tasks::{NewTask, RunningTasks};
 use super::{Input, WorkerSettings, WorkerTransfer, WorkerView};
 use crate::call_map::CallMap;
-use crate::context::{FromUser, RequestContext, RequestShared, ToTask};
+use crate::context::{FromUser, RequestContext, RequestShared};
 use crate::driver::alarm::Alarm;
 use crate::driver::dial::{OwnerSearch, follow};
 use crate::driver::kept_tasks::collect_kept_tasks;
 use crate::driver::observations::observe;
 use crate::driver::operations::{OperationRequest, operate};
-use crate::driver::shutdown::ShutdownBarrier;
+use crate::driver::shutdown::{ShutdownBarrier, Unfinished};
 use crate::driver::streams::{StreamEvent, Streams};
 use crate::driver::task_queries::{PendingQuery, answer};
 use crate::driver::{BURST_MAX, INBOX_MAX, now};
 use crate::extensions::{Extension, Extensions};
 use crate::ledger::{Ledger, Needs};
-use crate::observer::Observer;
+use crate::observer::{Observer, TaskObservation};
+use crate::operations::OperationReply;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::pinned_input::PinId;
 use crate::registry::{BUILTIN_PREFIX, JobHandlers};
@@ -60,6 +61,8 @@ pub(super) struct Driver {
     read_at: Instant,
     pub(super) tasks: RunningTasks,
     end_reports: ShutdownBarrier,
+    /// The number of transfers in progress that a shutdown waits for.
+    awaited_transfers: usize,
     search: Option<OwnerSearch>,
     alarm: Alarm,
     view: watch::Sender<WorkerView>,
@@ -88,6 +91,7 @@ impl Driver {
         let WorkerSettings { identity, config, jobs, spawn, observer, finder } = settings;
         let (answers, from_user) = async_channel::bounded(INBOX_MAX);
         let boot = identity.boot.clone();
+        let outbox_bytes_max = config.outbox_bytes_max;
         let mut core = WorkerCore::new(identity, config);
         core.set_ledger(ledger);
         for job in jobs.all() {
@@ -95,13 +99,22 @@ impl Driver {
             if let Some(admission) = job.admission() {
                 core.add_admission(job.name(), admission);
             }
+            if job.is_followed() {
+                core.add_followed_class(job.name());
+            }
             if let Some(tasks_max) = job.tasks_max() {
                 core.cap_class(job.name(), tasks_max);
             }
         }
         let counters = Counters::new(&jobs, &mut core);
         Self {
-            tasks: RunningTasks::new(Spans::new(&boot, tracer), answers.clone(), spawn.clone(), &jobs),
+            tasks: RunningTasks::new(
+                Spans::new(&boot, tracer),
+                answers.clone(),
+                spawn.clone(),
+                &jobs,
+                outbox_bytes_max,
+            ),
             boot,
             core,
             jobs,
@@ -115,6 +128,7 @@ impl Driver {
             counters,
             read_at: now(),
             end_reports: ShutdownBarrier::default(),
+            awaited_transfers: 0,
             search: finder.map(|(config, seed, dial)| OwnerSearch::new(config, seed, dial)),
             alarm: Alarm::default(),
             view,
@@ -216,8 +230,17 @@ impl Driver {
 
     fn handle_user(&mut self, message: FromUser) {
         match message {
-            FromUser::Emit(task, body) => self.core.handle_emit(&task, body),
-            FromUser::TracedEmit(task, body, trace) => self.core.handle_traced_emit(&task, body, *trace),
+            FromUser::Emit(task, body, trace, credit) => {
+                let is_lossless = credit.is_some();
+                let sequence = self.core.handle_event(&task, body, trace.map(|trace| *trace), credit);
+                if is_lossless && let Some(sequence) = sequence {
+                    self.observer.observe_task(TaskObservation::Sent {
+                        worker: &self.boot,
+                        task: &task,
+                        sequence,
+                    });
+                }
+            }
             FromUser::Log(task, lines) => {
                 lines.iter().for_each(|line| self.core.handle_log(&task, line));
             }
@@ -244,14 +267,17 @@ impl Driver {
                     carrier.prepare_bulk();
                 }
             }
-            FromUser::TransferEnd { link, is_incoming, bytes } => {
+            FromUser::TransferEnd { link, is_incoming, is_awaited, bytes } => {
+                self.awaited_transfers -= usize::from(is_awaited);
                 self.counters.record_transfer(is_incoming, bytes);
                 self.core.handle_transfer_ended(link);
             }
             FromUser::OpenItemLog(task, class) => self.core.open_item_log(task, class),
             FromUser::CloseItemLog(task, end) => self.core.close_item_log(&task, end),
             FromUser::TaskEnd(task, end) => {
-                self.tasks.remove(&task);
+                for call in self.tasks.remove(&task) {
+                    self.core.handle_answer(&call, Outcome::NotExecuted(Reason::TaskEnded));
+                }
                 self.core.handle_task_end(now(), &task, end);
             }
         }
@@ -281,7 +307,15 @@ impl Driver {
             }
             Input::Transfer(transfer) => self.handle_transfer(transfer),
             Input::Operation(OperationRequest { operation, call, reply }) => {
-                let answer = operate(&mut self.core, operation);
+                let mut answer = operate(&mut self.core, operation);
+                // An operator removes the machine once the stop is complete.
+                if let OperationReply::Stopping(progress) = &mut answer
+                    && call.is_some()
+                    && progress.status == NodeStatus::Stopped
+                    && self.core.undelivered_entries(now()) > 0
+                {
+                    progress.status = NodeStatus::Stopping;
+                }
                 self.end_reports.handle_reply(call, &answer);
                 // Publish before replying, so that the caller sees the operation's effect in the view.
                 self.publish_view();
@@ -298,6 +332,16 @@ impl Driver {
                 drop(reply.send(counts));
             }
             Input::AwaitEndsReported(waiter) => self.end_reports.wait(waiter),
+            Input::Shutdown(stage, reply) => {
+                let calls = self.core.awaited_requests() + self.awaited_transfers;
+                let unfinished = Unfinished { calls, entries: self.core.undelivered_entries(now()) };
+                self.core.handle_shutdown(stage);
+
+                // Write first, because the caller may close the links at once from another thread.
+                self.drain();
+                self.streams.flush();
+                let _ = reply.send(unfinished);
+            }
             Input::Discovered(addresses) => {
                 if let Some(OwnerSearch { finder, .. }) = &mut self.search {
                     finder.handle_discovered(now(), addresses);
@@ -310,7 +354,10 @@ impl Driver {
         let checked =
             self.core.check_transfer(transfer.link, transfer.fence, transfer.generation, &transfer.task);
         self.core.handle_transfer_begun(transfer.link);
-        self.tasks.begin_transfer(checked, transfer);
+
+        let is_awaited = self.core.awaits_transfers(&transfer.task);
+        self.awaited_transfers += usize::from(is_awaited);
+        self.tasks.begin_transfer(checked, is_awaited, transfer);
     }
 
     fn close_link(&mut self, link: LinkNumber, reason: &str) {
@@ -377,9 +424,9 @@ impl Driver {
             }
             WorkerEvent::Command { task, call, body, .. } => {
                 let scope = self.tasks.spans.begin(&mut self.core, &call, "command", None).map(Box::new);
-                let command = ToTask::Command(call, body, scope);
-                if let Err(ToTask::Command(call, ..)) = self.tasks.signal(&task, command) {
-                    self.core.handle_answer(&call, Outcome::Aborted(Reason::Busy(Cap::Commands)));
+                let awaited = self.core.awaited_commands(&task);
+                if !self.tasks.command(&task, call.clone(), body, scope, awaited) {
+                    self.core.handle_answer(&call, Outcome::NotExecuted(Reason::Busy(Cap::Commands)));
                 }
             }
             WorkerEvent::CancelRequest(call) => {

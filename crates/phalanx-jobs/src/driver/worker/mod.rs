@@ -16,6 +16,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use self::driver::Driver;
 use super::dial::Dial;
 use super::operations::OperationRequest;
+use super::shutdown::Unfinished;
 use super::{INBOX_MAX, builtin_classes, task_queries};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
@@ -30,7 +31,7 @@ use crate::session::LinkNumber;
 use crate::spans::Tracer;
 use crate::tasks::TaskEndpoint;
 use crate::wire::{TaskId, TransferId};
-use crate::worker::{WorkerCore, WorkerIdentity};
+use crate::worker::{ShutdownStage, WorkerCore, WorkerIdentity};
 
 /// The settings for starting a [`WorkerService`].
 pub struct WorkerSettings {
@@ -89,6 +90,8 @@ pub(super) enum Input {
     Counts(oneshot::Sender<WorkerCounts>),
     /// Requests a notification once job supervisors have learned how the worker's tasks ended.
     AwaitEndsReported(oneshot::Sender<()>),
+    /// Advances the shutdown to this stage, and requests what it still waits for.
+    Shutdown(ShutdownStage, oneshot::Sender<Unfinished>),
 }
 
 /// A transfer that a control node has opened to or from a task.
@@ -154,7 +157,7 @@ impl WorkerService {
         let spawn = settings.spawn.clone();
         let driver = Driver::new(settings, inbox, view_sender, tracer, ledger);
         let endpoints = driver.endpoints.subscribe();
-        let events = EventSink(Some(driver.answers.clone()));
+        let events = driver.tasks.events.clone();
         spawn.spawn(Box::pin(driver.run()));
         Self { inbox: sender, view, endpoints, events }
     }

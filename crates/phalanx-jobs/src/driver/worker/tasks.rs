@@ -14,10 +14,11 @@ use phalanx_base::{NodeStatus, Spawn};
 use super::WorkerTransfer;
 use super::pinned_inputs::{PinnedInput, PinnedInputs};
 use super::spans::Spans;
-use crate::context::{Deadlines, FromUser, TaskShared, ToTask};
+use crate::context::{Deadlines, EventSink, FromUser, TaskShared, ToTask};
 use crate::driver::outflow::serve;
 use crate::driver::signals::Signals;
 use crate::driver::transfers::receive;
+use crate::events::{SendBudget, SendWindow};
 use crate::extensions::Extensions;
 use crate::items::artifact::ArtifactSource;
 use crate::ledger::Reservation;
@@ -25,7 +26,7 @@ use crate::outcome::{Cap, Reason, TaskEnd};
 use crate::registry::{AnyJob, JobHandlers, TaskParts};
 use crate::spans::Scope;
 use crate::transfer::{OutgoingTransfer, TRANSFERS_WAITING_MAX, Transfer};
-use crate::wire::{Instance, OnDisconnect, TaskId};
+use crate::wire::{CallId, Instance, OnDisconnect, TaskId};
 
 /// A task to start, or to resume after a worker restart.
 pub(super) struct NewTask {
@@ -40,6 +41,7 @@ pub(super) struct NewTask {
 /// The driver's channels and controls for one running task.
 struct TaskSlot {
     signals: Signals,
+    window: Arc<SendWindow>,
     transfers: Sender<Transfer>,
     outgoing: Sender<OutgoingTransfer>,
     stop_requested: Arc<AtomicBool>,
@@ -51,6 +53,7 @@ struct TaskSlot {
 pub(super) struct RunningTasks {
     slots: SortedMap<TaskId, TaskSlot>,
     pub(super) spans: Spans,
+    pub(super) events: EventSink,
     answers: Sender<FromUser>,
     spawn: Arc<dyn Spawn>,
     pub(super) pinned_inputs: Option<PinnedInputs>,
@@ -65,10 +68,12 @@ impl RunningTasks {
         answers: Sender<FromUser>,
         spawn: Arc<dyn Spawn>,
         jobs: &JobHandlers,
+        outbox_bytes_max: usize,
     ) -> Self {
+        let events = EventSink { driver: Some(answers.clone()), budget: SendBudget::new(outbox_bytes_max) };
         let pinned_inputs = PinnedInputs::new(jobs, &spawn, &answers);
         let artifacts = jobs.artifacts.clone();
-        Self { slots: SortedMap::new(), artifacts, spans, answers, spawn, pinned_inputs, lease: None }
+        Self { slots: SortedMap::new(), artifacts, spans, events, answers, spawn, pinned_inputs, lease: None }
     }
 
     /// Releases the pinned inputs of all tasks except `tasks`. Called at startup with the tasks that survived
@@ -100,7 +105,9 @@ impl RunningTasks {
         let (signals, signals_receiver) = Signals::new();
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
+        let window = self.events.window();
         let life = TaskShared {
+            window: window.clone(),
             devices: reservation.map(Reservation::environment).unwrap_or_default(),
             reservation: reservation.map(Reservation::encode).unwrap_or_default(),
             artifacts: self.artifacts.clone(),
@@ -126,7 +133,7 @@ impl RunningTasks {
         };
         let (handler, abort) = abortable(run(job, parts, body, input.clone()));
         let (answers, ended, must_stop) = (self.answers.clone(), abort.clone(), stop_requested.clone());
-        let slot = TaskSlot { signals, transfers, outgoing, stop_requested, deadlines, abort };
+        let slot = TaskSlot { signals, window, transfers, outgoing, stop_requested, deadlines, abort };
         self.slots.insert(task.clone(), slot);
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
@@ -142,17 +149,31 @@ impl RunningTasks {
         }));
     }
 
-    /// Queues a signal for a task. Returns the signal as an error if the task's queue is full.
-    pub(super) fn signal(&self, task: &TaskId, signal: ToTask) -> Result<(), ToTask> {
-        self.slots.get(task).map_or(Ok(()), |slot| slot.signals.push(signal))
+    /// Queues a command for a task. `awaited` is the number of its commands whose callers are waiting. Returns `false`
+    /// if the task cannot take the command.
+    pub(super) fn command(
+        &mut self,
+        task: &TaskId,
+        call: CallId,
+        body: Bytes,
+        scope: Option<Box<Scope>>,
+        awaited: usize,
+    ) -> bool {
+        let Some(slot) = self.slots.get_mut(task) else { return true };
+        let Some(open) = slot.window.open_command(awaited) else { return false };
+        let is_queued = slot.signals.push(ToTask::Command(call, body, scope, open));
+
+        // A sender that is woken earlier would not find the command.
+        slot.window.wake_sender();
+        is_queued
     }
 
     /// Asks a task to stop by the deadline `at`.
-    pub(super) fn stop(&self, task: &TaskId, at: Instant) {
-        if let Some(slot) = self.slots.get(task) {
+    pub(super) fn stop(&mut self, task: &TaskId, at: Instant) {
+        if let Some(slot) = self.slots.get_mut(task) {
             slot.stop_requested.store(true, Ordering::Relaxed);
-            // This cannot fail: the queue has a reserved slot for the stop signal.
-            let _ = slot.signals.push(ToTask::Stop(at));
+            // The queue has a reserved slot for the stop signal.
+            slot.signals.push(ToTask::Stop(at));
         }
     }
 
@@ -187,9 +208,9 @@ impl RunningTasks {
         }
     }
 
-    /// Removes a task whose handler has finished.
-    pub(super) fn remove(&mut self, task: &TaskId) {
-        self.slots.remove(task);
+    /// Removes a task whose handler has finished. Returns the commands that it has not received.
+    pub(super) fn remove(&mut self, task: &TaskId) -> Vec<CallId> {
+        self.slots.remove(task).map(|slot| slot.signals.into_unreceived()).unwrap_or_default()
     }
 
     /// Drops the futures of all tasks at worker shutdown. Programs that were declared to outlive the worker
@@ -202,15 +223,20 @@ impl RunningTasks {
 
     /// Sends the worker's new status to all tasks. A task whose queue is full misses this change but sees the
     /// next one.
-    pub(super) fn broadcast_status(&self, status: NodeStatus) {
-        for slot in self.slots.values() {
-            let _ = slot.signals.push(ToTask::Status(status));
+    pub(super) fn broadcast_status(&mut self, status: NodeStatus) {
+        for slot in self.slots.values_mut() {
+            slot.signals.push(ToTask::Status(status));
         }
     }
 
     /// Starts a transfer to or from a task. If `checked` is an error or the task's transfer queue is full,
     /// sends the reason for the refusal to the peer instead.
-    pub(super) fn begin_transfer(&self, checked: Result<(), Reason>, request: WorkerTransfer) {
+    pub(super) fn begin_transfer(
+        &self,
+        checked: Result<(), Reason>,
+        is_awaited: bool,
+        request: WorkerTransfer,
+    ) {
         let WorkerTransfer { link, task, transfer, fetch_note, stream, .. } = request;
         let slot = checked.and_then(|()| self.slots.get(&task).ok_or(Reason::NoSuchTask));
         let full = Reason::Busy(Cap::Inbox);
@@ -235,7 +261,7 @@ impl RunningTasks {
         self.spawn.spawn_bulk(Box::pin(async move {
             let bytes = transferring.await;
             // If the driver has stopped, it no longer needs to keep the link open for this transfer.
-            let _ = answers.send(FromUser::TransferEnd { link, is_incoming, bytes }).await;
+            let _ = answers.send(FromUser::TransferEnd { link, is_incoming, is_awaited, bytes }).await;
         }));
     }
 }

@@ -558,14 +558,13 @@ impl World {
                 control.replies.push((id, outcome));
             }
             ControlEvent::Handle(batch) if batch.generation != self.worker.boot.generation => {
-                // If the worker has restarted, the handler of an old task gets a gap and a `Lost` end, and
-                // nothing is acknowledged.
-                let [(first, EventBody::Gap { .. }), (_, EventBody::Ended(TaskEnd::Lost))] =
+                // If the worker has restarted, the handler of an old task gets the entries that have arrived. Unless
+                // those include the end, a gap and the end `Lost` follow. Nothing is acknowledged.
+                if let [.., (first, EventBody::Gap { .. }), (_, EventBody::Ended(TaskEnd::Lost))] =
                     &batch.entries[..]
-                else {
-                    panic!("unexpected batch for an ended boot: {batch:?}")
-                };
-                control.lost_tasks.push((batch.task.clone(), *first));
+                {
+                    control.lost_tasks.push((batch.task.clone(), *first));
+                }
                 let (now, core) = (self.now, &mut control.core);
                 core.handle_handled(now, &batch.worker, batch.generation, &batch.task, last(&batch), None);
             }

@@ -4,21 +4,27 @@
 //! and fencing token, so the latest one wins regardless of arrival order. A move therefore costs only one
 //! write, because the new host's record supersedes the former host's.
 
+mod lost_tasks;
+
 use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockWriteGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Fence, Generation, NodeId, Role};
+use phalanx_jobs::internal::WorkerHistory;
+use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{ControlService, Directory, LOST_PROXY_KEPT};
 use phalanx_metadata::{Entry, Key, Order, Rule};
 use tokio::sync::Notify;
 use tokio::sync::futures::OwnedNotified;
 use tokio::time::Instant;
 
+pub(crate) use self::lost_tasks::{LostTasks, TABLE as LOST_TASKS};
 use super::hosted::{HostedChange, HostedChanges};
 use super::metadata::{MetadataHandle, Ordered, SetError};
 use super::tables::{Mirror, TableSpec, table};
@@ -34,6 +40,10 @@ pub(crate) const TABLE: TableSpec = ("locations", Rule::Greatest);
 /// removed. It equals the number of worker proxies that one proxy shard can hold. Beyond the limit, the
 /// oldest record stays in the directory, which only costs one extra location query.
 const LOST_MAX: usize = 65_536;
+
+/// How long the grant of a removed record is remembered. The worker's former owner must have noticed the loss of its link
+/// by then.
+const REMOVAL_KEPT: Duration = Duration::from_secs(120);
 
 fn key_of(worker: &NodeId) -> Key {
     Key::of_node(table(TABLE.0), worker)
@@ -120,10 +130,34 @@ impl Hosts {
     }
 }
 
+/// The orders of the recently removed records.
+#[derive(Default)]
+struct Removals {
+    by_worker: SortedMap<NodeId, (Order, Instant)>,
+    by_age: SortedSet<(Instant, NodeId)>,
+}
+
+impl Removals {
+    fn insert(&mut self, now: Instant, worker: NodeId, order: Order) {
+        if let Some((_, at)) = self.by_worker.insert(worker.clone(), (order, now)) {
+            self.by_age.remove(&(at, worker.clone()));
+        }
+        self.by_age.insert((now, worker));
+
+        while self.by_age.first().is_some_and(|(at, _)| *at + REMOVAL_KEPT <= now)
+            && let Some((_, oldest)) = self.by_age.pop_first()
+        {
+            self.by_worker.remove(&oldest);
+        }
+    }
+}
+
 /// The local copy of the location table, used to route calls.
 #[derive(Default)]
 pub struct Locations {
     hosts: RwLock<Hosts>,
+    removals: Mutex<Removals>,
+    pub(crate) lost_tasks: Arc<LostTasks>,
     /// A notifier for each worker for which a call is waiting until the worker moves to another control node.
     /// `Notify` wakes the waiters in arrival order, whereas tokio's `watch` would wake them in arbitrary
     /// order.
@@ -231,9 +265,43 @@ impl Directory for Locations {
         let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
         hosts.departures.get(&hosts.by_worker.get(worker)?.host).map(|at| at.into_std())
     }
+
+    fn history(self: Arc<Self>) -> Option<Arc<dyn WorkerHistory>> {
+        Some(self)
+    }
+}
+
+impl WorkerHistory for Locations {
+    fn last_grant(&self, worker: &NodeId) -> Option<(Generation, Fence)> {
+        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
+        let listed = hosts.by_worker.get(worker).map(|location| location.order);
+        let removals = self.removals.lock().unwrap_or_else(PoisonError::into_inner);
+        let removed = removals.by_worker.get(worker).map(|(order, _)| *order);
+
+        let Order(generation, fence) = listed.max(removed)?;
+        Some((Generation::from_u64(generation), Fence(fence)))
+    }
+
+    fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>) {
+        self.lost_tasks.insert(worker, generation, tasks);
+    }
+
+    fn is_lost(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
+        self.lost_tasks.contains(worker, generation, task)
+    }
 }
 
 impl Mirror for Locations {
+    fn removed(&self, name: &str, order: Order) {
+        if let Ok(worker) = NodeId::new(name) {
+            self.removals.lock().unwrap_or_else(PoisonError::into_inner).insert(
+                Instant::now(),
+                worker,
+                order,
+            );
+        }
+    }
+
     fn changed(&self, name: &str, entry: Option<Entry<'_>>) {
         let Ok(worker) = NodeId::new(name) else { return };
         self.hosts().set(&worker, entry.map(Location::from));

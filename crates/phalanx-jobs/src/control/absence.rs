@@ -1,0 +1,76 @@
+//! The absence of a worker whose events this node has handled, and when its tasks count as lost.
+
+use std::time::{Duration, Instant};
+
+use phalanx_base::Fence;
+
+use super::LinkEnd;
+use crate::config::LOST_PROXY_KEPT;
+
+/// How often this node looks for an absent worker on the other control nodes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time since a hosted worker has lost its link, until some control node hosts it again.
+#[derive(Debug)]
+pub(super) struct Absence {
+    /// The fencing token under which this node hosted the worker.
+    pub(super) fence: Fence,
+    end: LinkEnd,
+    /// The time for which the worker has certainly had no owner. Time does not count while this node is frozen or in a
+    /// minority, because it would not learn of another owner.
+    duration: Duration,
+    /// The duration after which all tasks are lost, whatever their handlers allow.
+    limit: Duration,
+    began_at: Instant,
+    check_at: Instant,
+}
+
+impl Absence {
+    pub(super) fn new(now: Instant, fence: Fence, end: LinkEnd) -> Self {
+        let mut absence =
+            Self { fence, end, duration: Duration::ZERO, limit: Duration::MAX, began_at: now, check_at: now };
+        absence.check_at += CHECK_INTERVAL;
+        if absence.has_exited() {
+            // The next process may resume tasks that have outlived this one.
+            absence.limit = LOST_PROXY_KEPT;
+        }
+        absence
+    }
+
+    /// Returns whether the worker's process is known to have exited.
+    pub(super) fn has_exited(&self) -> bool {
+        matches!(self.end, LinkEnd::Left | LinkEnd::Gone)
+    }
+
+    pub(super) fn has_crashed(&self) -> bool {
+        self.end == LinkEnd::Gone
+    }
+
+    /// Records that the process has connected again, so that it cannot have exited.
+    pub(super) fn handle_link(&mut self) {
+        *self = Self { end: LinkEnd::Lost, limit: Duration::MAX, ..*self };
+    }
+
+    /// Makes all tasks lost at the next check, which is due at once.
+    pub(super) fn expire(&mut self) {
+        self.limit = Duration::ZERO;
+        self.check_at = self.began_at;
+    }
+
+    pub(super) fn check_at(&self) -> Instant {
+        self.check_at
+    }
+
+    /// Schedules the next check. `would_know` says whether this node would have learned of another owner.
+    pub(super) fn advance(&mut self, now: Instant, would_know: bool) {
+        self.check_at = now + CHECK_INTERVAL;
+        if would_know || self.has_exited() {
+            self.duration += CHECK_INTERVAL;
+        }
+    }
+
+    /// Returns whether the tasks of a handler with this `lost_after` are lost.
+    pub(super) fn exceeds(&self, lost_after: Duration) -> bool {
+        self.duration >= lost_after.max(CHECK_INTERVAL).min(self.limit)
+    }
+}
