@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use phalanx::Instance;
 use phalanx_base::{Boot, Fence, NodeId};
+use phalanx_jobs::internal::TaskObservation;
 use phalanx_jobs::wire::{CallId, TaskId};
 use phalanx_jobs::{Observation, Observer};
 
@@ -333,6 +334,13 @@ impl History {
 pub(crate) struct Recorder(pub(crate) Arc<History>);
 
 impl Observer for Recorder {
+    fn observe_task(&self, observation: TaskObservation<'_>) {
+        let at = self.0.clock.elapsed();
+        let mut state = self.0.lock();
+        let violated = state.properties.check_task(at, observation);
+        state.add(at, violated);
+    }
+
     fn observe(&self, observation: Observation<'_>) {
         self.0.record(&match observation {
             Observation::Granted { worker, control, fence, given } => {

@@ -14,12 +14,17 @@ pub const SEED: &str = "PHALANX_SIM_SEED";
 /// numbers.
 pub const ONLY: &str = "PHALANX_SIM_ONLY";
 
+/// The advice in every failure report of a build in which tokio cannot be seeded.
+const UNSEEDED: &str = "this build does not replay exactly: set RUSTFLAGS=\"--cfg tokio_unstable\", or put \
+                        `rustflags = [\"--cfg\", \"tokio_unstable\"]` under `[build]` in .cargo/config.toml, and run the \
+                        test again";
+
 /// The result of running one seed.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// The seed of the run.
     pub seed: u64,
-    /// The hash of the run's trace. The same seed gives the same hash on any machine.
+    /// The hash of the run's trace. With `--cfg tokio_unstable`, the same seed gives the same hash on any machine.
     pub hash: String,
     /// The simulated duration of the run.
     pub simulated: Duration,
@@ -77,5 +82,8 @@ pub fn explain(report: &Report) -> String {
     }
     let only: Vec<String> = report.episodes.iter().map(|(number, _)| number.to_string()).collect();
     let _ = writeln!(text, "replay with {SEED}={} {ONLY}={}", report.seed, only.join(","));
+    if !cfg!(tokio_unstable) {
+        let _ = writeln!(text, "{UNSEEDED}");
+    }
     text
 }

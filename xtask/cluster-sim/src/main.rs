@@ -8,6 +8,7 @@ mod mutants;
 mod options;
 mod outcome;
 mod pool;
+mod rooms;
 mod scenario;
 mod seed;
 

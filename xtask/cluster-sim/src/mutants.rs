@@ -222,6 +222,36 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "a node changes a persistent session that another node has taken over",
         scenario: "mqtt",
     },
+    Mutant {
+        name: "forgotten-tasks-stay",
+        description: "the tasks of a forgotten worker do not end at their handlers",
+        scenario: "tasks",
+    },
+    Mutant {
+        name: "lost-task-resumes",
+        description: "a task that was declared lost continues when its worker returns",
+        scenario: "tasks",
+    },
+    Mutant {
+        name: "shutdown-skips-waits",
+        description: "a shutdown waits for no call, transfer or event",
+        scenario: "tasks",
+    },
+    Mutant {
+        name: "state-loss-unreported",
+        description: "a handler is not notified of its lost state",
+        scenario: "tasks",
+    },
+    Mutant {
+        name: "command-not-resent",
+        description: "a command fails because of other handles or a dropped future",
+        scenario: "tasks",
+    },
+    Mutant {
+        name: "sent-event-evicted",
+        description: "a full outbox drops events that must not be lost",
+        scenario: "tasks",
+    },
 ];
 
 /// The maximum number of seeds to try per mutant.

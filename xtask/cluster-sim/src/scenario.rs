@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use phalanx_sim::{Blackout, Class, Cluster, Config, Fault, Faults, Report, Sim, cluster};
 
+use crate::rooms;
+
 /// The number of fault-free minutes at the end of a run.
 const QUIET_MINUTES: u64 = 2;
 
@@ -40,12 +42,17 @@ enum Activity {
     DiskDamage,
     /// Applications on the control nodes submit batches, and nothing else.
     Batches,
+    /// An application runs conference rooms with slow event handlers, beside the probes.
+    Rooms,
     /// MQTT clients use the control nodes, while faults occur one at a time. There are no workers.
     Mqtt,
 }
 
 /// The default number of control nodes.
 const CONTROLS: usize = 3;
+
+/// The number of workers in the scenario `tasks`.
+const ROOM_WORKERS: usize = 4;
 
 /// The number of control nodes in the topics scenario. Four allow an even network split.
 const TOPICS_CONTROLS: usize = 4;
@@ -191,6 +198,20 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         episodes_per_minute: 0.0,
         activity: Activity::Mqtt,
     },
+    Scenario {
+        name: "tasks",
+        description: "tasks with slow handlers, while nodes leave, crash, freeze and are cut off",
+        classes: &[
+            Class::Leave,
+            Class::Crash,
+            Class::Partition,
+            Class::Leave,
+            Class::SilentCrash,
+            Class::Pause,
+        ],
+        episodes_per_minute: 5.0,
+        activity: Activity::Rooms,
+    },
 ];
 
 impl Scenario {
@@ -222,6 +243,9 @@ impl Scenario {
         if self.activity == Activity::JobLifecycles {
             return sim.controls(CONTROLS).workers(6).job_lifecycles();
         }
+        if self.activity == Activity::Rooms {
+            return rooms::serve(sim.controls(CONTROLS).workers(ROOM_WORKERS).probed());
+        }
         if self.activity == Activity::Batches {
             return sim.controls(CONTROLS).workers(4).batches();
         }
@@ -251,6 +275,9 @@ impl Scenario {
             };
             cluster.blackout(how, Duration::from_secs(5)).await;
             begin += ROUND;
+        }
+        if self.activity == Activity::Rooms {
+            rooms::run(&cluster, CONTROLS, ROOM_WORKERS, fault_time).await;
         }
         until(fault_time).await;
     }

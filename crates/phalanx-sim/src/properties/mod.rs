@@ -6,6 +6,7 @@
 //! or buffer sizes. Recorded test vectors and the tests of each limit cover those.
 
 mod calls;
+mod contract;
 mod events;
 mod job_lifecycle;
 mod jobs;
@@ -21,9 +22,11 @@ mod topics;
 use std::time::Duration;
 
 use calls::Calls;
+use contract::Contract;
 use events::Events;
 use jobs::Jobs;
 use ownership::Grants;
+use phalanx_jobs::internal::TaskObservation;
 use tasks::TaskEnds;
 pub use topics::TopicCounts;
 use topics::Topics;
@@ -78,6 +81,18 @@ pub mod name {
     pub const EVENTS_ARRIVE: &str = "eventually: every event or its gap arrives within 60 s";
     /// No worker changes its owner once the cluster has settled after the last fault.
     pub const QUIET: &str = "eventually: no worker moves in a settled cluster";
+    /// The tasks of a worker that has stopped end at their handlers, unless the worker's last owner has stopped too.
+    pub const TASK_ENDS: &str = "eventually: every task of a stopped worker ends at its handler within 90 s";
+    /// A control node that has ended a task as lost does not call its handler again.
+    pub const LOST_IS_FINAL: &str = "always: a handler is not called after its task was lost";
+    /// A node that shuts down abandons no call, transfer or event before its deadline.
+    pub const SHUTDOWN_FINISHES: &str = "always: a graceful shutdown finishes what it has accepted";
+    /// A handler that continues without its state is notified first.
+    pub const STATE_LOSS_REPORTED: &str = "always: a handler's state is never reset silently";
+    /// A command is out of order only if an earlier one has failed.
+    pub const COMMAND_FAILS_ALONE: &str = "always: a command fails only for its own reasons";
+    /// No gap covers an event from `TaskContext::send_event`, unless the task is lost.
+    pub const SENT_EVENT_KEPT: &str = "always: an event that was sent without loss is in no gap";
     /// A worker runs one attempt of an instance at a time, and never starts an earlier attempt after a later
     /// one.
     pub const ONE_ATTEMPT: &str =
@@ -238,6 +253,16 @@ pub mod name {
         ATTEMPT_TOKENS_RISE,
     ];
 
+    /// The properties of the ends of tasks, which every run checks for every job class. Not included in [`ALL`].
+    pub const OF_TASKS: &[&str] = &[
+        TASK_ENDS,
+        LOST_IS_FINAL,
+        SHUTDOWN_FINISHES,
+        STATE_LOSS_REPORTED,
+        COMMAND_FAILS_ALONE,
+        SENT_EVENT_KEPT,
+    ];
+
     /// The properties of ownership, calls, tasks and events.
     pub const ALL: [&str; 21] = [
         PRESENT_FENCE,
@@ -299,6 +324,7 @@ pub(crate) struct Properties {
     calls: Calls,
     tasks: TaskEnds,
     events: Events,
+    contract: Contract,
     jobs: Jobs,
     topics: Topics,
     transfers: u64,
@@ -312,6 +338,7 @@ impl Properties {
         self.calls.check(at, entry, &mut violated);
         self.tasks.check(entry, &mut violated);
         self.events.check(at, entry, &mut violated);
+        self.contract.check(at, entry);
         self.jobs.check(entry, &mut violated);
         self.topics.check(entry);
         match entry {
@@ -328,6 +355,11 @@ impl Properties {
             _ => {}
         }
         violated
+    }
+
+    /// Checks a step in the life of a task and returns the properties that it violates.
+    pub(crate) fn check_task(&mut self, at: Duration, observation: TaskObservation<'_>) -> Vec<Violated> {
+        self.contract.observe(at, observation)
     }
 
     /// Checks a job entry and returns the properties that it violates.
@@ -357,6 +389,7 @@ impl Properties {
     pub(crate) fn finish(&mut self, at: Duration) -> Vec<Violated> {
         let mut violated = self.calls.finish(at);
         violated.extend(self.events.finish(at));
+        violated.extend(self.contract.finish(at));
         violated
     }
 

@@ -6,6 +6,7 @@ mod batches;
 #[cfg(feature = "cluster-state")]
 mod cluster_state;
 mod disk_damage;
+mod endings;
 mod epochs;
 mod failover;
 mod failures;
