@@ -10,6 +10,7 @@
 mod cluster;
 mod ledger;
 mod logs;
+mod meeting;
 mod probe;
 mod program;
 mod record;
@@ -21,6 +22,7 @@ mod wait;
 pub use cluster::{CLUSTER_NAME, Cluster, OWN_ADDRESS};
 pub use ledger::Ledger;
 pub use logs::logs;
+pub use meeting::{Meeting, Minutes};
 pub use probe::{
     FetchMode, Probe, ProbeCommand, ProbeError, ProbeEvent, ProbeHandler, ProbeReply, ProbeRequest, Work,
     content,

@@ -4,7 +4,7 @@
 //! Arguments: `control` or `worker`, the cluster secret, the node name, the advertised address (`-` for the
 //! listen address), a comma-separated list of control node addresses, and a directory. The first line of
 //! output is the listen address. The process exits when its standard input closes, so it never outlives its
-//! parent.
+//! parent. A line of input shuts the node down gracefully.
 //!
 //! The role `durable` is a control node with a `FileStore`, which listens on the advertised address. It runs
 //! each line of its input as a command on the cluster state, and prints `ok RESULT` or the error.
@@ -19,8 +19,8 @@ use phalanx::{
     Transaction, Worker,
 };
 use phalanx_operator::{Server, Socket};
-use tests::{CLUSTER_NAME, Story, StoryHandler};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tests::{CLUSTER_NAME, Meeting, Minutes, Story, StoryHandler};
+use tokio::io::{AsyncBufReadExt, BufReader};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
@@ -39,14 +39,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new(peers))
             .expected_controls(3)
-            .config(Config::local());
+            .config(Config::local())
+            .events::<Meeting>(Minutes::open(directory)?);
         if advertised != "-" {
             builder = builder.advertise([advertised.parse::<Address>()?]);
         }
         let control = builder.start().await?;
         let socket = Socket::bind(directory.join(format!("{name}.sock"))).await?;
         let _server = Server::start(&control, Some(socket));
-        run(control.local_addr()).await
+        run(control.local_addr(), control.shutdown()).await
     } else if role == "durable" {
         let builder = Control::builder(CLUSTER_NAME, &secret)
             .id(name)
@@ -61,9 +62,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             .listen("127.0.0.1:0")
             .discover(StaticPeers::new(peers))
             .config(Config::local())
-            .job::<Story>(StoryHandler::default());
+            .job::<Story>(StoryHandler::default())
+            .job::<Meeting>(Minutes::open(directory.parent().ok_or("the directory has no parent")?)?);
         let worker = with_drivers(builder, directory)?.start().await?;
-        run(worker.local_addr()).await
+        run(worker.local_addr(), worker.shutdown()).await
     }
 }
 
@@ -107,11 +109,13 @@ async fn execute(state: &ClusterState, command: &str) -> Result<String, Box<dyn 
     })
 }
 
-async fn run(address: SocketAddr) -> Result<(), Box<dyn Error>> {
+async fn run(address: SocketAddr, shutdown: impl Future<Output = ()>) -> Result<(), Box<dyn Error>> {
     let mut output = std::io::stdout();
     writeln!(output, "{address}")?;
     output.flush()?;
-    let mut rest = Vec::new();
-    tokio::io::stdin().read_to_end(&mut rest).await?;
+
+    if BufReader::new(tokio::io::stdin()).lines().next_line().await?.is_some() {
+        shutdown.await;
+    }
     Ok(())
 }

@@ -10,7 +10,7 @@ use tests::{Relay, first, soon, until};
 
 use crate::stories::node::Node;
 
-const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
+pub(crate) const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 
 /// The fault that is injected midway through a test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ impl Fixture {
         self.controls.insert(name, node);
     }
 
-    fn start_worker(&mut self, name: &str) {
+    pub(crate) fn start_worker(&mut self, name: &str) {
         let directory = self.served(name);
         std::fs::create_dir_all(&directory).unwrap();
         let node = Node::start("worker", name, "-", (&self.secret, &self.peers()), &directory);
@@ -81,8 +81,18 @@ impl Fixture {
         self.directory.path()
     }
 
+    pub(crate) fn socket(&self, control: &str) -> PathBuf {
+        self.directory.path().join(format!("{control}.sock"))
+    }
+
+    /// Shuts a node down gracefully, and waits until its process has exited.
+    pub(crate) async fn shut_down(&mut self, name: &str) {
+        let node = self.controls.remove(name).or_else(|| self.workers.remove(name)).unwrap();
+        tokio::task::spawn_blocking(|| node.shut_down()).await.unwrap();
+    }
+
     pub(crate) async fn client(&self, control: &str) -> Client {
-        let path = self.directory.path().join(format!("{control}.sock"));
+        let path = self.socket(control);
         first("the control node accepts a connection", async || Client::connect_socket(&path).await.ok())
             .await
     }

@@ -5,6 +5,7 @@ mod calls;
 mod data;
 mod fixture;
 mod node;
+mod replacement;
 mod state;
 mod tasks;
 mod unreachable_owner;

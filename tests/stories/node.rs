@@ -35,6 +35,12 @@ impl Node {
         Self { address, process, output }
     }
 
+    /// Shuts down a `control` node or a `worker` gracefully, and waits for its exit.
+    pub(crate) fn shut_down(mut self) {
+        writeln!(self.process.stdin.as_mut().unwrap()).unwrap();
+        assert!(self.process.wait_for_exit(tests::DEADLINE).unwrap().success());
+    }
+
     /// Sends a command to a `durable` node, and returns its result.
     pub(crate) fn execute(&mut self, command: &str) -> Result<String, String> {
         writeln!(self.process.stdin.as_mut().unwrap(), "{command}").unwrap();
