@@ -186,7 +186,7 @@ async fn calls_on_stopped_control_node_fail_with_shutting_down() {
         async move { handle.request::<Probe>(ProbeRequest::Hang(hang)).await }
     });
     cluster.ledger.wait_begun(hang).await;
-    soon("the control node shuts down", control.shutdown()).await;
+    soon("the control node shuts down", control.shutdown_within(Duration::from_secs(1))).await;
     let answer = soon("the in-flight call ends", in_flight).await.unwrap();
     assert_eq!(answer, Err(CallError::Unknown(Reason::ShuttingDown)));
     let answer =

@@ -100,6 +100,9 @@ pub enum TaskQuestion {
     /// Gets the users who own these tasks.
     #[doc(hidden)]
     Users(Vec<TaskId>),
+    /// Counts what a stopped worker has yet to finish.
+    #[doc(hidden)]
+    Unfinished,
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -141,6 +144,9 @@ pub enum TaskAnswer {
     /// The reply to [`TaskQuestion::Users`], for those of the tasks that have one.
     #[doc(hidden)]
     Users(Vec<(TaskId, String)>),
+    /// The reply to [`TaskQuestion::Unfinished`].
+    #[doc(hidden)]
+    Unfinished(u64),
 }
 
 /// The user who owns a task. A job's supervisor adds this extension to each start. So does a gateway, which

@@ -84,17 +84,21 @@ impl ControlSide {
 impl Node {
     /// Stops the node gracefully. If the future is dropped, call this again to finish.
     pub async fn shutdown(&self) {
-        self.shutdown_within(SHUTDOWN_LIMIT).await;
+        self.shut_down(SHUTDOWN_LIMIT, DrainOptions::default()).await;
     }
 
-    /// Like [`shutdown`](Self::shutdown), with another time limit for calls, tasks and events.
+    /// Like [`shutdown`](Self::shutdown), with one time limit for handovers, calls, tasks and events.
     pub async fn shutdown_within(&self, limit: Duration) {
         let limit = limit.min(SHUTDOWN_LIMIT_MAX);
+        self.shut_down(limit, DrainOptions { deadline: limit }).await;
+    }
+
+    async fn shut_down(&self, limit: Duration, handovers: DrainOptions) {
         let schedule = Schedule::new(Instant::now(), limit);
         self.environment.observer.observe_task(TaskObservation::Leaving { node: &self.boot, limit });
 
         match &self.control {
-            Some(control) => self.leave_cluster(control, schedule).await,
+            Some(control) => self.leave_cluster(control, schedule, handovers).await,
             None => {
                 self.finish_work(schedule, true).await;
                 self.stop_services(StopPhase::HandOver).await;
@@ -146,10 +150,10 @@ impl Node {
         }
     }
 
-    async fn leave_cluster(&self, control: &ControlSide, schedule: Schedule) {
+    async fn leave_cluster(&self, control: &ControlSide, schedule: Schedule, handovers: DrainOptions) {
         let me = &self.boot.node;
         control.signals.withdraw.cancel();
-        let handed_over = async { drop(control.drain(DrainOptions::default()).await.finished().await) };
+        let handed_over = async { drop(control.drain(handovers).await.finished().await) };
         let view = control.membership.view().borrow().clone();
         let has_peers = view.members.iter().filter(|member| member.liveness.is_alive()).count() > 1;
         tokio::join!(ShutdownStage::Workers.run(me, handed_over), self.finish_work(schedule, has_peers));

@@ -10,6 +10,9 @@ use crate::config::LOST_PROXY_KEPT;
 /// How often this node looks for an absent worker on the other control nodes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The absence after which a control node that shuts down ends the tasks. A live worker has found another owner by then.
+const LIMIT_AT_SHUTDOWN: Duration = Duration::from_secs(15);
+
 /// The time since a hosted worker has lost its link, until some control node hosts it again.
 #[derive(Debug)]
 pub(super) struct Absence {
@@ -42,8 +45,15 @@ impl Absence {
         matches!(self.end, LinkEnd::Left | LinkEnd::Gone)
     }
 
-    pub(super) fn has_crashed(&self) -> bool {
-        self.end == LinkEnd::Gone
+    /// Shortens the absence because this node shuts down, and no other one knows the tasks. Returns `false` for a worker
+    /// that has left, whose next process may resume its tasks.
+    pub(super) fn shorten(&mut self) -> bool {
+        match self.end {
+            LinkEnd::Left => return false,
+            LinkEnd::Gone => self.expire(),
+            _ => self.limit = self.limit.min(LIMIT_AT_SHUTDOWN),
+        }
+        true
     }
 
     /// Records that the process has connected again, so that it cannot have exited.

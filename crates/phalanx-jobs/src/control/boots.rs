@@ -267,10 +267,25 @@ impl Boots {
         }
     }
 
-    /// Like [`expire`](Self::expire), but only if the worker's process has crashed.
-    pub(super) fn expire_if_crashed(&mut self) {
-        if self.absence.as_ref().is_some_and(Absence::has_crashed) {
-            self.expire();
+    /// Hastens the ends of an absent worker's tasks, because this node shuts down. Returns the number of tasks whose handlers
+    /// have yet to finish.
+    pub(super) fn finish_absence(&mut self, now: Instant, has_majority: bool, fx: &mut Effects) -> usize {
+        let will_expire =
+            self.absence.as_mut().is_some_and(Absence::shorten) && has_majority && fx.history.is_some();
+        self.handle_timeout(now, has_majority, fx);
+
+        let current = self.current.iter().filter(|_| will_expire && self.absence.is_some());
+        self.backlog() + current.flat_map(|current| current.awaited(|_| true)).count()
+    }
+
+    /// Prepares for the removal of these logs. A worker that returns later may repeat ends whose acknowledgements it has
+    /// missed, so those tasks are recorded like lost ones.
+    pub(super) fn retire(&self, fx: &Effects) {
+        if let (Some(absence), Some(current), Some(history)) = (&self.absence, &self.current, &fx.history)
+            && !absence.has_exited()
+            && let Some(tasks) = current.recent_ends()
+        {
+            history.record_lost(&self.worker, current.generation(), tasks);
         }
     }
 
@@ -296,8 +311,8 @@ impl Boots {
         absence.advance(now, has_majority && fx.history.is_some());
 
         // The worker has restarted at another control node, and may have kept some tasks.
-        if let Some((generation, _)) =
-            fx.history.as_ref().and_then(|history| history.last_grant(&self.worker))
+        if let Some(generation) =
+            fx.history.as_ref().and_then(|history| history.last_generation(&self.worker))
             && generation > current.generation()
         {
             let tasks: Vec<TaskId> = current.awaited(|_| true).cloned().collect();
@@ -324,9 +339,8 @@ impl Boots {
     /// Ends the absence if another control node has hosted the current boot since.
     fn notice_other_owner(&mut self, fx: &Effects) {
         if let (Some(absence), Some(history)) = (&self.absence, &fx.history)
-            && let Some((generation, fence)) = history.last_grant(&self.worker)
-            && Some(generation) == self.generation()
-            && fence > absence.fence
+            && let Some(generation) = self.generation()
+            && history.last_fence(&self.worker, generation) > Some(absence.fence)
         {
             self.supersede();
         }

@@ -60,6 +60,10 @@ pub(crate) struct BootLogs {
     /// The acknowledgements to send for the entries of dismissed tasks, which reach no handler.
     pub(super) discarded: Vec<PendingAck>,
     stage: Stage,
+    /// Whether a handler that awaits ends has had one.
+    has_awaited_ends: bool,
+    /// Whether only the entries of ended tasks are dispatched, because this node shuts down.
+    is_winding_down: bool,
 }
 
 /// Whether this node is responsible for the ends of a boot's tasks.
@@ -103,6 +107,8 @@ impl BootLogs {
             closed: 0,
             discarded: Vec::new(),
             stage: Stage::Open,
+            has_awaited_ends: false,
+            is_winding_down: false,
         }
     }
 
@@ -308,6 +314,21 @@ impl BootLogs {
         self.tasks.iter().filter(move |(_, log)| is_awaited(log)).map(|(task, _)| task)
     }
 
+    /// Returns the tasks whose ends were handled last, if a handler must not get one of them twice.
+    pub(super) fn recent_ends(&self) -> Option<Vec<TaskId>> {
+        self.has_awaited_ends.then(|| self.ended.iter().map(|ended| ended.task.clone()).collect())
+    }
+
+    /// Lets the handlers of a connected worker finish, because this node shuts down. Returns the number of tasks to wait for.
+    /// Other events stay in the worker's outbox for its next owner, unless the worker `is_stopping` too.
+    pub(super) fn wind_down(&mut self, now: Instant, is_stopping: bool, fx: &mut Effects) -> usize {
+        self.is_winding_down = !is_stopping;
+        self.dispatch_all(now, fx);
+
+        let ending = self.awaited(|_| is_stopping).count();
+        ending + self.tasks.values().filter(|log| log.dispatched_through.is_some() || log.has_end()).count()
+    }
+
     /// Moves the logs of `tasks` to a new value. Their ends are then passed only to their handlers. A job's supervisor
     /// has its own rules for lost workers.
     pub(super) fn split_off(&mut self, tasks: &[TaskId]) -> Self {
@@ -502,7 +523,10 @@ impl BootLogs {
     /// or if the limit on batches in progress across all handlers is reached.
     pub(crate) fn dispatch(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
         let Some(log) = self.tasks.get_mut(task) else { return };
-        if log.dispatched_through.is_some() || log.waiting.is_empty() {
+        if log.dispatched_through.is_some()
+            || log.waiting.is_empty()
+            || (self.is_winding_down && !log.has_end())
+        {
             return;
         }
         if !self.dispatched.has_capacity() {
@@ -572,6 +596,7 @@ impl BootLogs {
         let closes = log.ended && log.waiting.is_empty();
         let handled = PendingAck { task: task.clone(), through, checkpoint, closes };
         if closes {
+            self.has_awaited_ends |= self.handled.lost_after(&log.class).is_some();
             self.remove(task);
             // Evict first: one entry beyond the limit would double the queue's capacity for good.
             if self.ended.len() >= ENDED_MAX {

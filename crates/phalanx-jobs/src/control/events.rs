@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use phalanx_base::{Fence, planted};
+use phalanx_base::{Fence, NodeStatus, planted};
 
 use super::boots::BatchResult;
 use super::event_logs::{BootLogs, PendingAck};
@@ -98,6 +98,17 @@ impl Proxy {
         }
         // A finished batch frees capacity for deferred ones.
         self.boots.dispatch_held_back(now, self.claim.serves_events(), fx);
+    }
+
+    /// Lets the handlers of a hosted worker finish, because this node shuts down. Returns the number of tasks to wait for.
+    pub(super) fn wind_down(&mut self, now: Instant, fx: &mut Effects) -> usize {
+        // The status can overtake the last ends.
+        let is_stopping = self.status == NodeStatus::Stopping
+            || (self.status == NodeStatus::Stopped && self.reported.tasks == 0);
+        match self.boots.current_mut() {
+            Some(logs) if self.claim.serves_events() => logs.wind_down(now, is_stopping, fx),
+            _ => 0,
+        }
     }
 
     /// Acknowledges the entries of tasks that have been declared lost.

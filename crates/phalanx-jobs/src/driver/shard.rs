@@ -53,7 +53,7 @@ pub(super) enum Input {
     Changes(Option<u64>, oneshot::Sender<ShardChanges>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
     Evict(NodeId),
-    FinishAbsent(oneshot::Sender<usize>),
+    FinishHandlers(oneshot::Sender<usize>),
     Rehosted(NodeId, Generation, Fence),
     WhenDrained(oneshot::Sender<()>),
     TasksOf(Arc<BTreeSet<String>>, oneshot::Sender<Vec<(NodeId, TaskId, Instance)>>),
@@ -220,7 +220,7 @@ impl Shard {
                 self.forget_link(link, end);
             }
             Input::Evict(worker) => drop(self.core.handle_evict(&worker)),
-            Input::FinishAbsent(reply) => drop(reply.send(self.core.finish_absent(now()))),
+            Input::FinishHandlers(reply) => drop(reply.send(self.core.finish_handlers(now()))),
             Input::Hosted(worker, reply) => drop(reply.send(self.core.hosted(&worker))),
             Input::Missed(worker, reply) => drop(reply.send(self.core.missed(now(), &worker))),
             Input::Page(after, reply) => drop(reply.send(ShardPage::read(&self.core, after.as_ref()))),

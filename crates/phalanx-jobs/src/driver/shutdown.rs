@@ -131,21 +131,21 @@ impl WorkerService {
 }
 
 impl ControlService {
-    /// Refuses new calls and transfers, except those of the built-in classes. Waits for the others, and for the handlers
-    /// of the tasks of absent workers. Returns how many were unfinished at the deadline.
+    /// Refuses new calls and transfers, except those of the built-in classes. Waits for the others, and for the event
+    /// handlers. Returns how many were unfinished at the deadline.
     #[doc(hidden)]
     pub async fn finish(&self, deadline: Instant) -> usize {
-        // These handlers may make calls, so they finish first.
-        poll_until(deadline, || self.finish_absent()).await;
+        // The handlers may make calls, so they finish first.
+        poll_until(deadline, || self.finish_handlers()).await;
 
         let deadline = if planted!("shutdown-skips-waits") { now() } else { deadline };
-        poll_until(deadline, || async { self.0.activity.close() + self.finish_absent().await }).await
+        poll_until(deadline, || async { self.0.activity.close() + self.finish_handlers().await }).await
     }
 
-    async fn finish_absent(&self) -> usize {
+    async fn finish_handlers(&self) -> usize {
         let requests = self.0.local.shards().map(|shard| async move {
             let (reply, response) = oneshot::channel();
-            shard.send(shard::Input::FinishAbsent(reply)).await.ok()?;
+            shard.send(shard::Input::FinishHandlers(reply)).await.ok()?;
             response.await.ok()
         });
         join_all(requests).await.into_iter().flatten().sum()

@@ -118,6 +118,7 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             let user = |task: &TaskId| Some((task.clone(), core.task_user(task)?));
             TaskAnswer::Users(tasks.iter().take(USAGE_TASKS_MAX).filter_map(user).collect())
         }
+        TaskQuestion::Unfinished => TaskAnswer::Unfinished(core.unfinished_since_stop(now()) as u64),
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -165,6 +166,22 @@ impl WorkerService {
 }
 
 impl WorkerHandle {
+    /// Returns how many requests, events and ends would be lost if a stopped worker's machine were removed. Requests that
+    /// have arrived since the stop do not count. A worker older than 0.1.16 reports none.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn unfinished(&self) -> Result<u64, OperationError> {
+        match self.request::<TaskQuestions>(TaskQuestion::Unfinished).await {
+            Ok(TaskAnswer::Unfinished(count)) => Ok(count),
+            Ok(_) => Err(UNEXPECTED),
+            Err(error) if is_unsupported(&error) => Ok(0),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Returns the worker's total and reserved resources, or `None` if the worker is older than 0.1.13.
     ///
     /// # Errors

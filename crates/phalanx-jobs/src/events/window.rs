@@ -16,6 +16,9 @@ use futures_util::future::poll_fn;
 use super::log::ENTRY_OVERHEAD_BYTES;
 use super::outbox::EVENTS_IN_FLIGHT_MAX;
 
+/// The number of full wider windows that fit in a worker's memory at once.
+const WIDE_WINDOWS_MAX: usize = 16;
+
 /// The memory that all tasks of a worker share for such events.
 #[derive(Debug)]
 pub(crate) struct SendBudget {
@@ -107,7 +110,7 @@ impl SendWindow {
             state.pressure = Pressure::Normal;
         } else if !may_widen || state.open_commands == 0 {
             return None;
-        } else if total > *bytes_max {
+        } else if state.bytes + bytes > *bytes_max || total > bytes_max.saturating_mul(WIDE_WINDOWS_MAX) {
             state.pressure = state.pressure.max(Pressure::Exhausted);
             return None;
         }
@@ -220,6 +223,10 @@ mod tests {
         let command = window.open_command(1).unwrap();
         let wider = fill(&window);
         assert_eq!(normal.len() + wider.len(), 80);
+
+        let other = SendWindow::new(window.budget.clone());
+        let _open = other.open_command(1).unwrap();
+        assert_eq!(fill(&other).len(), 80, "each task has its own wider window");
 
         drop((command, wider));
         assert!(fill(&window).is_empty());

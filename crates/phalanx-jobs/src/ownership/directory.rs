@@ -41,10 +41,13 @@ pub trait Directory: Send + Sync + 'static {
 /// What the control nodes share about absent workers. Without it, a node cannot distinguish an unreachable worker from
 /// one that has moved, and never declares its tasks lost. No method may block.
 pub trait WorkerHistory: Debug + Send + Sync {
-    /// Returns the latest grant under which a control node has hosted `worker`, even if the worker has left since.
-    fn last_grant(&self, worker: &NodeId) -> Option<(Generation, Fence)>;
+    /// Returns the latest generation of `worker` that a control node has hosted, even if the worker has left since.
+    fn last_generation(&self, worker: &NodeId) -> Option<Generation>;
 
-    /// Records that `tasks` have ended at their handlers as lost, although their worker may be alive.
+    /// Returns the latest fencing token under which a control node has hosted that generation of `worker`.
+    fn last_fence(&self, worker: &NodeId, generation: Generation) -> Option<Fence>;
+
+    /// Records that `tasks` have ended at their handlers, although their worker may be alive and unaware of it.
     fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>);
 
     /// Returns whether any control node has recorded `task` as lost.

@@ -159,8 +159,10 @@ pub struct WorkerCore {
     start_extensions: SortedMap<TaskId, Extensions>,
     status: NodeStatus,
     arbiter: Arbiter,
-    /// When the worker last lost its owner.
-    orphaned_at: Option<Instant>,
+    /// Until when a shutdown waits for a successor of the last lost owner.
+    owner_expected_until: Option<Instant>,
+    /// The requests that were running when the worker was last asked to stop.
+    requests_at_stop: Vec<CallId>,
     shutdown: ShutdownStage,
     /// The classes whose calls follow the output of their tasks.
     followed_classes: SortedSet<ClassId>,
@@ -234,7 +236,8 @@ impl WorkerCore {
             start_extensions: SortedMap::new(),
             status: NodeStatus::Ready,
             arbiter: Arbiter::default(),
-            orphaned_at: None,
+            owner_expected_until: None,
+            requests_at_stop: Vec::new(),
             shutdown: ShutdownStage::default(),
             followed_classes: SortedSet::new(),
             sessions: SortedMap::new(),

@@ -43,12 +43,12 @@ impl WorkerCore {
 
     /// Removes the session of a lost link.
     pub fn handle_link_lost(&mut self, now: Instant, link: LinkNumber) {
-        self.sessions.remove(&link);
+        let last_seen_at = self.sessions.remove(&link).map_or(now, |session| session.last_seen_at());
         self.refused_claims.remove(&link);
         self.redirected_by.remove(&link);
         self.replaced.remove(&link);
         self.transmits.retain(|transmit| transmit.link != link);
-        self.handle_owner_lost(now, link);
+        self.handle_owner_lost(now, link, last_seen_at);
     }
 
     /// Handles a frame from a control node.
@@ -225,16 +225,16 @@ impl WorkerCore {
             session.retire(now);
         }
         self.events.push_back(WorkerEvent::Redirected(release.owner));
-        self.handle_owner_lost(now, link);
+        self.handle_owner_lost(now, link, now);
     }
 
     /// Handles the loss of the current owner if it was on `link`.
-    fn handle_owner_lost(&mut self, now: Instant, link: LinkNumber) {
+    fn handle_owner_lost(&mut self, now: Instant, link: LinkNumber, last_seen_at: Instant) {
         if !self.arbiter.handle_lost(link) {
             return;
         }
         self.tasks.on_disconnect(now);
-        self.orphaned_at = Some(now);
+        self.expect_owner(now, last_seen_at);
         self.events.push_back(WorkerEvent::Orphaned);
         self.events.push_back(WorkerEvent::Status(self.status()));
         // Claims refused only because of the lost owner need not be repeated. Accept the one with the newest

@@ -7,11 +7,17 @@ use phalanx_base::NodeStatus;
 use super::{CallKind, WorkerCore};
 use crate::class::BUILTIN_PREFIX;
 use crate::outcome::{Outcome, Reason};
-use crate::wire::{ClassId, OutcomeOf, TaskId, Verb};
+use crate::wire::{CallId, ClassId, OutcomeOf, TaskId, Verb};
 
-/// How long a worker without an owner waits for one, unless it has events that must not be lost. This covers a
-/// failover. A longer wait would delay every worker that stops after its control nodes.
+/// How long a worker without an owner waits for one, unless it has events that must not be lost. This covers the failover
+/// from an owner that has exited. A longer wait would delay every worker that stops after its control nodes.
 const OWNER_WAIT: Duration = Duration::from_secs(5);
+
+/// The same wait for an owner that has fallen silent. The worker dials that owner twice before it accepts another one.
+const SILENT_OWNER_WAIT: Duration = Duration::from_secs(15);
+
+/// The time without a frame after which a lost owner counts as silent. This exceeds the interval of heartbeats.
+const SILENCE: Duration = Duration::from_secs(7);
 
 /// The stages of a shutdown, in order.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +49,7 @@ impl WorkerCore {
     }
 
     /// Advances the shutdown to `stage`.
-    pub(crate) fn handle_shutdown(&mut self, stage: ShutdownStage) {
+    pub(crate) fn handle_shutdown(&mut self, now: Instant, stage: ShutdownStage) {
         if stage <= self.shutdown {
             return;
         }
@@ -52,7 +58,17 @@ impl WorkerCore {
         match stage {
             ShutdownStage::Serving | ShutdownStage::StoppingTasks => {}
             ShutdownStage::FinishingCalls => self.set_status(NodeStatus::Stopping),
-            ShutdownStage::Left => self.send_farewell(),
+            ShutdownStage::Left => {
+                self.send_farewell();
+
+                let entries = self.outbox.last_entries();
+                if entries > 0 && !self.expects_owner(now) {
+                    tracing::warn!(
+                        entries,
+                        "no control node is reachable, so the last events and ends of tasks are lost"
+                    );
+                }
+            }
         }
     }
 
@@ -89,16 +105,31 @@ impl WorkerCore {
         }
     }
 
-    /// Returns the number of running requests that a shutdown waits for.
-    pub(crate) fn awaited_requests(&self) -> usize {
-        self.running.ids_where(|call| matches!(call.kind, CallKind::Request { is_awaited: true, .. })).len()
+    /// Returns the running requests that a shutdown waits for.
+    pub(crate) fn awaited_requests(&self) -> Vec<CallId> {
+        self.running.ids_where(|call| matches!(call.kind, CallKind::Request { is_awaited: true, .. }))
+    }
+
+    /// Returns the number of requests from before the last stop that still run, and of undelivered entries.
+    pub(crate) fn unfinished_since_stop(&self, now: Instant) -> usize {
+        let requests = self.requests_at_stop.iter().filter(|call| self.running.get(call).is_some());
+        requests.count() + self.undelivered_entries(now)
+    }
+
+    /// Records the loss of the owner, from which the last frame came at `last_seen_at`.
+    pub(super) fn expect_owner(&mut self, now: Instant, last_seen_at: Instant) {
+        let wait = if last_seen_at + SILENCE <= now { SILENT_OWNER_WAIT } else { OWNER_WAIT };
+        self.owner_expected_until = Some(now + wait);
+    }
+
+    fn expects_owner(&self, now: Instant) -> bool {
+        self.owner_link().is_some()
+            || self.owner_expected_until.is_some_and(|until| now < until)
+            || self.outbox.has_credits()
     }
 
     /// Returns the number of unacknowledged entries of ended tasks, unless no owner is expected to take them.
     pub(crate) fn undelivered_entries(&self, now: Instant) -> usize {
-        let expects_owner = self.owner_link().is_some()
-            || self.orphaned_at.is_some_and(|at| now < at + OWNER_WAIT)
-            || self.outbox.has_credits();
-        if expects_owner { self.outbox.last_entries() } else { 0 }
+        if self.expects_owner(now) { self.outbox.last_entries() } else { 0 }
     }
 }

@@ -55,6 +55,7 @@ impl WorkerCore {
     /// grace to the time at which it is killed. Returns the longest shutdown delay that postpones such a time.
     fn stop_all(&mut self, now: Instant, mut deadline: impl FnMut(Option<Duration>) -> Instant) -> Duration {
         let mut delay = Duration::ZERO;
+        self.requests_at_stop = self.awaited_requests();
         self.accounts.handle_stop(deadline(None));
         self.set_status(NodeStatus::Stopping);
         for task in self.tasks.running_ids() {

@@ -18,10 +18,11 @@ use crate::shared::sync_state::SyncState;
 
 /// Starts publishing which workers this node hosts. Must be called before the node accepts links.
 pub(super) fn publish_locations(node: &Node) {
-    let ControlSide { service, metadata, .. } = node.control();
-    let publisher = LocationPublisher::new(metadata.clone(), service.clone(), node.links.clone());
+    let ControlSide { service, metadata, locations, .. } = node.control();
+    let publisher =
+        LocationPublisher::new(metadata.clone(), service.clone(), node.links.clone(), locations.clone());
     node.spawn.spawn(Box::pin(publisher.run()));
-    let lost_tasks = node.control().locations.lost_tasks.clone();
+    let lost_tasks = locations.lost_tasks.clone();
     node.spawn.spawn(Box::pin(lost_tasks.publish(metadata.clone(), node.environment.wall_clock.clone())));
     node.spawn.spawn(Box::pin(follow_time(node.links.clone(), metadata.sync_state())));
 }

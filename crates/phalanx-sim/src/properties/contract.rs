@@ -23,6 +23,8 @@ struct Task {
     /// The control node that has learned of the task last.
     follower: Option<Boot>,
     has_ended: bool,
+    /// When the task's handler last got entries. A slow handler may need long for its backlog.
+    dispatched_at: Duration,
     /// The control nodes that have ended the task as lost.
     lost_at: BTreeSet<Boot>,
     /// The sequence numbers of the events that must not be lost.
@@ -72,6 +74,7 @@ impl Contract {
                     let what = format!("{control} handles event {first} of {task} with a new state");
                     violated.push((name::STATE_LOSS_REPORTED, what));
                 }
+                self.task(worker, task).dispatched_at = at;
                 self.task(worker, task).check_entries(control, task, entries, &mut violated);
             }
             TaskObservation::CommandFailed { task, is_out_of_order: false } => {
@@ -84,7 +87,8 @@ impl Contract {
                 }
             }
             TaskObservation::Leaving { node, limit } => {
-                _ = self.deadlines.entry(node.clone()).or_insert(at + limit)
+                let deadline = self.deadlines.entry(node.clone()).or_insert(at + limit);
+                *deadline = (at + limit).min(*deadline);
             }
             TaskObservation::Left { node, unfinished } => {
                 if unfinished > 0 && self.deadlines.get(node).is_some_and(|deadline| at < *deadline) {
@@ -104,8 +108,10 @@ impl Contract {
 
         let mut violated = Vec::new();
         for ((worker, id), task) in self.tasks.iter().filter(|(_, task)| !task.has_ended) {
-            let is_due =
-                self.stopped_at.get(worker).is_some_and(|stopped| quiet.max(*stopped) + ENDS_WITHIN < at);
+            let is_due = self
+                .stopped_at
+                .get(worker)
+                .is_some_and(|stopped| quiet.max(*stopped).max(task.dispatched_at) + ENDS_WITHIN < at);
             if let Some(owner) = self.owners.get(worker)
                 && is_due
                 && task.follower.as_ref() == Some(owner)

@@ -8,7 +8,7 @@ use futures_util::TryStreamExt;
 use phalanx::prelude::*;
 use phalanx::{Bytes, Forgotten, Reason, TaskError, TaskHandle, TransferError};
 use phalanx_sim::{self as sim, Cluster, Effect, Fault, Sim};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 const LOST_AFTER: Duration = Duration::from_secs(30);
@@ -70,6 +70,7 @@ enum Call {
 
 #[derive(Clone, Default)]
 struct Billing {
+    /// The time for each event, and for the end.
     delay: Duration,
     /// The size of the padding in the state.
     state_bytes: usize,
@@ -117,6 +118,7 @@ impl EventHandler<Room> for Billing {
     }
 
     async fn ended(&self, _: &EventContext, state: &mut Self::State, end: Result<(), TaskError<String>>) {
+        sleep(self.delay).await;
         self.calls.lock().unwrap().push(Call::Ended(state.0, end));
     }
 
@@ -217,6 +219,137 @@ fn task_is_not_lost_while_another_control_node_hosts_its_worker() {
 }
 
 #[test]
+fn frozen_owner_does_not_end_a_task_again_after_its_worker_has_restarted() {
+    let billing = Billing::default();
+    billing.cluster(3).run(async |cluster| {
+        cluster.formed().await;
+        let task = open(&bystander(&cluster)).await;
+
+        cluster.fault(Fault::Pause { node: owner(&cluster) }, 40 * SECOND);
+        cluster.sleep(20 * SECOND).await;
+        task.stop(SECOND).await.unwrap();
+        cluster.during(Fault::Leave { node: worker().to_string() }, 3 * SECOND).await;
+    });
+    assert_eq!(billing.calls(), [Call::Ended(2, Ok(()))]);
+}
+
+#[test]
+fn end_is_not_repeated_after_its_acknowledgement_was_lost_for_minutes() {
+    let billing = Billing { delay: SECOND / 2, ..Billing::default() };
+    billing.cluster(1).run(async |cluster| {
+        cluster.formed().await;
+        open(&cluster.any_control()).await.stop(SECOND).await.unwrap();
+
+        cluster.sleep(SECOND / 4).await;
+        cluster.during(cut_worker_from(&["control-1"]), 200 * SECOND).await;
+    });
+    assert_eq!(billing.calls(), [Call::Ended(2, Ok(()))]);
+}
+
+#[test]
+fn owner_that_shuts_down_first_ends_the_tasks_of_a_dead_worker() {
+    let billing = Billing::default();
+    billing.cluster(3).run(async |cluster| {
+        cluster.formed().await;
+        open(&bystander(&cluster)).await;
+        let node = owner(&cluster);
+
+        cluster.fault(crash("worker-1", true), 3 * LOST_AFTER);
+        cluster.sleep(20 * SECOND).await;
+        cluster.during(Fault::Leave { node }, 20 * SECOND).await;
+        assert_eq!(billing.calls(), LOST);
+    });
+}
+
+#[test]
+fn slow_handler_of_a_crashed_worker_violates_no_property() {
+    Billing { delay: SECOND / 5, ..Billing::default() }.cluster(1).run(async |cluster| {
+        cluster.formed().await;
+        cluster.any_control().worker(worker()).start::<Room>((1_000, 0)).await.unwrap();
+
+        cluster.sleep(SECOND).await;
+        cluster.during(crash("worker-1", false), SECOND).await;
+    });
+}
+
+#[test]
+fn last_control_node_waits_for_its_handlers_and_for_a_stopping_worker() {
+    for stops_worker in [false, true] {
+        let billing = Billing { delay: SECOND / 2, ..Billing::default() };
+        billing.cluster(1).run(async |cluster| {
+            cluster.formed().await;
+            let control = cluster.any_control();
+            let task = open(&control).await;
+
+            if stops_worker {
+                // The worker stops its tasks only after this request.
+                let handle = control.worker(worker());
+                cluster.run_on("control-1", async move { drop(handle.request::<Room>(2).await) });
+                cluster.sleep(SECOND / 10).await;
+                cluster.fault(Fault::Leave { node: worker().to_string() }, 20 * SECOND);
+            } else {
+                task.stop(SECOND).await.unwrap();
+            }
+
+            cluster.sleep(SECOND / 10).await;
+            control.shutdown().await;
+            assert_eq!(billing.calls(), [Call::Ended(2, Ok(()))]);
+            cluster.during(crash("control-1", false), SECOND).await;
+        });
+    }
+}
+
+#[test]
+fn shutdown_of_a_worker_outlasts_the_failover_from_a_silent_owner() {
+    let billing = Billing::default();
+    billing.cluster(3).run(async |cluster| {
+        cluster.formed().await;
+        open(&bystander(&cluster)).await;
+
+        cluster.fault(cut_worker_from(&[&owner(&cluster)]), 2 * LOST_AFTER);
+        cluster.during(Fault::Leave { node: worker().to_string() }, 2 * LOST_AFTER).await;
+    });
+    assert_eq!(billing.calls(), [Call::Ended(2, Ok(()))]);
+}
+
+#[test]
+fn limit_of_a_shutdown_bounds_the_handovers() {
+    Billing { delay: 100 * SECOND, ..Billing::default() }.cluster(3).run(async |cluster| {
+        cluster.formed().await;
+        open(&bystander(&cluster)).await;
+        let node = owner(&cluster);
+        let control = (1..=3)
+            .filter_map(|number| cluster.control(number))
+            .find(|control| control.id().as_str() == node);
+
+        timeout(5 * SECOND, control.unwrap().shutdown_within(2 * SECOND)).await.unwrap();
+        cluster.during(crash(&node, false), SECOND).await;
+    });
+}
+
+#[test]
+fn stopped_worker_counts_its_earlier_requests_and_its_events_as_unfinished() {
+    Billing { delay: SECOND, ..Billing::default() }.cluster(1).run(async |cluster| {
+        cluster.formed().await;
+        let handle = cluster.any_control().worker(worker());
+        handle.start::<Room>((2, 0)).await.unwrap();
+
+        let stop = async {
+            cluster.sleep(SECOND / 10).await;
+            handle.stop_tasks(SECOND).await.unwrap();
+            cluster.sleep(SECOND / 10).await;
+            assert_eq!(handle.unfinished().await, Ok(5), "a request, three events and the end");
+
+            cluster.sleep(5 * SECOND).await;
+            assert_eq!(handle.unfinished().await, Ok(1));
+        };
+        assert_eq!(tokio::join!(handle.request::<Room>(8), stop).0, Ok(()));
+        assert_eq!(handle.unfinished().await, Ok(0));
+        cluster.during(crash("worker-1", false), SECOND).await;
+    });
+}
+
+#[test]
 fn shutdown_of_a_worker_delivers_the_backlog_and_the_ends() {
     let billing = Billing { delay: SECOND / 20, ..Billing::default() };
     billing.cluster(1).run(async |cluster| {
@@ -268,7 +401,9 @@ fn shutdown_refuses_new_requests_and_keeps_its_limit() {
         let shutdown = async {
             cluster.sleep(SECOND).await;
             let began = cluster.elapsed();
-            cluster.worker(1).unwrap().shutdown_within(6 * SECOND).await;
+            let worker = cluster.worker(1).unwrap();
+            assert!(timeout(SECOND, worker.shutdown()).await.is_err());
+            worker.shutdown_within(5 * SECOND).await;
             cluster.elapsed() - began
         };
         let late = async {

@@ -316,8 +316,8 @@ impl Control {
 
     /// Leaves the cluster gracefully. Hands every worker over to another control node within a minute, as
     /// [`drain`](Self::drain) does, and stops this node's tasks, as [`Worker::shutdown`](crate::Worker::shutdown) does.
-    /// It then refuses new calls, and waits until 30 seconds after the start for the calls and transfers that pass
-    /// through this node. Finally it notifies the other control nodes, and closes all links. Call `drain` first to set
+    /// It then refuses new calls, and waits until 30 seconds after the start for its event handlers, and for the
+    /// calls and transfers that pass through it. Finally it notifies the other control nodes, and closes all links. Call `drain` first to set
     /// another deadline for the handovers, or to watch their progress.
     ///
     /// If the future is dropped, the node stays partly shut down. Call this again to finish.
@@ -326,7 +326,7 @@ impl Control {
         self.node.shutdown().await;
     }
 
-    /// Like [`shutdown`](Self::shutdown), with `limit` in place of 30 seconds.
+    /// Like [`shutdown`](Self::shutdown), with `limit` in place of both the minute and the 30 seconds.
     pub async fn shutdown_within(&self, limit: std::time::Duration) {
         self.runner().begin_shutdown().await;
         self.node.shutdown_within(limit).await;

@@ -62,7 +62,7 @@ impl Drainer for Stateless {
 
             loop {
                 match status(&control, &worker).await? {
-                    NodeStatus::Stopped if !has_undelivered_events(&worker).await => return Ok(()),
+                    NodeStatus::Stopped if worker.unfinished().await.map_err(describe)? == 0 => return Ok(()),
                     NodeStatus::Ready => return Err("it was made ready, or has restarted".to_owned()),
                     NodeStatus::Standby if !has_work(&worker).await.map_err(describe)? => {
                         deadline +=
@@ -104,9 +104,4 @@ async fn status(control: &Control, worker: &WorkerHandle) -> Result<NodeStatus, 
 async fn has_work(worker: &WorkerHandle) -> Result<bool, OperationError> {
     let has_tasks = worker.tasks().await?.iter().any(|task| !is_per_node(worker.id(), task));
     Ok(has_tasks || worker.resources().await?.is_some_and(|usage| usage.items > 0))
-}
-
-/// Returns whether the handlers of a stopped worker's tasks still lack events. A worker older than 0.1.16 cannot tell.
-async fn has_undelivered_events(worker: &WorkerHandle) -> bool {
-    worker.stop_progress().await.is_ok_and(|progress| progress.status == NodeStatus::Stopping)
 }

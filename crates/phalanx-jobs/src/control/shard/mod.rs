@@ -302,15 +302,16 @@ impl ShardCore {
         Forgotten::Dropped
     }
 
-    /// Ends the tasks of the workers that have crashed, because this node shuts down and no other one knows them.
-    /// Returns the number of tasks of absent workers whose handlers have yet to finish.
-    pub(crate) fn finish_absent(&mut self, now: Instant) -> usize {
-        let hosted = self.proxies.values_mut().map(|proxy| &mut proxy.boots);
+    /// Lets the event handlers finish, because this node shuts down. Returns the number of tasks to wait for.
+    pub(crate) fn finish_handlers(&mut self, now: Instant) -> usize {
+        let has_majority = self.owners.may_give();
         let mut backlog = 0;
-        for boots in hosted.chain(self.orphaned.values_mut()) {
-            boots.expire_if_crashed();
-            boots.handle_timeout(now, false, &mut self.effects);
-            backlog += boots.backlog();
+        for proxy in self.proxies.values_mut() {
+            backlog += proxy.wind_down(now, &mut self.effects);
+            backlog += proxy.boots.finish_absence(now, has_majority, &mut self.effects);
+        }
+        for boots in self.orphaned.values_mut() {
+            backlog += boots.finish_absence(now, has_majority, &mut self.effects);
         }
         backlog
     }
@@ -379,6 +380,8 @@ impl ShardCore {
             }
             if boots.are_needed() && !planted!("forgotten-tasks-stay") {
                 self.orphaned.insert(worker.clone(), boots);
+            } else {
+                boots.retire(&self.effects);
             }
         }
         self.refresh(worker);
@@ -521,6 +524,7 @@ impl ShardCore {
         if let Some(next) = boots.poll_timeout() {
             self.timers.set(worker, next);
         } else if !boots.are_needed() {
+            boots.retire(&self.effects);
             self.orphaned.remove(worker);
             self.effects.event(ControlEvent::Forgotten(worker.clone()));
         }

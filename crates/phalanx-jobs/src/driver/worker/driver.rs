@@ -8,7 +8,7 @@ use std::time::Instant;
 use async_channel::{Receiver, Sender};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use phalanx_base::{Boot, NodeStatus, Spawn};
+use phalanx_base::{Boot, Spawn};
 use tokio::sync::{mpsc, watch};
 
 use super::counters::{Counters, Request};
@@ -30,7 +30,6 @@ use crate::driver::{BURST_MAX, INBOX_MAX, now};
 use crate::extensions::{Extension, Extensions};
 use crate::ledger::{Ledger, Needs};
 use crate::observer::{Observer, TaskObservation};
-use crate::operations::OperationReply;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::pinned_input::PinId;
 use crate::registry::{BUILTIN_PREFIX, JobHandlers};
@@ -307,15 +306,7 @@ impl Driver {
             }
             Input::Transfer(transfer) => self.handle_transfer(transfer),
             Input::Operation(OperationRequest { operation, call, reply }) => {
-                let mut answer = operate(&mut self.core, operation);
-                // An operator removes the machine once the stop is complete.
-                if let OperationReply::Stopping(progress) = &mut answer
-                    && call.is_some()
-                    && progress.status == NodeStatus::Stopped
-                    && self.core.undelivered_entries(now()) > 0
-                {
-                    progress.status = NodeStatus::Stopping;
-                }
+                let answer = operate(&mut self.core, operation);
                 self.end_reports.handle_reply(call, &answer);
                 // Publish before replying, so that the caller sees the operation's effect in the view.
                 self.publish_view();
@@ -333,9 +324,9 @@ impl Driver {
             }
             Input::AwaitEndsReported(waiter) => self.end_reports.wait(waiter),
             Input::Shutdown(stage, reply) => {
-                let calls = self.core.awaited_requests() + self.awaited_transfers;
+                let calls = self.core.awaited_requests().len() + self.awaited_transfers;
                 let unfinished = Unfinished { calls, entries: self.core.undelivered_entries(now()) };
-                self.core.handle_shutdown(stage);
+                self.core.handle_shutdown(now(), stage);
 
                 // Write first, because the caller may close the links at once from another thread.
                 self.drain();

@@ -6,6 +6,7 @@
 
 mod lost_tasks;
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::net::SocketAddr;
@@ -14,7 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx_base::sorted::{SortedMap, SortedSet};
+use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Boot, Fence, Generation, NodeId, Role};
 use phalanx_jobs::internal::WorkerHistory;
 use phalanx_jobs::wire::TaskId;
@@ -45,6 +46,12 @@ const LOST_MAX: usize = 65_536;
 /// by then.
 const REMOVAL_KEPT: Duration = Duration::from_secs(120);
 
+/// The number of a worker's earlier processes whose last grants its record keeps.
+const EARLIER_MAX: usize = 8;
+
+/// What a record's value has in place of an address if the worker has none. No address begins with this byte.
+const NO_ADDRESS: u8 = 2;
+
 fn key_of(worker: &NodeId) -> Key {
     Key::of_node(table(TABLE.0), worker)
 }
@@ -74,15 +81,31 @@ struct Location {
     host: Boot,
     order: Order,
     address: Option<SocketAddr>,
+    /// The last grants of the worker's earlier processes. A former owner that was frozen learns from them that it was replaced.
+    earlier: Vec<Order>,
+}
+
+/// Appends the grants of earlier processes to the value of a record. Versions before 0.1.16 ignore them.
+fn with_earlier(address: Bytes, earlier: &[Order]) -> Bytes {
+    if earlier.is_empty() {
+        return address;
+    }
+
+    let start = if address.is_empty() { vec![NO_ADDRESS] } else { address.into() };
+    let earlier: Vec<(u64, u64)> =
+        earlier.iter().map(|Order(generation, fence)| (*generation, *fence)).collect();
+    postcard::to_extend(&earlier, start).expect("numbers always encode").into()
 }
 
 impl From<Entry<'_>> for Location {
     fn from(entry: Entry<'_>) -> Self {
-        Self {
-            host: entry.origin.clone(),
-            order: entry.order,
-            address: postcard::from_bytes(entry.value).ok(),
-        }
+        let (address, rest) = match postcard::take_from_bytes(entry.value) {
+            Ok((address, rest)) => (Some(address), rest),
+            Err(_) => (None, entry.value.get(1..).unwrap_or_default()),
+        };
+        let earlier: Vec<(u64, u64)> = postcard::from_bytes(rest).unwrap_or_default();
+        let earlier = earlier.into_iter().map(|(generation, fence)| Order(generation, fence)).collect();
+        Self { host: entry.origin.clone(), order: entry.order, address, earlier }
     }
 }
 
@@ -271,15 +294,42 @@ impl Directory for Locations {
     }
 }
 
-impl WorkerHistory for Locations {
-    fn last_grant(&self, worker: &NodeId) -> Option<(Generation, Fence)> {
-        let hosts = self.hosts.read().unwrap_or_else(PoisonError::into_inner);
-        let listed = hosts.by_worker.get(worker).map(|location| location.order);
+impl Locations {
+    /// Returns the last known grant of each process of a worker, newest first.
+    fn grants(&self, worker: &NodeId) -> Vec<Order> {
+        let mut grants = Vec::new();
+        if let Some(location) =
+            self.hosts.read().unwrap_or_else(PoisonError::into_inner).by_worker.get(worker)
+        {
+            grants.push(location.order);
+            grants.extend(&location.earlier);
+        }
         let removals = self.removals.lock().unwrap_or_else(PoisonError::into_inner);
-        let removed = removals.by_worker.get(worker).map(|(order, _)| *order);
+        grants.extend(removals.by_worker.get(worker).map(|(order, _)| *order));
 
-        let Order(generation, fence) = listed.max(removed)?;
-        Some((Generation::from_u64(generation), Fence(fence)))
+        grants.shared_sort_by_key(|order| Reverse(*order));
+        grants.dedup_by_key(|Order(generation, _)| *generation);
+        grants
+    }
+
+    /// Adds the grants of the worker's earlier processes to a new record. Those that never changed owners are omitted.
+    fn add_earlier(&self, write: &mut Ordered) {
+        let (Ok(worker), Some(address)) = (NodeId::new(write.key.name()), &mut write.value) else { return };
+        let mut earlier = self.grants(&worker);
+        earlier.retain(|Order(generation, fence)| *generation < write.order.0 && *fence > 1);
+        earlier.truncate(EARLIER_MAX);
+        *address = with_earlier(std::mem::take(address), &earlier);
+    }
+}
+
+impl WorkerHistory for Locations {
+    fn last_generation(&self, worker: &NodeId) -> Option<Generation> {
+        self.grants(worker).first().map(|Order(generation, _)| Generation::from_u64(*generation))
+    }
+
+    fn last_fence(&self, worker: &NodeId, generation: Generation) -> Option<Fence> {
+        let grant = self.grants(worker).into_iter().find(|order| Generation::from_u64(order.0) == generation);
+        grant.map(|Order(_, fence)| Fence(fence))
     }
 
     fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>) {
@@ -342,18 +392,24 @@ pub(crate) struct LocationPublisher {
     hosted: HostedChanges,
     records: Records,
     links: SharedLinks,
+    locations: Arc<Locations>,
 }
 
 impl LocationPublisher {
-    pub(crate) fn new(metadata: MetadataHandle, service: ControlService, links: SharedLinks) -> Self {
-        Self { metadata, hosted: HostedChanges::new(service), records: Records::default(), links }
+    pub(crate) fn new(
+        metadata: MetadataHandle,
+        service: ControlService,
+        links: SharedLinks,
+        locations: Arc<Locations>,
+    ) -> Self {
+        Self { metadata, hosted: HostedChanges::new(service), records: Records::default(), links, locations }
     }
 
     /// Updates the location table until the node stops.
     pub(crate) async fn run(mut self) {
         loop {
             let remove_at = self.records.remove_at();
-            let writes = tokio::select! {
+            let mut writes = tokio::select! {
                 biased;
                 changes = self.hosted.next() => match changes {
                     Some(mut changes) => {
@@ -367,6 +423,7 @@ impl LocationPublisher {
                 },
                 () = until(remove_at) => self.records.removals(Instant::now()),
             };
+            writes.iter_mut().for_each(|write| self.locations.add_earlier(write));
             if let Err(error) = self.metadata.write_ordered(writes).await {
                 tracing::warn!(%error, "cannot record worker locations; other control nodes will have to query for these \
                      workers");

@@ -23,8 +23,14 @@ fn id(name: &str) -> NodeId {
 async fn waiters_are_woken_when_the_workers_record_changes() {
     let (locations, worker, host) = (Locations::default(), id("w"), id("c0"));
     let boot = |generation| Boot { node: host.clone(), generation: Generation::from_u64(generation) };
-    locations.hosts().set(&worker, Some(Location { host: boot(1), order: Order(7, 1), address: None }));
-    locations.hosts().set(&worker, Some(Location { host: boot(2), order: Order(7, 2), address: None }));
+    locations.hosts().set(
+        &worker,
+        Some(Location { host: boot(1), order: Order(7, 1), address: None, earlier: Vec::new() }),
+    );
+    locations.hosts().set(
+        &worker,
+        Some(Location { host: boot(2), order: Order(7, 2), address: None, earlier: Vec::new() }),
+    );
     assert_eq!(locations.boots(), [boot(2)]);
     assert_eq!(locations.hosted_by(&boot(2)), [(worker.clone(), Generation::from_u64(7), Fence(2))]);
     locations.moved(&worker, None).await;
@@ -249,4 +255,16 @@ fn pending_removals_are_capped() {
     records.handle_changes(Instant::now(), (0..=LOST_MAX).map(lost).collect(), |_| None);
     assert_eq!(records.lost.len(), LOST_MAX);
     assert_eq!(records.lost[0].worker, id("w1"), "the oldest entry must be dropped");
+}
+
+#[test]
+fn earlier_grants_follow_the_address_that_older_versions_read() {
+    let address = postcard::to_stdvec(&SocketAddr::from(([10, 0, 0, 1], 7))).unwrap();
+    let with_address = with_earlier(address.into(), &[Order(5, 2)]);
+    assert_eq!(with_address, [0, 10, 0, 0, 1, 7, 1, 5, 2][..]);
+    assert!(postcard::from_bytes::<SocketAddr>(&with_address).is_ok());
+
+    let without_address = with_earlier(Bytes::new(), &[Order(5, 2)]);
+    assert_eq!(without_address, [2, 1, 5, 2][..]);
+    assert!(postcard::from_bytes::<SocketAddr>(&without_address).is_err());
 }

@@ -126,6 +126,7 @@ impl Leaving {
             let grace_max = force.map_or(Duration::MAX, |grace| (until - Instant::now()) + grace);
             self.stop_per_node(&clearance.per_node, grace_max).await?;
             self.stop_and_wait(Duration::ZERO).await?;
+            self.wait_until_finished(until, force.is_some()).await?;
             // Batch items cannot be stopped one by one, so beside per-node jobs they last until here.
             if clearance.has_work() {
                 clearance = self.clearance().await?;
@@ -347,6 +348,25 @@ impl Leaving {
             }
             if Instant::now() >= deadline {
                 return Err(ApiError::failed(words(self.worker.id(), &progress)));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a stopped worker has finished its requests, and has delivered the last events of its tasks.
+    async fn wait_until_finished(&self, deadline: Instant, is_forced: bool) -> Result<(), ApiError> {
+        let deadline = deadline.max(Instant::now() + MARGIN);
+        loop {
+            let unfinished = self.worker.unfinished().await?;
+            if unfinished == 0 || (is_forced && Instant::now() >= deadline) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(ApiError::failed(format!(
+                    "{} has stopped, but {unfinished} of its requests and events are unfinished; wait longer, or drain it \
+                     with --force",
+                    self.worker.id()
+                )));
             }
             sleep(POLL_INTERVAL).await;
         }
