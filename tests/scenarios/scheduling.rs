@@ -91,7 +91,9 @@ async fn key_maps_to_same_worker_everywhere_until_it_leaves() {
     assert_eq!(owner(&cluster, "sparta").await, first);
     assert_eq!(owner(&cluster, "athens").await, first);
     cluster.take_worker(first.as_str()).shutdown().await;
-    until("the key moves to another worker", async || owner(&cluster, "athens").await != first).await;
+    for control in ["athens", "sparta"] {
+        until("the key moves to another worker", async || owner(&cluster, control).await != first).await;
+    }
     assert_eq!(owner(&cluster, "sparta").await, owner(&cluster, "athens").await);
 }
 

@@ -30,6 +30,7 @@ mod services;
 mod without_udp_tests;
 mod work;
 mod worker;
+mod worker_list;
 mod workforce;
 
 #[doc(inline)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_base::{Generation, Labels, NodeId, Resources};
+use phalanx_base::{Generation, NodeId, Resources};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallError, JobClass, NodeSummary, Nodes, Reason, TaskHandle, Tasks, WorkerHandle};
 use phalanx_placement::{
@@ -13,7 +13,8 @@ use phalanx_placement::{
 use tokio::time::sleep;
 
 use crate::control::Control;
-use crate::data::{DataSets, ObjectLocation};
+use crate::data::ObjectLocation;
+use crate::worker_list::{Listing, WorkerList};
 
 /// The maximum number of retries for listing the workers. The listing is retried if it has no eligible worker
 /// and some control node did not respond.
@@ -27,15 +28,39 @@ const RELIST_DELAY: Duration = Duration::from_secs(1);
 pub struct Workforce {
     workers: Vec<Worker>,
     unreachable: Vec<NodeId>,
+    /// The workers whose numbers of tasks a caller has changed.
+    counted: SortedSet<NodeId>,
     seed: u64,
 }
 
 #[derive(Debug, Clone)]
-struct Worker {
+pub(crate) struct Worker {
     summary: NodeSummary,
     classes: Vec<Class>,
     /// The number of tasks of the requested class that the worker runs, or 0 if they were not counted.
     tasks_of_class: u32,
+}
+
+impl Worker {
+    fn new(summary: NodeSummary) -> Self {
+        let classes = summary.classes.iter().map(class).collect();
+        Self { summary, classes, tasks_of_class: 0 }
+    }
+
+    pub(crate) fn summary(&self) -> &NodeSummary {
+        &self.summary
+    }
+
+    pub(crate) fn view(&self) -> WorkerView<'_> {
+        let Self { summary, classes, tasks_of_class } = self;
+        WorkerView {
+            classes,
+            tasks: summary.tasks,
+            tasks_of_job: *tasks_of_class,
+            metrics: Metrics::from(&summary.usage),
+            ..WorkerView::new(&summary.node, &summary.labels, summary.status)
+        }
+    }
 }
 
 /// An error from [`Control::submit`].
@@ -58,11 +83,30 @@ pub enum SubmitError<E> {
 
 impl Workforce {
     pub(crate) fn new(nodes: Nodes, seed: u64) -> Self {
-        let worker = |summary: NodeSummary| {
-            let classes = summary.classes.iter().map(class).collect();
-            Worker { summary, classes, tasks_of_class: 0 }
-        };
-        Self { workers: nodes.nodes.into_iter().map(worker).collect(), unreachable: nodes.silent, seed }
+        let workers = nodes.nodes.into_iter().map(Worker::new).collect();
+        Self { workers, unreachable: nodes.silent, counted: SortedSet::new(), seed }
+    }
+
+    /// Adds, replaces or removes a worker, and returns its earlier entry.
+    pub(crate) fn set(&mut self, name: &NodeId, summary: Option<NodeSummary>) -> Option<Worker> {
+        match (self.position(name), summary.map(Worker::new)) {
+            (Ok(at), Some(worker)) => Some(std::mem::replace(&mut self.workers[at], worker)),
+            (Ok(at), None) => Some(self.workers.remove(at)),
+            (Err(at), Some(worker)) => {
+                self.workers.insert(at, worker);
+                None
+            }
+            (Err(_), None) => None,
+        }
+    }
+
+    pub(crate) fn set_silent(&mut self, controls: Vec<NodeId>) {
+        self.unreachable = controls;
+    }
+
+    /// Returns the workers whose tasks have been counted since the last call.
+    pub(crate) fn take_counted(&mut self) -> SortedSet<NodeId> {
+        std::mem::take(&mut self.counted)
     }
 
     /// Adds a label to the workers that hold the stored object `near`, so that a task that needs the object
@@ -95,6 +139,7 @@ impl Workforce {
     /// Counts one more task on `worker`. Returns the worker's generation, or `None` if it is not in the
     /// snapshot.
     pub(crate) fn note_start(&mut self, worker: &NodeId) -> Option<Generation> {
+        self.counted.insert(worker.clone());
         let worker = self.find(worker)?;
         worker.summary.tasks += 1;
         worker.tasks_of_class += 1;
@@ -103,6 +148,7 @@ impl Workforce {
 
     /// Counts one task fewer on `worker`.
     pub(crate) fn note_end(&mut self, worker: &NodeId) {
+        self.counted.insert(worker.clone());
         if let Some(worker) = self.find(worker) {
             worker.summary.tasks = worker.summary.tasks.saturating_sub(1);
             worker.tasks_of_class = worker.tasks_of_class.saturating_sub(1);
@@ -116,8 +162,12 @@ impl Workforce {
     }
 
     /// Finds a worker by binary search. The list is sorted by name.
+    fn position(&self, worker: &NodeId) -> Result<usize, usize> {
+        self.workers.binary_search_by(|known| known.summary.node.cmp(worker))
+    }
+
     fn find(&mut self, worker: &NodeId) -> Option<&mut Worker> {
-        let at = self.workers.binary_search_by(|known| known.summary.node.cmp(worker)).ok()?;
+        let at = self.position(worker).ok()?;
         self.workers.get_mut(at)
     }
 
@@ -133,18 +183,8 @@ impl Workforce {
         (eligible.into_iter().cloned().collect(), why.filter(|why| why.workers() > 0))
     }
 
-    fn views(&self) -> impl Iterator<Item = WorkerView<'_>> + Clone {
-        self.workers.iter().map(|worker| {
-            let Worker { summary, classes, tasks_of_class } = worker;
-            let (node, labels): (&NodeId, &Labels) = (&summary.node, &summary.labels);
-            WorkerView {
-                classes,
-                tasks: summary.tasks,
-                tasks_of_job: *tasks_of_class,
-                metrics: Metrics::from(&summary.usage),
-                ..WorkerView::new(node, labels, summary.status)
-            }
-        })
+    pub(crate) fn views(&self) -> impl Iterator<Item = WorkerView<'_>> + Clone {
+        self.workers.iter().map(Worker::view)
     }
 
     /// Ranks the workers that meet `requirements` by `preferences`, and returns the best.
@@ -171,8 +211,8 @@ impl Workforce {
         explain(requirements, preferences, self.views(), self.seed)
     }
 
-    /// Maps a key, such as a device or call ID, to a worker. All callers get the same worker as long as it is
-    /// alive and meets the requirements. Returns `None` if no worker meets them.
+    /// Maps a key, such as a device or call ID, to a worker of this snapshot. Returns `None` if no worker meets the
+    /// requirements. A snapshot lacks the workers that are between two owners, so prefer [`Control::assign`].
     #[must_use]
     pub fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<NodeId> {
         Assignees::new(requirements, self.views()).assign(key).cloned()
@@ -193,15 +233,22 @@ impl Control {
         Workforce::new(self.nodes().await, self.node.environment.entropy.bits64())
     }
 
-    /// Lists the workers, and locates the object that the requirements name, if any.
-    async fn workforce_near(&self, requirements: &Requirements) -> (Workforce, Option<ObjectLocation>) {
-        let mut workforce = self.workforce().await;
-        let near = match requirements.object() {
-            Some(object) => Some(ObjectLocation::locate(self.node.service::<DataSets>(), object).await),
-            None => None,
-        };
-        near.iter().for_each(|near| workforce.note_object_location(near));
-        (workforce, near)
+    /// Lists the workers for a task. If none is eligible, waits for those of a control node that has just failed.
+    async fn list_for(
+        &self,
+        class: &ClassId,
+        requirements: &Requirements,
+        preferences: &Preferences,
+    ) -> Listing {
+        let list = self.node.service::<WorkerList>();
+        for _ in 0..RELIST_TRIES {
+            let listing = list.list(class, requirements, preferences).await;
+            if listing.is_complete || listing.workforce.lock().choose(requirements, preferences).is_ok() {
+                return listing;
+            }
+            sleep(RELIST_DELAY).await;
+        }
+        list.list(class, requirements, preferences).await
     }
 
     /// Starts a task on the best eligible worker. If that worker reports that it did not start the task, the
@@ -225,28 +272,19 @@ impl Control {
         C::Task: Clone,
     {
         let (name, requirements) = requiring::<C>(requirements.clone());
-        let (mut workforce, mut near) = self.workforce_near(&requirements).await;
-        // If a control node is unreachable but not yet declared dead, its workers will soon fail over to
-        // others.
-        for _ in 0..RELIST_TRIES {
-            let is_complete = {
-                let view = self.cluster();
-                let view = view.borrow();
-                !workforce.unreachable.iter().any(|control| view.is_alive(control))
-            };
-            if is_complete || workforce.choose(&requirements, preferences).is_ok() {
-                break;
-            }
-            sleep(RELIST_DELAY).await;
-            (workforce, near) = self.workforce_near(&requirements).await;
-        }
-        if !preferences.spreads().is_empty() {
-            workforce.count(&self.tasks().await, &name);
-        }
+        let Listing { workforce, near, .. } = self.list_for(&name, &requirements, preferences).await;
+
         // Only a worker knows what it has free, so be ready to try many.
         let widened = preferences.clone().ranked(Preferences::RANKED_MAX);
         let preferences = if requirements.needed().is_empty() { preferences } else { &widened };
-        let choice = workforce.choose(&requirements, preferences).map_err(SubmitError::NeverPlaceable)?;
+        let choice = {
+            let mut workforce = workforce.lock();
+            workforce.set_seed(self.node.environment.entropy.bits64());
+            let choice = workforce.choose(&requirements, preferences).map_err(SubmitError::NeverPlaceable)?;
+            workforce.note_start(choice.best());
+            choice
+        };
+
         let mut ranked = choice.ranked().iter().map(|ranked| ranked.node.clone());
         let mut worker = choice.best().clone();
         ranked.next();
@@ -273,9 +311,21 @@ impl Control {
         }
     }
 
-    /// Returns a handle to the worker that a key currently maps to. See [`Workforce::assign`].
+    /// Maps a key, such as a device or call ID, to a worker, and returns a handle to it. Returns `None` if no worker meets
+    /// the requirements.
+    ///
+    /// A key moves only when its worker has left, has been lost or no longer meets the requirements, or when a new worker
+    /// takes its share. It stays while its worker moves between control nodes.
+    ///
+    /// The call sends no message, unless it is the first or finds no worker. It uses this node's list of the workers,
+    /// which follows such changes within about a second.
     pub async fn assign(&self, requirements: &Requirements, key: &[u8]) -> Option<WorkerHandle> {
-        let worker = self.workforce().await.assign(requirements, key)?;
+        let assigning = self.node.service::<WorkerList>().assign(requirements, key);
+        let worker = tokio::select! {
+            biased;
+            worker = assigning => worker?,
+            () = self.node.spawn.stopped() => return None,
+        };
         Some(self.worker(worker))
     }
 }

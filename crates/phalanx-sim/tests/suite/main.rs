@@ -13,6 +13,7 @@ mod failures;
 mod faults;
 mod forming;
 mod jobs;
+mod keys;
 mod leases;
 mod losses;
 mod mqtt;

@@ -218,13 +218,14 @@ impl Service for Missing {
 
 impl Missing {
     /// Adds the table to a control node, and starts recording missing workers.
-    pub(crate) fn start(cx: &mut ControlContext) {
+    pub(crate) fn start(cx: &mut ControlContext) -> Arc<MissingTable> {
         let (table, closing) = (Arc::<MissingTable>::default(), CancellationToken::new());
         cx.mirrored_table(TABLE, table.clone());
         cx.spawn(Reconciler::new(cx, table.clone()).run(closing.clone()));
-        let missing = Self { metadata: cx.control.metadata.clone(), table, closing };
+        let missing = Self { metadata: cx.control.metadata.clone(), table: table.clone(), closing };
         cx.spawn(missing.clone().follow_forgotten(cx.control.subscribe_forgotten()));
         cx.add(missing);
+        table
     }
 
     /// Removes the record of each worker that an operator forgets at any control node. A node of an older

@@ -17,6 +17,7 @@ use crate::event::event_log::EventLog;
 use crate::jobs::Jobs;
 use crate::labels::LabelTable;
 use crate::missing::Missing;
+use crate::worker_list::WorkerList;
 
 /// Starts the services of a control node.
 pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limits: ClientSettings) {
@@ -24,10 +25,11 @@ pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limi
     LabelTable::start(cx);
     drain_cancellation::DrainCancellations::start(cx);
     cx.record_table(machines::TABLE);
-    Missing::start(cx);
+    let missing = Missing::start(cx);
     phalanx_broker::internal::start(cx, mqtt_limits);
     cx.add(ReplicaMetrics);
     let data = DataSets::start(cx);
+    WorkerList::start(cx, missing, data.clone());
     let vault = phalanx_vault::internal::Vault::start(cx);
     phalanx_batch::internal::start_on_control(cx, data.cluster(), vault.clone(), crate::jobs::TABLES);
     Jobs::start(cx, log, data, vault);

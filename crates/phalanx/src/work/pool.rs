@@ -7,18 +7,18 @@ use std::time::Duration;
 use phalanx_base::{Entropy, Generation, NodeId, TraceParent};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, JobClass, Reason, WorkerHandle};
-use phalanx_membership::ClusterView;
 use phalanx_node::internal::NodeSpawn;
 use phalanx_placement::NeverPlaceable;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
 use super::options::Options;
 use super::orphans::Orphans;
 use super::scheduler::{Next, Scheduler};
 use crate::control::Control;
-use crate::data::{DataSets, ObjectLocation};
-use crate::workforce::{Workforce, limited, requiring};
+use crate::data::ObjectLocation;
+use crate::worker_list::{Listing, WorkerList};
+use crate::workforce::{limited, requiring};
 
 /// How long a task waits for a worker before the reason is logged.
 const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
@@ -28,9 +28,8 @@ const LOG_WAIT_AFTER: Duration = Duration::from_secs(10);
 pub(super) struct NodeHandles {
     pub(super) service: ControlService,
     pub(super) spawn: Arc<NodeSpawn>,
-    view: watch::Receiver<Arc<ClusterView>>,
     entropy: Arc<dyn Entropy>,
-    data: DataSets,
+    workers: WorkerList,
 }
 
 pub(super) struct WorkerPool {
@@ -63,9 +62,8 @@ impl WorkerPool {
         let handles = NodeHandles {
             service: control.node.control().service.clone(),
             spawn: control.node.spawn.clone(),
-            view: control.cluster(),
             entropy: control.node.environment.entropy.clone(),
-            data: control.node.service::<DataSets>().clone(),
+            workers: control.node.service::<WorkerList>().clone(),
         };
         let trace = handles.service.trace_here();
         let (class, requirements) = requiring::<C>(options.requirements.clone());
@@ -120,20 +118,11 @@ impl WorkerPool {
 
     async fn list(&self) {
         let begin = Instant::now();
-        let nodes = self.handles.service.nodes().await;
-        let is_complete = {
-            let view = self.handles.view.borrow();
-            !nodes.silent.iter().any(|control| view.is_alive(control))
-        };
-        let mut workforce = Workforce::new(nodes, self.handles.entropy.bits64());
-        if let Some(object) = self.options.requirements.object() {
-            let near = ObjectLocation::locate(&self.handles.data, object).await;
-            workforce.note_object_location(&near);
-            *self.near.lock().unwrap_or_else(PoisonError::into_inner) = Some(near);
-        }
-        if !self.options.preferences.spreads().is_empty() {
-            workforce.count(&self.handles.service.tasks().await, &self.class);
-        }
+        let Options { requirements, preferences, .. } = &self.options;
+        let Listing { workforce, near, is_complete } =
+            self.handles.workers.list(&self.class, requirements, preferences).await;
+        *self.near.lock().unwrap_or_else(PoisonError::into_inner) = near;
+
         let now = Instant::now();
         self.scheduler().handle_list(now.into_std(), workforce, now - begin, is_complete);
     }

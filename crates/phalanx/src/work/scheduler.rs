@@ -10,7 +10,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Generation, NodeId, Resources};
 use phalanx_placement::{NeverPlaceable, Preferences, Ranking, Requirements};
 
-use crate::workforce::Workforce;
+use crate::worker_list::SharedWorkforce;
 
 /// The minimum time for which a list of workers is cached.
 const LIST_TTL: Duration = Duration::from_secs(1);
@@ -52,8 +52,8 @@ pub(super) enum Next {
     Never(NeverPlaceable),
 }
 
-struct WorkerList {
-    workforce: Workforce,
+struct Listed {
+    workforce: SharedWorkforce,
     /// Whether every live control node responded.
     is_complete: bool,
     until: Instant,
@@ -68,7 +68,7 @@ pub(super) struct Scheduler {
     preferences: Preferences,
     needs: Resources,
     per_worker_max: u32,
-    listed: Option<WorkerList>,
+    listed: Option<Listed>,
     /// The number of this scheduler's tasks on each worker.
     task_counts: SortedMap<NodeId, u32>,
     cooldowns: SortedMap<NodeId, Instant>,
@@ -100,12 +100,12 @@ impl Scheduler {
     pub(super) fn handle_list(
         &mut self,
         now: Instant,
-        workforce: Workforce,
+        workforce: SharedWorkforce,
         took: Duration,
         is_complete: bool,
     ) {
         let until = now + LIST_TTL.max(took * LIST_TTL_FACTOR);
-        self.listed = Some(WorkerList { workforce, is_complete, until, ahead: VecDeque::new() });
+        self.listed = Some(Listed { workforce, is_complete, until, ahead: VecDeque::new() });
     }
 
     /// Records that a task on `worker` has ended or failed to start.
@@ -117,7 +117,7 @@ impl Scheduler {
             }
         }
         if let Some(listed) = &mut self.listed {
-            listed.workforce.note_end(worker);
+            listed.workforce.lock().note_end(worker);
         }
         self.update_exclusion(worker);
     }
@@ -146,23 +146,27 @@ impl Scheduler {
         let Some(listed) = self.listed.as_mut().filter(|listed| now < listed.until) else {
             return Next::List;
         };
+        let shared = listed.workforce.clone();
+        let mut workforce = shared.lock();
         while let Some(worker) = listed.ahead.pop_front() {
             if !self.requirements.excluded.contains(&worker)
-                && let Some(generation) = listed.workforce.note_start(&worker)
+                && let Some(generation) = workforce.note_start(&worker)
             {
+                drop(workforce);
                 return self.start(worker, generation);
             }
         }
-        listed.workforce.set_seed(seed);
-        let never = match listed.workforce.choose(&self.requirements, &self.preferences) {
+        workforce.set_seed(seed);
+        let never = match workforce.choose(&self.requirements, &self.preferences) {
             Ok(choice) => {
                 let best = choice.best().clone();
-                if listed.workforce.len() >= LARGE && is_by_load_alone(&self.preferences) {
+                if workforce.len() >= LARGE && is_by_load_alone(&self.preferences) {
                     listed.ahead = choice.ranked()[1..].iter().map(|ranked| ranked.node.clone()).collect();
                 }
                 drop(choice);
                 // The chosen worker is always in the list.
-                let Some(generation) = listed.workforce.note_start(&best) else { return Next::List };
+                let Some(generation) = workforce.note_start(&best) else { return Next::List };
+                drop(workforce);
                 return self.start(best, generation);
             }
             Err(never) => never,
@@ -198,7 +202,7 @@ impl Scheduler {
     /// Updates whether `worker` is excluded from getting another task.
     fn update_exclusion(&mut self, worker: &NodeId) {
         let listed = self.listed.as_mut().filter(|_| !self.needs.is_empty());
-        let slots = listed.map_or(u64::MAX, |listed| listed.workforce.slots(worker, &self.needs));
+        let slots = listed.map_or(u64::MAX, |listed| listed.workforce.lock().slots(worker, &self.needs));
         let limit = slots.min(self.per_worker_max.into());
         let is_full = self.task_counts.get(worker).is_some_and(|count| u64::from(*count) >= limit);
         if is_full || self.cooldowns.contains_key(worker) || self.excluded.contains(worker) {
@@ -223,12 +227,13 @@ mod tests {
     use phalanx_placement::Metric;
 
     use super::*;
+    use crate::workforce::Workforce;
 
     fn node(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
     }
 
-    fn workforce(names: impl IntoIterator<Item = String>, status: NodeStatus) -> Workforce {
+    fn workforce(names: impl IntoIterator<Item = String>, status: NodeStatus) -> SharedWorkforce {
         let summary = |name: String| NodeSummary {
             node: node(&name),
             generation: Generation::from_u64(3),
@@ -242,10 +247,10 @@ mod tests {
         };
         let mut nodes: Vec<NodeSummary> = names.into_iter().map(summary).collect();
         nodes.sort_by(|a, b| a.node.cmp(&b.node));
-        Workforce::new(Nodes { nodes, silent: Vec::new() }, 7)
+        SharedWorkforce::new(Workforce::new(Nodes { nodes, silent: Vec::new() }, 7))
     }
 
-    fn named(names: &[&str]) -> Workforce {
+    fn named(names: &[&str]) -> SharedWorkforce {
         workforce(names.iter().map(|name| (*name).to_owned()), NodeStatus::Ready)
     }
 
