@@ -25,6 +25,9 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
 /// The time that is reserved after the tasks' grace period for the delivery of their last events.
 const DELIVERY_TIME: Duration = Duration::from_secs(5);
 
+/// The time after the deadline of the handovers, in which the remaining workers are released.
+const RELEASE_TIME: Duration = Duration::from_secs(1);
+
 /// The division of a shutdown's time among its steps. A step that ends early leaves its time to the later ones.
 #[derive(Debug, Clone, Copy)]
 struct Schedule {
@@ -153,7 +156,11 @@ impl Node {
     async fn leave_cluster(&self, control: &ControlSide, schedule: Schedule, handovers: DrainOptions) {
         let me = &self.boot.node;
         control.signals.withdraw.cancel();
-        let handed_over = async { drop(control.drain(handovers).await.finished().await) };
+        // A drain also waits for the calls on the old links, which their callers can retry at the new owners.
+        let handed_over = async {
+            let limit = handovers.deadline + RELEASE_TIME;
+            let _ = timeout(limit, control.drain(handovers).await.finished()).await;
+        };
         let view = control.membership.view().borrow().clone();
         let has_peers = view.members.iter().filter(|member| member.liveness.is_alive()).count() > 1;
         tokio::join!(ShutdownStage::Workers.run(me, handed_over), self.finish_work(schedule, has_peers));

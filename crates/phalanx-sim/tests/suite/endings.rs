@@ -314,17 +314,23 @@ fn shutdown_of_a_worker_outlasts_the_failover_from_a_silent_owner() {
 
 #[test]
 fn limit_of_a_shutdown_bounds_the_handovers() {
-    Billing { delay: 100 * SECOND, ..Billing::default() }.cluster(3).run(async |cluster| {
-        cluster.formed().await;
-        open(&bystander(&cluster)).await;
-        let node = owner(&cluster);
-        let control = (1..=3)
-            .filter_map(|number| cluster.control(number))
-            .find(|control| control.id().as_str() == node);
+    for delay in [Duration::ZERO, 100 * SECOND] {
+        Billing { delay, ..Billing::default() }.cluster(3).run(async |cluster| {
+            cluster.formed().await;
+            let caller = bystander(&cluster);
+            let handle = caller.worker(worker());
+            cluster.run_on(caller.id().as_str(), async move { drop(handle.request::<Room>(20).await) });
+            open(&caller).await;
 
-        timeout(5 * SECOND, control.unwrap().shutdown_within(2 * SECOND)).await.unwrap();
-        cluster.during(crash(&node, false), SECOND).await;
-    });
+            let node = owner(&cluster);
+            let control = (1..=3)
+                .filter_map(|number| cluster.control(number))
+                .find(|control| control.id().as_str() == node);
+
+            timeout(5 * SECOND, control.unwrap().shutdown_within(2 * SECOND)).await.unwrap();
+            cluster.during(crash(&node, false), SECOND).await;
+        });
+    }
 }
 
 #[test]
