@@ -105,7 +105,7 @@ pub mod internal {
     pub use crate::compat::release::infer_release;
     pub use crate::context::Lease;
     #[cfg(feature = "tokio")]
-    pub use crate::driver::{ListedNode, NodeList, Refreshed, TaskOrigin, WorkerFeed};
+    pub use crate::driver::{HostReply, ListedNode, NodeList, Refreshed, TaskOrigin, WorkerFeed};
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
     pub use crate::observer::TaskObservation;

@@ -1,19 +1,20 @@
 //! A control node's list of the cluster's workers, which `assign`, `run`, `map` and `submit` share.
 //!
-//! A refresh fetches only what has changed, and concurrent callers share one. Tasks are placed by a list that was
-//! refreshed after their submission. Keys are assigned by the list as it is, with the workers that are between two owners.
+//! One task of the node fetches the changes, in numbered rounds. A task is placed by a round that began after its submission,
+//! and concurrent callers share that round. Keys are assigned by the list as it is, with the workers that are between two owners.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Generation, NodeId};
-use phalanx_jobs::internal::{Refreshed, WorkerFeed};
+use phalanx_jobs::internal::{HostReply, Refreshed, WorkerFeed};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, Directory, NodeSummary, Nodes};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, Locations, Service};
+use phalanx_node::internal::{ControlContext, Locations, NodeSpawn, Service};
 use phalanx_placement::{Assignees, Preferences, Requirements};
 use tokio::sync::{SetOnce, broadcast, watch};
 use tokio::time::{Instant, sleep};
@@ -27,6 +28,9 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long the first assignment waits for workers that are failing over, because this node has never seen their labels.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// How long a worker keeps its keys without an owner. A control node in a minority never learns that a worker is missing.
+const TRANSIT_MAX: Duration = Duration::from_secs(60);
 
 /// The number of different requirements for which the eligible workers are cached.
 const ASSIGNEES_MAX: usize = 16;
@@ -67,14 +71,15 @@ impl Service for WorkerList {}
 
 struct Inner {
     service: ControlService,
+    spawn: Arc<NodeSpawn>,
     view: watch::Receiver<Arc<ClusterView>>,
     locations: Arc<Locations>,
     missing: Arc<MissingTable>,
     data: DataSets,
-    /// The number of refreshes that have begun.
-    refreshes: AtomicU64,
-    /// Locked during a refresh.
-    source: tokio::sync::Mutex<Source>,
+    /// The latest round that a caller has asked for.
+    requested: watch::Sender<u64>,
+    /// The latest round that every control node has answered, or has failed to answer.
+    completed: watch::Sender<u64>,
     hosted: SharedWorkforce,
     /// Locked before `hosted`.
     keys: Mutex<Keys>,
@@ -82,19 +87,20 @@ struct Inner {
     is_ready_to_assign: SetOnce<()>,
 }
 
+/// The progress of the requests to one control node.
 #[derive(Default)]
-struct Source {
-    feed: WorkerFeed,
-    /// The number of the last refresh that has ended.
-    refreshed: u64,
-    /// Whether a control node has failed to respond to that refresh.
-    was_incomplete: bool,
+struct Host {
+    /// The round of the request in flight.
+    asked: Option<u64>,
+    answered: u64,
+    is_silent: bool,
 }
 
 #[derive(Default)]
 struct Keys {
-    /// The workers that no control node lists, but that have neither left nor been lost.
-    in_transit: SortedMap<NodeId, Worker>,
+    /// The workers that no control node lists, but that have neither left nor been lost, each with the time of its
+    /// disappearance.
+    in_transit: SortedMap<NodeId, (Worker, Instant)>,
     /// The eligible workers for the latest requirements.
     assignees: Vec<(Requirements, Assignees)>,
 }
@@ -103,17 +109,19 @@ impl WorkerList {
     pub(crate) fn start(cx: &mut ControlContext, missing: Arc<MissingTable>, data: DataSets) {
         let list = Self(Arc::new(Inner {
             service: cx.control.service.clone(),
+            spawn: cx.node.spawn.clone(),
             view: cx.control.membership.view(),
             locations: cx.control.locations.clone(),
             missing,
             data,
-            refreshes: AtomicU64::new(0),
-            source: tokio::sync::Mutex::default(),
+            requested: watch::Sender::new(0),
+            completed: watch::Sender::new(0),
             hosted: SharedWorkforce::new(Workforce::new(Nodes::default(), 0)),
             keys: Mutex::default(),
             is_assigning: SetOnce::new(),
             is_ready_to_assign: SetOnce::new(),
         }));
+        cx.spawn(list.clone().fetch_changes());
         cx.spawn(list.clone().follow(cx.control.subscribe_forgotten()));
         cx.add(list);
     }
@@ -151,48 +159,102 @@ impl WorkerList {
         Listing { workforce, near, is_complete }
     }
 
-    /// Waits for a refresh that begins after this call. Cancellation safe.
-    async fn refresh(&self) {
-        let begun = self.0.refreshes.load(Ordering::SeqCst);
-        let mut source = self.0.source.try_lock().ok();
-        let has_waited = source.is_none();
-        let mut source = match source.take() {
-            Some(source) => source,
-            None => self.0.source.lock().await,
-        };
-
-        // A silent control node delays every refresh by seconds, so one such wait is enough.
-        if source.refreshed > begun || (has_waited && source.was_incomplete && source.refreshed == begun) {
-            return;
-        }
-
-        let number = self.0.refreshes.fetch_add(1, Ordering::SeqCst) + 1;
-        let refreshed = source.feed.refresh(&self.0.service).await;
-        source.refreshed = number;
-        source.was_incomplete = !refreshed.silent.is_empty();
-        self.apply(&source.feed, refreshed);
+    fn request_round(&self) -> u64 {
+        let mut round = 0;
+        self.0.requested.send_modify(|requested| {
+            *requested += 1;
+            round = *requested;
+        });
+        round
     }
 
-    fn apply(&self, feed: &WorkerFeed, Refreshed { mut changed, silent }: Refreshed) {
+    /// Waits for a round that begins after this call, or until the node has stopped.
+    async fn refresh(&self) {
+        let round = self.request_round();
+        let mut completed = self.0.completed.subscribe();
+        tokio::select! {
+            biased;
+            _ = completed.wait_for(|completed| *completed >= round) => {}
+            () = self.0.spawn.stopped() => *self.0.hosted.lock() = Workforce::new(Nodes::default(), 0),
+        }
+    }
+
+    /// Serves the requested rounds until the node stops. A silent control node does not delay the changes from the others.
+    async fn fetch_changes(self) {
+        let mut requested = self.0.requested.subscribe();
+        let mut feed = WorkerFeed::default();
+        let mut hosts: SortedMap<NodeId, Host> = SortedMap::new();
+        let mut requests = FuturesUnordered::new();
+        let mut reply: Option<HostReply> = None;
+
+        loop {
+            let round = *requested.borrow_and_update();
+            let mut refreshed = Refreshed::default();
+            if let Some(reply) = reply.take() {
+                let host = hosts.entry(reply.control.clone()).or_default();
+                feed.apply(reply, &mut refreshed);
+                host.is_silent = !refreshed.silent.is_empty();
+                // One timeout is enough for all callers that are waiting.
+                host.answered = host.asked.take().filter(|_| !host.is_silent).unwrap_or(round);
+            }
+
+            let controls = feed.retain_hosts(&self.0.service, &mut refreshed);
+            hosts.retain(|control, host| controls.contains(control) || host.asked.is_some());
+
+            let mut completed = round;
+            refreshed.silent.clear();
+            for control in controls {
+                let host = hosts.entry(control.clone()).or_default();
+                if host.asked.is_none() && host.answered < round {
+                    host.asked = Some(round);
+                    requests.push(feed.request(&self.0.service, &control));
+                }
+                completed = completed.min(host.answered);
+                refreshed.silent.extend(host.is_silent.then_some(control));
+            }
+
+            let is_completed = completed > *self.0.completed.borrow();
+            self.apply(&feed, refreshed, is_completed);
+            if is_completed {
+                self.0.completed.send_replace(completed);
+            }
+
+            tokio::select! {
+                biased;
+                Some(next) = requests.next() => reply = Some(next),
+                _ = requested.changed() => {}
+            }
+        }
+    }
+
+    fn apply(&self, feed: &WorkerFeed, Refreshed { mut changed, silent }: Refreshed, is_completed: bool) {
+        let now = Instant::now();
         let mut keys = self.keys();
         let mut hosted = self.0.hosted.lock();
         hosted.set_silent(silent);
         // The owners' counts replace those of the callers.
-        changed.extend(hosted.take_counted());
+        if is_completed {
+            changed.extend(hosted.take_counted());
+        }
 
         let mut affects_keys = false;
         for name in changed {
             let summary = feed.get(&name);
-            let before = hosted.set(&name, summary.clone()).or_else(|| keys.in_transit.remove(&name));
+            let before = hosted.set(&name, summary.clone());
+            let before = before.map(|worker| (worker, now)).or_else(|| keys.in_transit.remove(&name));
             match (before, summary) {
-                (Some(before), Some(after)) => affects_keys |= !is_equally_eligible(before.summary(), &after),
+                (Some((before, _)), Some(after)) => {
+                    affects_keys |= !is_equally_eligible(before.summary(), &after)
+                }
                 (Some(before), None) => _ = keys.in_transit.insert(name, before),
                 (None, after) => affects_keys |= after.is_some(),
             }
         }
 
         let in_transit = keys.in_transit.len();
-        keys.in_transit.retain(|name, worker| !self.is_gone(name, worker.summary().generation));
+        keys.in_transit.retain(|name, (worker, since)| {
+            now < *since + TRANSIT_MAX && !self.is_gone(name, worker.summary().generation)
+        });
         if affects_keys || keys.in_transit.len() < in_transit {
             keys.assignees.clear();
         }
@@ -230,8 +292,10 @@ impl WorkerList {
         }
 
         let hosted = self.0.hosted.lock();
-        let assignees =
-            Assignees::new(requirements, hosted.views().chain(keys.in_transit.values().map(Worker::view)));
+        let assignees = Assignees::new(
+            requirements,
+            hosted.views().chain(keys.in_transit.values().map(|(worker, _)| worker.view())),
+        );
         let worker = assignees.assign(key).cloned();
 
         if keys.assignees.len() >= ASSIGNEES_MAX {
@@ -256,7 +320,7 @@ impl WorkerList {
 
         loop {
             sleep(REFRESH_INTERVAL).await;
-            self.refresh().await;
+            self.request_round();
 
             // A forgotten worker is no longer listed as missing.
             while let Ok(worker) = forgotten.try_recv() {

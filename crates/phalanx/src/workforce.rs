@@ -314,8 +314,8 @@ impl Control {
     /// Maps a key, such as a device or call ID, to a worker, and returns a handle to it. Returns `None` if no worker meets
     /// the requirements.
     ///
-    /// A key moves only when its worker has left, has been lost or no longer meets the requirements, or when a new worker
-    /// takes its share. It stays while its worker moves between control nodes.
+    /// A key moves only when its worker has left, is [missing](Self::missing) or no longer meets the requirements, or when a new worker
+    /// takes its share. It stays through a handover, and through the failover from a control node that has died.
     ///
     /// The call sends no message, unless it is the first or finds no worker. It uses this node's list of the workers,
     /// which follows such changes within about a second.
@@ -323,8 +323,8 @@ impl Control {
         let assigning = self.node.service::<WorkerList>().assign(requirements, key);
         let worker = tokio::select! {
             biased;
-            worker = assigning => worker?,
             () = self.node.spawn.stopped() => return None,
+            worker = assigning => worker?,
         };
         Some(self.worker(worker))
     }

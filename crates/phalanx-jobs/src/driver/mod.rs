@@ -62,7 +62,7 @@ pub use peer_streams::{Accepted, GossipStream, MetadataStream, NewsStream, accep
 pub use task_handle::TaskHandle;
 pub use worker::{WorkerService, WorkerSettings, WorkerView};
 pub use worker_change::WorkerChange;
-pub use worker_feed::{Refreshed, WorkerFeed};
+pub use worker_feed::{HostReply, Refreshed, WorkerFeed};
 pub use worker_handle::WorkerHandle;
 pub use worker_info::WorkerInfo;
 

@@ -49,6 +49,15 @@ pub struct Refreshed {
     pub silent: Vec<NodeId>,
 }
 
+/// The result of [`WorkerFeed::request`].
+#[derive(Debug)]
+pub struct HostReply {
+    /// The control node that was asked.
+    pub control: NodeId,
+    /// `None` if it did not respond.
+    hosted: Option<(Vec<ListedNode>, Option<Changes>)>,
+}
+
 /// The workers that [`ControlService::nodes`] would have returned at the last refresh.
 #[derive(Debug, Default)]
 pub struct WorkerFeed {
@@ -58,24 +67,55 @@ pub struct WorkerFeed {
 impl WorkerFeed {
     /// Fetches the changes from all control nodes. Cancellation safe.
     pub async fn refresh(&mut self, service: &ControlService) -> Refreshed {
-        let requests = service.owners().controls().into_iter().map(|control| {
-            let cursor = self.hosts.get(&control).map(|host| host.cursor.clone()).unwrap_or_default();
-            async move { (service.hosted_by(&control, Some(cursor)).await, control) }
-        });
-        let replies = join_all(requests).await;
-        let (mut refreshed, mut earlier) = (Refreshed::default(), std::mem::take(&mut self.hosts));
-        for (reply, control) in replies {
-            match reply {
-                Some((listed, changes)) => {
-                    let mut host = earlier.remove(&control).unwrap_or_default();
-                    host.apply(listed, changes, &mut refreshed.changed);
-                    self.hosts.insert(control, host);
-                }
-                None => refreshed.silent.push(control),
+        let controls = service.owners().controls();
+        let replies = join_all(controls.iter().map(|control| self.request(service, control))).await;
+
+        let mut refreshed = Refreshed::default();
+        self.drop_other_hosts(&controls, &mut refreshed);
+        for reply in replies {
+            self.apply(reply, &mut refreshed);
+        }
+        refreshed
+    }
+
+    /// Fetches the changes from one control node. Apply the reply before the next request to that node.
+    pub fn request(
+        &self,
+        service: &ControlService,
+        control: &NodeId,
+    ) -> impl Future<Output = HostReply> + use<> {
+        let cursor = self.hosts.get(control).map(|host| host.cursor.clone()).unwrap_or_default();
+        let service = service.clone();
+        let control = control.clone();
+        async move { HostReply { hosted: service.hosted_by(&control, Some(cursor)).await, control } }
+    }
+
+    /// Applies the result of a [`request`](Self::request), and adds its effects to `refreshed`.
+    pub fn apply(&mut self, HostReply { control, hosted }: HostReply, refreshed: &mut Refreshed) {
+        match hosted {
+            Some((listed, changes)) => {
+                self.hosts.entry(control).or_default().apply(listed, changes, &mut refreshed.changed)
+            }
+            None => {
+                refreshed.changed.extend(
+                    self.hosts.remove(&control).into_iter().flat_map(|host| host.workers.into_keys()),
+                );
+                refreshed.silent.push(control);
             }
         }
-        refreshed.changed.extend(earlier.into_values().flat_map(|host| host.workers.into_keys()));
-        refreshed
+    }
+
+    /// Returns the current control nodes. Drops the workers of the others, and adds them to `refreshed`.
+    pub fn retain_hosts(&mut self, service: &ControlService, refreshed: &mut Refreshed) -> Vec<NodeId> {
+        let controls = service.owners().controls();
+        self.drop_other_hosts(&controls, refreshed);
+        controls
+    }
+
+    fn drop_other_hosts(&mut self, controls: &[NodeId], refreshed: &mut Refreshed) {
+        for (_, host) in self.hosts.extract_if(|control, _| !controls.contains(control)) {
+            refreshed.changed.extend(host.workers.into_keys());
+        }
     }
 
     /// Returns a worker's summary. If two nodes host the worker, the higher generation wins, and then the higher

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use phalanx::{Control, NodeId, Requirements};
+use phalanx::{Control, NodeId, Preferences, Requirements, job_class, task_fn};
 use phalanx_sim::{self as sim, Cluster, Fault, Sim};
 
 const SECOND: Duration = Duration::from_secs(1);
 
+job_class! { struct Idle = "idle", version 1 { task: () => () } }
+
 fn edges() -> Sim {
-    sim::cluster()
-        .controls(3)
-        .workers(6)
-        .seeds(1)
-        .worker(|builder, _| builder.labels("edge".parse().unwrap()))
+    sim::cluster().controls(3).workers(6).seeds(1).worker(|builder, _| {
+        builder.labels("edge".parse().unwrap()).job::<Idle>(task_fn(async |(): ()| Ok(())))
+    })
 }
 
 fn requirements() -> Requirements {
@@ -88,4 +88,49 @@ fn only_the_keys_of_a_departed_worker_move_until_it_returns() {
             assert_eq!(assignments(&others[0]).await, before);
         });
     }
+}
+
+#[test]
+fn keys_leave_a_dead_worker_without_a_majority() {
+    edges().run(async |cluster| {
+        cluster.formed().await;
+        let (owner, others) = roles(&cluster);
+        assignments(&others[0]).await;
+
+        for node in [owner, others[1].id().to_string(), "worker-1".to_owned()] {
+            cluster.fault(Fault::Crash { node, silent: true, wipe: false }, 80 * SECOND);
+        }
+        cluster.sleep(75 * SECOND).await;
+        assert!(assignments(&others[0]).await.iter().all(|worker| worker.as_str() != "worker-1"));
+    });
+}
+
+#[test]
+fn silent_control_node_delays_no_change_from_the_others() {
+    edges().run(async |cluster| {
+        cluster.formed().await;
+        let (_, others) = roles(&cluster);
+        assignments(&others[0]).await;
+
+        cluster.fault(Fault::Pause { node: others[1].id().to_string() }, 10 * SECOND);
+        cluster.sleep(SECOND).await;
+        cluster.fault(Fault::Leave { node: "worker-1".to_owned() }, 10 * SECOND);
+        cluster.sleep(2 * SECOND).await;
+        assert!(assignments(&others[0]).await.iter().all(|worker| worker.as_str() != "worker-1"));
+    });
+}
+
+#[test]
+fn submission_that_is_not_polled_blocks_no_other() {
+    edges().run(async |cluster| {
+        cluster.formed().await;
+        let control = cluster.any_control();
+        let requirements = requirements();
+        let preferences = Preferences::default();
+
+        let mut parked = Box::pin(control.submit::<Idle>((), &requirements, &preferences));
+        assert!(parked.as_mut().now_or_never().is_none());
+        tokio::time::timeout(SECOND, control.run::<Idle>(())).await.unwrap().unwrap();
+        parked.await.unwrap();
+    });
 }
