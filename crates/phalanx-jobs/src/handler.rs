@@ -244,7 +244,7 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     /// Returns how long a task's worker may be unreachable before the task [ends](Self::ended) as lost. If the worker
     /// returns later, the task is stopped, and the handler is not called again.
     ///
-    /// The default is one day. A worker whose process is known to have exited gets at most two minutes. The control node
+    /// The default is one day. A worker whose process is known to have crashed gets at most two minutes. The control node
     /// calls this once, at startup.
     fn lost_after(&self) -> Duration {
         Duration::from_secs(24 * 60 * 60)

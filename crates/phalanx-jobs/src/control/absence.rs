@@ -29,15 +29,16 @@ pub(super) struct Absence {
 }
 
 impl Absence {
-    pub(super) fn new(now: Instant, fence: Fence, end: LinkEnd) -> Self {
-        let mut absence =
-            Self { fence, end, duration: Duration::ZERO, limit: Duration::MAX, began_at: now, check_at: now };
-        absence.check_at += CHECK_INTERVAL;
-        if absence.has_exited() {
+    /// `kept_tasks` is the number of tasks that a worker has left running, if it had stopped all others.
+    pub(super) fn new(now: Instant, fence: Fence, end: LinkEnd, kept_tasks: Option<u32>) -> Self {
+        let limit = match (end, kept_tasks) {
+            (LinkEnd::Left, Some(0)) => Duration::ZERO,
+            (LinkEnd::Left, Some(_)) | (LinkEnd::Lost | LinkEnd::Renewed, _) => Duration::MAX,
             // The next process may resume tasks that have outlived this one.
-            absence.limit = LOST_PROXY_KEPT;
-        }
-        absence
+            (LinkEnd::Left | LinkEnd::Gone, _) => LOST_PROXY_KEPT,
+        };
+        let check_at = if limit.is_zero() { now } else { now + CHECK_INTERVAL };
+        Self { fence, end, duration: Duration::ZERO, limit, began_at: now, check_at }
     }
 
     /// Returns whether the worker's process is known to have exited.
@@ -46,12 +47,12 @@ impl Absence {
     }
 
     /// Shortens the absence because this node shuts down, and no other one knows the tasks. Returns `false` for a worker
-    /// that has left, whose next process may resume its tasks.
+    /// that has left tasks running for its next process.
     pub(super) fn shorten(&mut self) -> bool {
         match self.end {
-            LinkEnd::Left => return false,
-            LinkEnd::Gone => self.expire(),
-            _ => self.limit = self.limit.min(LIMIT_AT_SHUTDOWN),
+            LinkEnd::Left if self.limit == Duration::MAX => return false,
+            LinkEnd::Left | LinkEnd::Gone => self.expire(),
+            LinkEnd::Lost | LinkEnd::Renewed => self.limit = self.limit.min(LIMIT_AT_SHUTDOWN),
         }
         true
     }

@@ -6,11 +6,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Instant;
 
 use bytes::Bytes;
-use phalanx_base::{Fence, Generation, NodeId, planted};
+use phalanx_base::{Generation, NodeId, planted};
 
 use super::absence::Absence;
 use super::event_logs::{BootLogs, PendingAck};
-use super::{ControlEvent, DriverRequest, Effects, HandledClasses, LinkEnd};
+use super::{ControlEvent, DriverRequest, Effects, HandledClasses};
 use crate::wire::TaskId;
 
 /// The maximum number of a worker's earlier incarnations whose event logs are retained because their event
@@ -238,9 +238,9 @@ impl Boots {
 
 // The absence of the current boot.
 impl Boots {
-    /// Records that this node has lost the link of the worker that it hosted under `fence`.
-    pub(super) fn begin_absence(&mut self, now: Instant, fence: Fence, end: LinkEnd, fx: &mut Effects) {
-        self.absence = Some(Absence::new(now, fence, end));
+    /// Records that this node has lost the link of the worker that it hosted.
+    pub(super) fn begin_absence(&mut self, now: Instant, absence: Absence, fx: &mut Effects) {
+        self.absence = Some(absence);
 
         // No other owner can get the entries of a process that has exited.
         if self.has_exited() {
@@ -285,7 +285,7 @@ impl Boots {
             && !absence.has_exited()
             && let Some(tasks) = current.recent_ends()
         {
-            history.record_lost(&self.worker, current.generation(), tasks);
+            history.record_lost(&self.worker, tasks);
         }
     }
 
@@ -328,10 +328,8 @@ impl Boots {
         tracing::warn!(worker = %self.worker, tasks = tasks.len(), "ending the tasks of an absent worker as lost");
         let mut lost = current.split_off(&tasks);
         lost.close(now, |_| false, fx);
-        if let Some(history) = &fx.history
-            && !absence.has_exited()
-        {
-            history.record_lost(&self.worker, lost.generation(), tasks);
+        if let Some(history) = &fx.history {
+            history.record_lost(&self.worker, tasks);
         }
         self.closing.push_back(lost);
     }

@@ -221,10 +221,7 @@ impl BootLogs {
 
         log.is_dismissed = self.stage == Stage::Open
             && !planted!("lost-task-resumes")
-            && fx
-                .history
-                .as_ref()
-                .is_some_and(|history| history.is_lost(&self.worker, self.generation, task));
+            && fx.history.as_ref().is_some_and(|history| history.is_lost(&self.worker, task));
         if log.is_dismissed {
             fx.request(DriverRequest::StopLost(self.worker.clone(), self.generation, task.clone()));
         }

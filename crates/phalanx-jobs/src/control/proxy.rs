@@ -14,6 +14,7 @@ use std::time::Instant;
 
 use phalanx_base::{Boot, Fence, Generation, Labels, Lane, NodeId, NodeStatus, Role, Usage, planted};
 
+use super::absence::Absence;
 use super::boots::Boots;
 use super::claim::Claim;
 use super::in_flight::InFlight;
@@ -219,11 +220,8 @@ impl Proxy {
         assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
         if let Some(fence) = self.fence() {
-            self.boots.begin_absence(now, fence, end, fx);
-            // No task can have outlived a process that had none left.
-            if left && self.status == NodeStatus::Stopped && self.reported.tasks == 0 {
-                self.boots.expire();
-            }
+            let kept_tasks = (self.status == NodeStatus::Stopped).then_some(self.reported.tasks);
+            self.boots.begin_absence(now, Absence::new(now, fence, end, kept_tasks), fx);
         }
         self.boots.request_survivors(now, fx);
         if self.claim != Claim::Redirected {

@@ -48,10 +48,10 @@ pub trait WorkerHistory: Debug + Send + Sync {
     fn last_fence(&self, worker: &NodeId, generation: Generation) -> Option<Fence>;
 
     /// Records that `tasks` have ended at their handlers, although their worker may be alive and unaware of it.
-    fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>);
+    fn record_lost(&self, worker: &NodeId, tasks: Vec<TaskId>);
 
     /// Returns whether any control node has recorded `task` as lost.
-    fn is_lost(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool;
+    fn is_lost(&self, worker: &NodeId, task: &TaskId) -> bool;
 }
 
 /// A [`Directory`] without entries. A call tries the control node that should host the worker, and then all

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use phalanx_base::Boot;
+use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_jobs::TaskEnd;
 use phalanx_jobs::internal::TaskObservation;
 use phalanx_jobs::wire::{EventBody, TaskId};
@@ -20,6 +20,8 @@ const FOLLOWS_WITHIN: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 struct Task {
+    /// The latest process that has had the task, which may have survived a restart.
+    worker: Option<Boot>,
     /// The control node that has learned of the task last.
     follower: Option<Boot>,
     has_ended: bool,
@@ -28,12 +30,12 @@ struct Task {
     /// The control nodes that have ended the task as lost.
     lost_at: BTreeSet<Boot>,
     /// The sequence numbers of the events that must not be lost.
-    sent: BTreeSet<u64>,
+    sent: BTreeSet<(Generation, u64)>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Contract {
-    tasks: BTreeMap<(Boot, TaskId), Task>,
+    tasks: BTreeMap<(NodeId, TaskId), Task>,
     /// The last owner of each worker process.
     owners: BTreeMap<Boot, Boot>,
     stopped_at: BTreeMap<Boot, Duration>,
@@ -56,7 +58,9 @@ impl Contract {
     }
 
     fn task(&mut self, worker: &Boot, task: &TaskId) -> &mut Task {
-        self.tasks.entry((worker.clone(), task.clone())).or_default()
+        let task = self.tasks.entry((worker.node.clone(), task.clone())).or_default();
+        task.worker = task.worker.take().max(Some(worker.clone()));
+        task
     }
 
     pub(super) fn observe(&mut self, at: Duration, observation: TaskObservation<'_>) -> Vec<Violated> {
@@ -66,7 +70,7 @@ impl Contract {
                 self.task(worker, task).follower = Some(control.clone());
             }
             TaskObservation::Sent { worker, task, sequence } => {
-                _ = self.task(worker, task).sent.insert(sequence)
+                _ = self.task(worker, task).sent.insert((worker.generation, sequence))
             }
             TaskObservation::Dispatched { control, worker, task, entries, has_state, is_loss_reported } => {
                 let first = entries.first().map_or(1, |(sequence, _)| *sequence);
@@ -75,7 +79,13 @@ impl Contract {
                     violated.push((name::STATE_LOSS_REPORTED, what));
                 }
                 self.task(worker, task).dispatched_at = at;
-                self.task(worker, task).check_entries(control, task, entries, &mut violated);
+                self.task(worker, task).check_entries(
+                    control,
+                    worker.generation,
+                    task,
+                    entries,
+                    &mut violated,
+                );
             }
             TaskObservation::CommandFailed { task, is_out_of_order: false } => {
                 self.command_failures.insert(task.clone(), at);
@@ -107,7 +117,8 @@ impl Contract {
         let Some(quiet) = self.quiet_since else { return Vec::new() };
 
         let mut violated = Vec::new();
-        for ((worker, id), task) in self.tasks.iter().filter(|(_, task)| !task.has_ended) {
+        for ((_, id), task) in self.tasks.iter().filter(|(_, task)| !task.has_ended) {
+            let Some(worker) = &task.worker else { continue };
             let is_due = self
                 .stopped_at
                 .get(worker)
@@ -128,6 +139,7 @@ impl Task {
     fn check_entries(
         &mut self,
         control: &Boot,
+        generation: Generation,
         id: &TaskId,
         entries: &[(u64, EventBody)],
         violated: &mut Vec<Violated>,
@@ -141,7 +153,9 @@ impl Task {
                 // The events of a lost task end with its worker.
                 EventBody::Emitted(_) | EventBody::Gap { through: u64::MAX } => {}
                 EventBody::Gap { through } => {
-                    if let Some(sequence) = self.sent.range(first..=through).next() {
+                    if let Some((_, sequence)) =
+                        self.sent.range((generation, *first)..=(generation, *through)).next()
+                    {
                         violated
                             .push((name::SENT_EVENT_KEPT, format!("event {sequence} of {id} is in a gap")));
                     }

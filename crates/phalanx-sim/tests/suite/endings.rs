@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::TryStreamExt;
 use phalanx::prelude::*;
-use phalanx::{Bytes, Forgotten, Reason, TaskError, TaskHandle, TransferError};
+use phalanx::{Bytes, Forgotten, Kept, OnDisconnect, Reason, TaskError, TaskHandle, TaskId, TransferError};
 use phalanx_sim::{self as sim, Cluster, Effect, Fault, Sim};
 use tokio::time::{sleep, timeout};
 
@@ -216,6 +216,45 @@ fn task_is_not_lost_while_another_control_node_hosts_its_worker() {
         task.stop(SECOND).await.unwrap();
     });
     assert_eq!(billing.calls(), [Call::Ended(2, Ok(()))]);
+}
+
+/// A handler whose only task survives the restarts of its worker, until it is stopped.
+#[derive(Clone, Default)]
+struct Survivor(Arc<Mutex<Option<TaskId>>>);
+
+impl JobHandler<Room> for Survivor {
+    async fn task(&self, cx: TaskContext<Room>, input: (usize, usize)) -> Result<(), String> {
+        cx.outlive_worker(true).await;
+        *self.0.lock().unwrap() = Some(cx.id().clone());
+        room(cx, input).await?;
+        *self.0.lock().unwrap() = None;
+        Ok(())
+    }
+
+    async fn kept(&self) -> Vec<Kept<Room>> {
+        let kept = |id| Kept { id, on_disconnect: OnDisconnect::Keep, instance: None, task: (1, 0) };
+        self.0.lock().unwrap().clone().map(kept).into_iter().collect()
+    }
+}
+
+#[test]
+fn task_that_survives_a_restart_ends_once_whether_or_not_it_was_lost() {
+    let resumed = vec![Call::StateLost, Call::Ended(2, Ok(()))];
+    for (downtime, calls) in [(LOST_AFTER / 3, resumed), (2 * LOST_AFTER, LOST.to_vec())] {
+        let billing = Billing::default();
+        let survivor = Survivor::default();
+        let sim = billing.cluster(1).worker(move |builder, _| builder.job::<Room>(survivor.clone()));
+        sim.run(async |cluster| {
+            cluster.formed().await;
+            let task = open(&cluster.any_control()).await;
+
+            cluster.during(crash("worker-1", false), downtime).await;
+            cluster.sleep(20 * SECOND).await;
+            assert_eq!(cluster.worker(1).unwrap().task_count(), usize::from(downtime < LOST_AFTER));
+            task.stop(SECOND).await.unwrap();
+        });
+        assert_eq!(billing.calls(), calls);
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The tasks that have ended at their handlers as lost while their worker may be alive.
+//! The tasks that have ended at their handlers as lost while they may be running.
 //!
 //! The worker can return to any control node, so all of them replicate these records. Its owner then stops the tasks,
 //! and discards their events.
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_base::{Boot, Generation, NodeId};
+use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::wire::{CallId, TaskId};
 use phalanx_metadata::{Entry, Key, Rule};
 use tokio::sync::Notify;
@@ -30,17 +30,19 @@ const KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1_000;
 /// How often expired records are removed.
 const PURGE_INTERVAL: Duration = Duration::from_secs(60 * 60);
 
-/// The lost tasks of one worker process.
+/// The number of tasks in a record beyond which an addition replaces the earlier ones.
+const TASKS_MAX: usize = 10_000;
+
+/// The lost tasks of one worker. A task keeps its ID if it survives a restart.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Record {
-    generation: Generation,
     tasks: SortedSet<TaskId>,
     /// When the record was written, or `None` if this node has yet to write it.
     written_unix_ms: Option<u64>,
 }
 
 /// The stored form of a record. The IDs are grouped by their callers, so that those of a full worker fit.
-type Stored = (Generation, Vec<(Boot, Vec<u64>)>);
+type Stored = Vec<(Boot, Vec<u64>)>;
 
 impl Record {
     fn encode(&self) -> Bytes {
@@ -49,12 +51,12 @@ impl Record {
             callers.entry(caller.clone()).or_default().push(*sequence);
         }
 
-        let stored: Stored = (self.generation, callers.into_iter().collect());
+        let stored: Stored = callers.into_iter().collect();
         postcard::to_extend(&stored, vec![FORMAT]).expect("names and numbers always encode").into()
     }
 
     fn decode(bytes: &[u8], written_unix_ms: u64) -> Option<Self> {
-        let (generation, callers): Stored = postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()?;
+        let callers: Stored = postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()?;
 
         let mut tasks = SortedSet::new();
         for (caller, sequences) in callers {
@@ -62,7 +64,7 @@ impl Record {
                 sequences.into_iter().map(|sequence| TaskId(CallId { caller: caller.clone(), sequence })),
             );
         }
-        Some(Self { generation, tasks, written_unix_ms: Some(written_unix_ms) })
+        Some(Self { tasks, written_unix_ms: Some(written_unix_ms) })
     }
 }
 
@@ -80,19 +82,17 @@ impl LostTasks {
         self.records.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn contains(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
+    pub(super) fn contains(&self, worker: &NodeId, task: &TaskId) -> bool {
         let records = self.records.read().unwrap_or_else(PoisonError::into_inner);
-        records
-            .get(worker)
-            .is_some_and(|record| record.generation == generation && record.tasks.contains(task))
+        records.get(worker).is_some_and(|record| record.tasks.contains(task))
     }
 
-    pub(super) fn insert(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>) {
+    pub(super) fn insert(&self, worker: &NodeId, tasks: Vec<TaskId>) {
         let mut records = self.records();
-        let earlier = records.remove(worker).filter(|record| record.generation == generation);
+        let earlier = records.remove(worker).filter(|record| record.tasks.len() + tasks.len() <= TASKS_MAX);
         let tasks = earlier.into_iter().flat_map(|record| record.tasks).chain(tasks).collect();
 
-        records.insert(worker.clone(), Record { generation, tasks, written_unix_ms: None });
+        records.insert(worker.clone(), Record { tasks, written_unix_ms: None });
         self.has_additions.notify_one();
     }
 
@@ -162,6 +162,8 @@ impl Mirror for LostTasks {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_base::Generation;
+
     use super::*;
 
     fn task(sequence: u64) -> TaskId {
@@ -171,30 +173,28 @@ mod tests {
 
     #[test]
     fn format_is_stable_and_fits_a_full_worker() {
-        let record = |tasks| Record { generation: Generation::from_u64(9), tasks, written_unix_ms: Some(5) };
+        let record = |tasks| Record { tasks, written_unix_ms: Some(5) };
         let small = record([task(1), task(3)].into_iter().collect());
-        let bytes = [1, 9, 1, 1, b'c', 7, 2, 1, 3];
+        let bytes = [1, 1, 1, b'c', 7, 2, 1, 3];
         assert_eq!(small.encode(), bytes[..]);
         assert_eq!(Record::decode(&bytes, 5), Some(small));
 
-        let full =
-            record((0..phalanx_jobs::LOGS_MAX as u64).map(|number| task((1 << 40) + number)).collect());
+        let full = record((0..TASKS_MAX as u64).map(|number| task((1 << 40) + number)).collect());
         assert!(full.encode().len() <= phalanx_metadata::VALUE_BYTES_MAX);
     }
 
     #[test]
-    fn additions_of_one_process_accumulate_until_they_expire() {
+    fn additions_accumulate_until_they_expire() {
         let lost = LostTasks::default();
         let worker = NodeId::new("w").unwrap();
-        let [first, second] = [1, 2].map(Generation::from_u64);
 
-        lost.insert(&worker, first, vec![task(1)]);
-        lost.insert(&worker, first, vec![task(2)]);
-        assert!(lost.contains(&worker, first, &task(1)) && !lost.contains(&worker, second, &task(1)));
+        lost.insert(&worker, vec![task(1)]);
+        lost.insert(&worker, vec![task(2)]);
+        assert!(lost.contains(&worker, &task(1)) && !lost.contains(&worker, &task(3)));
         assert!(matches!(lost.take_writes(0)[..], [(_, Some(_))]));
 
         assert_eq!(lost.take_writes(KEPT_MS), []);
         assert_eq!(lost.take_writes(KEPT_MS + 1), [(worker.clone(), None)]);
-        assert!(!lost.contains(&worker, first, &task(2)));
+        assert!(!lost.contains(&worker, &task(2)));
     }
 }

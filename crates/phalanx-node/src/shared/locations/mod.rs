@@ -332,12 +332,12 @@ impl WorkerHistory for Locations {
         grant.map(|Order(_, fence)| Fence(fence))
     }
 
-    fn record_lost(&self, worker: &NodeId, generation: Generation, tasks: Vec<TaskId>) {
-        self.lost_tasks.insert(worker, generation, tasks);
+    fn record_lost(&self, worker: &NodeId, tasks: Vec<TaskId>) {
+        self.lost_tasks.insert(worker, tasks);
     }
 
-    fn is_lost(&self, worker: &NodeId, generation: Generation, task: &TaskId) -> bool {
-        self.lost_tasks.contains(worker, generation, task)
+    fn is_lost(&self, worker: &NodeId, task: &TaskId) -> bool {
+        self.lost_tasks.contains(worker, task)
     }
 }
 
