@@ -73,7 +73,7 @@ const PROGRAM: &str = "phalanx-cli";
 /// The name of the demo package. It may depend on the `phalanx` crate, the optional drivers and the
 /// dashboard.
 const DEMONSTRATION: &str = "cluster-demo";
-/// The executable that runs many simulations.
+/// The executable that runs many simulations. Like an application, it defines job classes with the `phalanx` crate.
 const SIMULATIONS: &str = "cluster-sim";
 const EXAMPLES: &str = "examples";
 
@@ -190,7 +190,7 @@ fn may_use(from: &str, to: &str) -> bool {
         WEB => is_library_below_facade(to) || [FACADE, OPERATOR].contains(&to),
         PROGRAM => is_library_below_facade(to) || [FACADE, OPERATOR, WEB].contains(&to),
         DEMONSTRATION => [FACADE, DRIVERS, OPERATOR, WEB].contains(&to),
-        SIMULATIONS => to == SIMULATOR,
+        SIMULATIONS => [FACADE, SIMULATOR].contains(&to),
         ALONE => to == FACADE,
         EXAMPLES => [FACADE, SIMULATOR, OPERATOR].contains(&to) || BELOW_EXAMPLES.contains(&to),
         SCENARIOS | BENCHMARKS | WORKSPACE_HACK => {
