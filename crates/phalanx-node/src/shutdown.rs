@@ -120,9 +120,9 @@ impl Node {
         self.stop().await;
     }
 
-    /// Finishes the local worker's calls, stops its tasks, and waits until their ends are known. `has_supervisors` says
+    /// Finishes the local worker's calls, stops its tasks, and waits until their ends are known. `has_peers` says
     /// whether a control node remains that can restart the tasks of jobs.
-    async fn finish_work(&self, schedule: Schedule, has_supervisors: bool) {
+    async fn finish_work(&self, schedule: Schedule, has_peers: bool) {
         let me = &self.boot.node;
         let calls_finished = self.worker.finish_calls(schedule.stop_tasks_at.into_std());
         ShutdownStage::Tasks
@@ -132,13 +132,13 @@ impl Node {
         let grace = self.request_task_stops(schedule.grace).await;
         ShutdownStage::Tasks.run_with_grace(me, grace, self.stop_tasks(grace)).await;
 
-        let supervisors_notified = async {
-            if has_supervisors {
+        let ends_heard = async {
+            if has_peers {
                 self.worker.ends_heard().await;
             }
         };
         let delivered = async {
-            tokio::join!(self.worker.finish_events(schedule.deadline_from_now()), supervisors_notified);
+            tokio::join!(self.worker.finish_events(schedule.deadline_from_now()), ends_heard);
         };
         ShutdownStage::Tasks.run_with_grace(me, schedule.deadline - Instant::now(), delivered).await;
     }

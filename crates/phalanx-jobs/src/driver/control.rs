@@ -24,7 +24,7 @@ use super::worker_info::WorkerInfo;
 use super::{INBOX_MAX, mass, now, peers, shard};
 use crate::carrier::{Carrier, Stream};
 use crate::config::Config;
-use crate::control::{LinkEnd, LossCounts};
+use crate::control::{DriverRequest, LinkEnd, LossCounts};
 use crate::counts::ControlCounts;
 use crate::exit_status::TaskEnding;
 use crate::observer::{NoObserver, Observer};
@@ -108,7 +108,7 @@ impl ControlService {
         let (peers, inbox) = mpsc::channel(INBOX_MAX);
         let exit_statuses = Arc::<ExitStatuses>::default();
         let count = shards.max(1);
-        let service = Arc::new(OnceLock::new());
+        let call_worker = Arc::<OnceLock<shard::CallWorker>>::default();
         let (losses, losses_receiver) = watch::channel(vec![LossCounts::default(); count]);
         let shards: Vec<mpsc::Sender<shard::Input>> = (0..count)
             .map(|number| {
@@ -126,7 +126,7 @@ impl ControlService {
                     losses: (number, losses.clone()),
                     peers: peers.downgrade(),
                     tracer: tracer.clone(),
-                    service: service.clone(),
+                    call_worker: call_worker.clone(),
                 };
                 spawn.spawn(Box::pin(Shard::new(settings, inbox, sender.downgrade()).run()));
                 sender
@@ -161,8 +161,21 @@ impl ControlService {
             observer: handlers.observer.unwrap_or_else(|| Arc::new(NoObserver)),
             tracer,
         });
-        let service = service.get_or_init(|| Arc::downgrade(&inner));
+        let service = Arc::downgrade(&inner);
         inner.spawn.spawn(Box::pin(mass::find_rehosted(service.clone(), inner.mass_failure.clone())));
+
+        call_worker.get_or_init(|| {
+            Box::new(move |request| match (request, service.upgrade().map(Self)) {
+                (DriverRequest::ListSurvivors(worker, boot), Some(service)) => {
+                    service.list_survivors(worker, boot)
+                }
+                (DriverRequest::StopLost(worker, boot, task), Some(service)) => {
+                    service.stop_lost(worker, boot, task)
+                }
+                // The shard cancels handlers itself, and a stopped service makes no calls.
+                (DriverRequest::CancelHandlers(..), _) | (_, None) => {}
+            })
+        });
         Self(inner)
     }
 

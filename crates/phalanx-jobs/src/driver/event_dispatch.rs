@@ -150,7 +150,7 @@ impl HandlerStates {
         let mut handled =
             HandledBatch { worker, generation, task, through, checkpoint, state, number, timer };
         let Some(handler) = self.handlers.class(&class) else {
-            self.log_unhandled(class);
+            self.log_unhandled(&class);
             return Some(handled);
         };
         handled.timer = Some((self.durations.index_of(&class.name), now()));
@@ -203,7 +203,7 @@ impl HandlerStates {
     }
 
     /// Logs that the events of `class` are discarded. That is a warning if another version of the class has a handler.
-    fn log_unhandled(&mut self, class: ClassId) {
+    fn log_unhandled(&mut self, class: &ClassId) {
         let version = class.version;
         if !self.handlers.names().any(|handled| handled.name == class.name) {
             tracing::debug!(class = %class.name, version, "events of a class have no handler here");

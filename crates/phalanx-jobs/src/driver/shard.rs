@@ -1,14 +1,13 @@
 //! The I/O driver of one shard, which runs the proxies of many workers on one async task.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use phalanx_base::{Boot, Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::alarm::Alarm;
-use super::control::{ControlService, Inner};
 use super::event_dispatch::{HandledBatch, HandlerStates};
 use super::exit_statuses::ExitStatuses;
 use super::pages::{ShardChanges, ShardPage};
@@ -67,6 +66,9 @@ pub(super) enum Input {
     Declined(NodeId, Declined),
 }
 
+/// Starts the calls that a request of the shard's core needs.
+pub(super) type CallWorker = Box<dyn Fn(DriverRequest) + Send + Sync>;
+
 /// The settings and dependencies of a shard's driver.
 pub(super) struct ShardSettings {
     pub(super) boot: Boot,
@@ -85,7 +87,7 @@ pub(super) struct ShardSettings {
     pub(super) peers: mpsc::WeakSender<peers::Input>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
     /// Set as soon as the service that owns the shard exists.
-    pub(super) service: Arc<OnceLock<Weak<Inner>>>,
+    pub(super) call_worker: Arc<OnceLock<CallWorker>>,
 }
 
 pub(super) struct Shard {
@@ -108,7 +110,7 @@ pub(super) struct Shard {
     /// The callers of `handed_over` that are waiting for this shard to drain.
     drain_waiters: Vec<oneshot::Sender<()>>,
     alarm: Alarm,
-    service: Arc<OnceLock<Weak<Inner>>>,
+    call_worker: Arc<OnceLock<CallWorker>>,
     tracer: Option<Arc<dyn Tracer>>,
 }
 
@@ -138,7 +140,7 @@ impl Shard {
             published_losses: LossCounts::default(),
             drain_waiters: Vec::new(),
             alarm: Alarm::default(),
-            service: settings.service,
+            call_worker: settings.call_worker,
             tracer: settings.tracer,
         }
     }
@@ -337,19 +339,10 @@ impl Shard {
     }
 
     fn handle_request(&mut self, request: DriverRequest) {
-        let service = self.service.get().and_then(Weak::upgrade).map(ControlService);
-        match (request, service) {
-            (DriverRequest::CancelHandlers(worker, boot), _) => {
-                self.states.cancel(&worker, boot, |task| self.core.follows(&worker, boot, task));
-            }
-            (DriverRequest::ListSurvivors(worker, boot), Some(service)) => {
-                service.list_survivors(worker, boot)
-            }
-            (DriverRequest::StopLost(worker, boot, task), Some(service)) => {
-                service.stop_lost(worker, boot, task)
-            }
-            // The service has stopped.
-            (_, None) => {}
+        if let DriverRequest::CancelHandlers(worker, boot) = request {
+            self.states.cancel(&worker, boot, |task| self.core.follows(&worker, boot, task));
+        } else if let Some(call_worker) = self.call_worker.get() {
+            call_worker(request);
         }
     }
 

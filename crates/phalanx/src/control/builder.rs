@@ -12,6 +12,7 @@ use super::Control;
 use crate::builder::node_builder;
 use crate::event::event_log::EventLog;
 use crate::services;
+use crate::worker_list::WorkerList;
 
 /// The default listen address of a control node: all interfaces, port 7000.
 const LISTEN: &str = "0.0.0.0:7000";
@@ -150,7 +151,8 @@ impl ControlBuilder {
         let node = self.setup.prepare(Role::Control).await?;
         let log = EventLog::new(node.boot.generation, node.environment.wall_clock.clone());
         let mut cx = ControlContext::new(node, self.options, log.sink())?;
-        services::start_on_control(&mut cx, log, self.mqtt_limits);
+        let (missing, data) = services::start_on_control(&mut cx, log, self.mqtt_limits);
+        WorkerList::start(&mut cx, missing, data);
         let changes = phalanx_node::internal::HostedChanges::new(cx.control.service.clone());
         let control = Control { node: cx.run().await };
         super::temporary_workers::start(&control, changes);

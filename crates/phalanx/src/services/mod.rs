@@ -8,6 +8,8 @@ pub(crate) mod machines;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use phalanx_broker::internal::Remote;
 use phalanx_mqtt::ClientSettings;
 use phalanx_node::internal::{ControlContext, NodeContext};
@@ -16,11 +18,14 @@ use crate::data::{DataSets, ReplicaMetrics};
 use crate::event::event_log::EventLog;
 use crate::jobs::Jobs;
 use crate::labels::LabelTable;
-use crate::missing::Missing;
-use crate::worker_list::WorkerList;
+use crate::missing::{Missing, MissingTable};
 
-/// Starts the services of a control node.
-pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limits: ClientSettings) {
+/// Starts the services of a control node. Returns what the list of workers needs of them.
+pub(crate) fn start_on_control(
+    cx: &mut ControlContext,
+    log: EventLog,
+    mqtt_limits: ClientSettings,
+) -> (Arc<MissingTable>, DataSets) {
     cx.add(log.clone());
     LabelTable::start(cx);
     drain_cancellation::DrainCancellations::start(cx);
@@ -29,11 +34,11 @@ pub(crate) fn start_on_control(cx: &mut ControlContext, log: EventLog, mqtt_limi
     phalanx_broker::internal::start(cx, mqtt_limits);
     cx.add(ReplicaMetrics);
     let data = DataSets::start(cx);
-    WorkerList::start(cx, missing, data.clone());
     let vault = phalanx_vault::internal::Vault::start(cx);
     phalanx_batch::internal::start_on_control(cx, data.cluster(), vault.clone(), crate::jobs::TABLES);
-    Jobs::start(cx, log, data, vault);
+    Jobs::start(cx, log, data.clone(), vault);
     phalanx_orchestrator::services::start_on_control(cx);
+    (missing, data)
 }
 
 /// Starts the services of a worker.
