@@ -50,7 +50,7 @@ def decode_result(
     `cause` and `message` are those of the item's failure. Arrays share the memory of a writable `output`.
     """
     for warning in _WARNING.findall(log) if log else ():
-        _warn(warning.decode(errors="replace").replace("{worker}", worker), time.monotonic() // 600)
+        _warn(warning.decode(errors="replace").replace("{worker}", worker))
     if cause is not None and not len(output):
         text = "".join(piece for is_stdout, piece in _pieces(log[-4096:]) if not is_stdout)
         return [(False, _item_error(cause, message, text, worker)) for _ in range(count or 1)]
@@ -210,10 +210,24 @@ _INTERRUPTED_STACK = re.compile(r"Stack \(most recent call first\):\n(  File .*,
 _WARNING = re.compile(rb"(?<!\x02)phalanx: warning: ([^\n\x02\x03]*)\n")
 
 
+# The number of seconds before the same warning is logged again.
+_WARNING_INTERVAL = 600
+
+
 @functools.lru_cache(1024)
-def _warn(text: str, period: float) -> None:
-    """Logs a warning once in each period, although each batch or interpreter repeats it."""
+def _first_arrival(text: str) -> float:
+    return time.monotonic()
+
+
+@functools.lru_cache(1024)
+def _log_once(text: str, interval: float) -> None:
     logging.getLogger("phalanx").warning("phalanx: %s", text)
+
+
+def _warn(text: str) -> None:
+    """Logs a warning once in each interval since its first arrival, although each interpreter repeats it."""
+    first = _first_arrival(text)
+    _log_once(text, (time.monotonic() - first) // _WARNING_INTERVAL)
 
 
 def _pieces(log: bytes) -> Iterator[tuple[bool, str]]:
