@@ -12,9 +12,9 @@ const WORKER: &str = "shared-w3";
 const MEGABYTE: u64 = 1 << 20;
 
 /// An upper bound on the bytes in flight while the reader is idle. The data crosses two links, each of which
-/// can hold one stream flow-control window and a chunk or two. The bound adds the worker's queue and some
-/// margin.
-const IN_FLIGHT_MAX: u64 = 8 * MEGABYTE;
+/// can hold one stream flow-control window and a chunk or two. A window grows from 2 to 8 MiB with the link's
+/// round-trip time, which is long on a busy machine. The bound adds the worker's queue of 2 MiB.
+const IN_FLIGHT_MAX: u64 = (2 * (8 + 1) + 2) * MEGABYTE;
 
 async fn listen(cluster: &Cluster, control: &str, worker: &str) -> TaskHandle<Probe> {
     cluster.through(control, worker).start::<Probe>(Work::Listen).await.unwrap()
