@@ -44,6 +44,12 @@ impl WorkerTime {
         Self { milliseconds: self.milliseconds.saturating_add(elapsed), ..self }
     }
 
+    /// Returns the generation of the worker process whose clock this is.
+    #[must_use]
+    pub fn generation(self) -> Generation {
+        self.generation
+    }
+
     /// Returns whether both times come from the same worker process.
     #[must_use]
     pub fn has_same_clock(self, other: Self) -> bool {

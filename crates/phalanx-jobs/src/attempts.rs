@@ -11,7 +11,7 @@ use phalanx_base::planted;
 use crate::extensions::Extensions;
 use crate::outcome::{Outcome, Reason};
 use crate::spans::CallTrace;
-use crate::wire::Verb;
+use crate::wire::{CallId, Verb};
 
 /// The deadline and retry settings of a call.
 ///
@@ -141,6 +141,8 @@ pub(crate) struct Attempts {
     /// The equivalent forms of a task start, each with its extension list. The last one is sent, and the others
     /// are fallbacks for older nodes. Empty for other calls.
     pub(crate) forms: Vec<(Verb, Extensions)>,
+    /// The ID that the call must have, because it has been recorded.
+    pub(crate) id: Option<Box<CallId>>,
 }
 
 impl Attempts {
@@ -163,6 +165,7 @@ impl Attempts {
             used_new_id: false,
             trace: CallTrace::default(),
             forms: Vec::new(),
+            id: None,
         }
     }
 

@@ -2,6 +2,6 @@
 
 pub use crate::attempts::CallOptions;
 #[cfg(feature = "tokio")]
-pub use crate::driver::{EncodedTask, Ended, Fetch, TaskHandle, WorkerHandle};
+pub use crate::driver::{EncodedTask, Ended, Fetch, ReadStateError, TaskHandle, WorkerHandle};
 pub use crate::outcome::{CallError, Cap, Outcome, Reason, TaskEnd, TaskError};
 pub use crate::transfer::{OutgoingTransfer, Transfer, TransferError};

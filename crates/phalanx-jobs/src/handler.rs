@@ -171,7 +171,7 @@ pub struct EventContext {
     /// The task that emitted the event.
     pub task: TaskId,
     /// The event's sequence number within its task, starting at 1. After a control node crashes, an event may
-    /// be redelivered with the same number.
+    /// be redelivered with the same number. A call that handles no event gets the number of the next one.
     pub sequence: u64,
 }
 
@@ -186,6 +186,9 @@ impl EventContext {
 
 /// The control node's side of a job class, which handles the events of its tasks.
 ///
+/// The handler is each task's *controller*. It runs on the control node that owns the task's worker, and its state moves
+/// with the worker. It acts through `EventContext::task`, and any control node reads the state with `TaskHandle::state`.
+///
 /// The events of one task are delivered one at a time, in order. An event is acknowledged to the worker only
 /// after the handler returns, so if the control node crashes, the event is redelivered rather than lost.
 ///
@@ -196,6 +199,20 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     /// stores it as a checkpoint, provided that it passes [`check_payload`](crate::check_payload) and does not exceed
     /// [`CHECKPOINT_BYTES_MAX`](crate::wire::CHECKPOINT_BYTES_MAX). See [`state_lost`](Self::state_lost).
     type State: Default + Serialize + DeserializeOwned + Send + 'static;
+
+    /// Initializes the state of a task that has started. `name` is set for a named task.
+    ///
+    /// This is the first call for each state, so it is repeated before [`state_lost`](Self::state_lost). It is also repeated
+    /// if the task changes its owner before the worker has stored any state.
+    fn started(
+        &self,
+        cx: &EventContext,
+        state: &mut Self::State,
+        name: Option<&str>,
+    ) -> impl Future<Output = ()> + Send {
+        let _ = (cx, state, name);
+        async {}
+    }
 
     /// Handles one event of a task.
     fn event(
@@ -231,11 +248,24 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
         async {}
     }
 
-    /// Handles the loss of a task's state, which has been replaced by the default value. This is called before the
-    /// next event, gap or end, and may rebuild the state.
+    /// Handles a link to a task's worker that has been lost for a second. The task may still be running. Either
+    /// [`resumed`](Self::resumed) or [`ended`](Self::ended) follows, possibly on another control node.
+    fn disconnected(&self, cx: &EventContext, state: &Self::State) -> impl Future<Output = ()> + Send {
+        let _ = (cx, state);
+        async {}
+    }
+
+    /// Handles a new link to a task's worker: the worker has reconnected, or has moved here from another control node.
+    fn resumed(&self, cx: &EventContext, state: &Self::State) -> impl Future<Output = ()> + Send {
+        let _ = (cx, state);
+        async {}
+    }
+
+    /// Handles the loss of a task's state, which has been replaced by a new one. This is called before the next event, gap
+    /// or end, and may rebuild the state.
     ///
-    /// A state is lost if its task moves to another control node while the state cannot be stored or read back, and if
-    /// the task survives a restart of its worker.
+    /// A state is lost if its task moves to another control node while the state cannot be stored or read back, if the
+    /// task survives a restart of its worker, and if a named task is lost together with its owner.
     fn state_lost(&self, cx: &EventContext, state: &mut Self::State) -> impl Future<Output = ()> + Send {
         let _ = (cx, state);
         async {}
@@ -244,8 +274,8 @@ pub trait EventHandler<C: JobClass>: Send + Sync + 'static {
     /// Returns how long a task's worker may be unreachable before the task [ends](Self::ended) as lost. If the worker
     /// returns later, the task is stopped, and the handler is not called again.
     ///
-    /// The default is one day. A worker whose process is known to have crashed gets at most two minutes. The control node
-    /// calls this once, at startup.
+    /// The default is one day. A worker whose process is known to have crashed gets at most two minutes, and a named task
+    /// ends when it loses its name. The control node calls this once, at startup.
     fn lost_after(&self) -> Duration {
         Duration::from_secs(24 * 60 * 60)
     }

@@ -40,6 +40,7 @@ pub mod items;
 mod json;
 mod ledger;
 mod lifecycle;
+mod named;
 mod observer;
 mod operations;
 mod outcome;
@@ -105,9 +106,12 @@ pub mod internal {
     pub use crate::compat::release::infer_release;
     pub use crate::context::Lease;
     #[cfg(feature = "tokio")]
-    pub use crate::driver::{HostReply, ListedNode, NodeList, Refreshed, TaskOrigin, WorkerFeed};
+    pub use crate::driver::{
+        HostReply, ListedNode, NameRecords, NamedStart, NodeList, Refreshed, TaskOrigin, WorkerFeed,
+    };
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
+    pub use crate::named::{Progress, RecordedStart};
     pub use crate::observer::TaskObservation;
     pub use crate::ownership::WorkerHistory;
     pub use crate::secrets::{SECRET_BYTES_MAX, SecretRef, SecretValues, check_secret_name};

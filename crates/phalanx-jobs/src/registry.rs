@@ -1,7 +1,7 @@
 //! The registries of a node's handlers. They accept typed handlers and expose them to the driver with encoded
 //! messages.
 
-use std::any::{Any, type_name};
+use std::any::{Any, TypeId, type_name};
 use std::future::Future;
 use std::marker::PhantomData;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,6 +24,7 @@ pub(crate) use crate::class::BUILTIN_PREFIX;
 use crate::class::{CLASS_NAME_BYTES_MAX, JOB_CLASSES_MAX, JobClass, Payload};
 use crate::codec;
 use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared, ToTask};
+use crate::control::Notices;
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
 use crate::items::Launcher;
 use crate::items::artifact::ArtifactSource;
@@ -189,6 +190,13 @@ impl EventHandlers {
             .iter()
             .filter_map(|(class, handler)| Some((class.clone(), handler.lost_after()?)))
             .collect()
+    }
+
+    /// Returns the type of the state of each handler that is not a closure.
+    #[cfg_attr(not(feature = "tokio"), expect(dead_code, reason = "only the driver reads states"))]
+    pub(crate) fn state_types(&self) -> SortedMap<ClassId, TypeId> {
+        let with_state = self.classes.iter().filter(|(_, handler)| handler.lost_after().is_some());
+        with_state.map(|(class, handler)| (class.clone(), handler.state_type())).collect()
     }
 
     /// Returns the names and versions of the registered classes.
@@ -412,6 +420,9 @@ pub(crate) struct Delivery {
     pub(crate) state: Option<AnyState>,
     /// Whether the default replaces an earlier state.
     pub(crate) is_state_lost: bool,
+    /// The task's name, if it has one and the state is new.
+    pub(crate) name: Option<String>,
+    pub(crate) notices: Notices,
     pub(crate) entries: Vec<(u64, EventBody)>,
     pub(crate) scopes: Option<EventScopes>,
 }
@@ -420,6 +431,7 @@ pub(crate) struct Delivery {
 pub(crate) trait AnyEvents: Send + Sync {
     /// Returns the handler's [`lost_after`](EventHandler::lost_after), unless it ignores the ends of tasks.
     fn lost_after(&self) -> Option<Duration>;
+    fn state_type(&self) -> TypeId;
     /// Decodes a handler state. Returns `None` if that fails.
     fn restore(&self, checkpoint: &[u8]) -> Option<AnyState>;
     /// Encodes a handler state, which may exceed the size of a checkpoint. Returns `None` if that fails.
@@ -497,10 +509,25 @@ impl<C: JobClass, H: EventHandler<C>> Events<C, H> {
             "an event handler has lost its state for a task, and continues from the default"
         );
 
-        let handling = AssertUnwindSafe(async { self.handler.state_lost(cx, state).await });
-        if let Err(panic) = handling.catch_unwind().await {
+        Self::notify("state_lost", cx, async { self.handler.state_lost(cx, state).await }).await;
+    }
+
+    /// Runs a method of the handler that handles no event, and logs a panic.
+    async fn notify(method: &str, cx: &EventContext, call: impl Future<Output = ()>) {
+        if let Err(panic) = AssertUnwindSafe(call).catch_unwind().await {
             let panic = panic_text(panic.as_ref());
-            tracing::error!(class = C::NAME, task = %cx.task, panic, "an event handler panicked in `state_lost`");
+            tracing::error!(class = C::NAME, task = %cx.task, panic, "an event handler panicked in `{method}`");
+        }
+    }
+
+    async fn report_link(&self, cx: &EventContext, state: &mut H::State, notices: Notices) {
+        // The futures capture the mutable reference, because a state need not be `Sync`.
+        if notices.is_disconnected {
+            let state = &mut *state;
+            Self::notify("disconnected", cx, async move { self.handler.disconnected(cx, state).await }).await;
+        }
+        if notices.is_resumed {
+            Self::notify("resumed", cx, async move { self.handler.resumed(cx, state).await }).await;
         }
     }
 
@@ -523,6 +550,10 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
         (!self.handler.ignores_ends()).then(|| self.handler.lost_after())
     }
 
+    fn state_type(&self) -> TypeId {
+        TypeId::of::<H::State>()
+    }
+
     fn restore(&self, checkpoint: &[u8]) -> Option<AnyState> {
         match decode_state::<H::State>(checkpoint) {
             Ok(state) => Some(Box::new(state)),
@@ -541,11 +572,17 @@ impl<C: JobClass, H: EventHandler<C>> AnyEvents for Events<C, H> {
 
     fn handle(self: Arc<Self>, delivery: Delivery) -> BoxFuture<'static, (AnyState, Option<Bytes>)> {
         async move {
-            let Delivery { mut cx, state, is_state_lost, entries, scopes } = delivery;
+            let Delivery { mut cx, state, is_state_lost, name, notices, entries, scopes } = delivery;
+            let is_new = state.is_none();
             let mut state: Box<H::State> = state.and_then(|state| state.downcast().ok()).unwrap_or_default();
+            if is_new {
+                let starting = async { self.handler.started(&cx, &mut state, name.as_deref()).await };
+                Self::notify("started", &cx, starting).await;
+            }
             if is_state_lost {
                 self.report_lost_state(&cx, &mut state).await;
             }
+            self.report_link(&cx, &mut state, notices).await;
 
             let has_ended = entries.last().is_some_and(|(_, body)| body.end().is_some());
             for (sequence, body) in entries {

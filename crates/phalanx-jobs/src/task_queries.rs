@@ -12,6 +12,7 @@ use crate::class::{JobClass, Nothing};
 use crate::exit_status::TaskEnding;
 use crate::extensions::{Extension, Extensions};
 use crate::ledger::ResourceUsage;
+use crate::named::{Progress, RecordedStart};
 use crate::outcome::truncate_to;
 use crate::program_exit::ProgramExit;
 use crate::task_usage::TaskUsage;
@@ -103,6 +104,15 @@ pub enum TaskQuestion {
     /// Counts what a stopped worker has yet to finish.
     #[doc(hidden)]
     Unfinished,
+    /// Gets the state of a task's event handler, once that has handled the task's events so far.
+    #[doc(hidden)]
+    State(TaskId),
+    /// Gets the progress of named tasks, and grants the running ones a lease that counts from `from`, if given.
+    #[doc(hidden)]
+    CheckNamed { from: Option<WorkerTime>, starts: Vec<RecordedStart> },
+    /// Gets the names of these tasks.
+    #[doc(hidden)]
+    Names(Vec<TaskId>),
 }
 
 /// The reply to a [`TaskQuestion`]. The variant order defines the wire format, so add new variants at the
@@ -147,6 +157,26 @@ pub enum TaskAnswer {
     /// The reply to [`TaskQuestion::Unfinished`].
     #[doc(hidden)]
     Unfinished(u64),
+    /// The reply to [`TaskQuestion::State`].
+    #[doc(hidden)]
+    State(StoredState),
+    /// The reply to [`TaskQuestion::CheckNamed`], in the order of its starts.
+    #[doc(hidden)]
+    Named { time: WorkerTime, progress: Vec<Progress> },
+    /// The reply to [`TaskQuestion::Names`], for those of the tasks that have one.
+    #[doc(hidden)]
+    Names(Vec<(TaskId, String)>),
+}
+
+/// What a worker has of the state of a task's event handler. The variant order defines the wire format.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StoredState {
+    /// The encoded state.
+    Stored(Bytes),
+    /// The owner has no handler for the class, or could not store the state.
+    Missing,
+    /// The task has ended, or is unknown.
+    Ended,
 }
 
 /// The user who owns a task. A job's supervisor adds this extension to each start. So does a gateway, which
@@ -266,6 +296,32 @@ mod tests {
         assert_eq!(postcard::to_stdvec(&one).unwrap(), [&[1, 1][..], &bytes].concat());
         let page = TaskAnswer::Notes { notes: vec![note], more: false };
         assert_eq!(postcard::to_stdvec(&page).unwrap(), [&[2, 1][..], &bytes, &[0]].concat());
+    }
+
+    #[test]
+    fn the_queries_about_names_and_states_are_pinned() {
+        fn bytes(value: &impl Serialize) -> Vec<u8> {
+            postcard::to_stdvec(value).unwrap()
+        }
+        let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };
+        let task = TaskId(CallId { caller, sequence: 3 });
+        let time = WorkerTime { generation: Generation::from_u64(8), milliseconds: 9 };
+
+        assert_eq!(bytes(&TaskQuestion::State(task.clone())), [13, 1, b'c', 7, 3]);
+        let states = [StoredState::Stored("s".into()), StoredState::Missing, StoredState::Ended];
+        assert_eq!(bytes(&states.map(TaskAnswer::State)), [11, 0, 1, b's', 11, 1, 11, 2]);
+
+        let starts = vec![RecordedStart { task: task.clone(), leased_from: time }];
+        let query = TaskQuestion::CheckNamed { from: Some(time), starts };
+        assert_eq!(bytes(&query), [14, 1, 8, 9, 1, 1, b'c', 7, 3, 8, 9]);
+        let progress =
+            vec![Progress::Expected, Progress::Running, Progress::Stopping, Progress::Ended, Progress::Gone];
+        assert_eq!(bytes(&TaskAnswer::Named { time, progress }), [12, 8, 9, 5, 0, 1, 2, 3, 4]);
+
+        assert_eq!(bytes(&TaskQuestion::Names(vec![task.clone()])), [15, 1, 1, b'c', 7, 3]);
+        assert_eq!(bytes(&TaskAnswer::Names(vec![(task, "n".to_owned())])), [13, 1, 1, b'c', 7, 3, 1, b'n']);
+        let list = Extensions::default().with(&crate::named::TaskName("n".to_owned())).unwrap();
+        assert_eq!(list.as_bytes(), [8, 1, 2, 1, b'n']);
     }
 
     #[test]

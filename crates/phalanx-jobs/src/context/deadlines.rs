@@ -5,6 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use async_channel::{Receiver, Sender};
+use phalanx_base::planted;
 
 use super::TaskContext;
 use crate::class::JobClass;
@@ -29,6 +30,8 @@ pub(crate) struct Deadlines {
     /// How long the task may keep running while no control node owns its worker. `None` means no limit.
     stop_after: Option<Duration>,
     values: Mutex<Values>,
+    /// The clock by which a named task checks its lease before it takes a command.
+    command_clock: Option<fn() -> Instant>,
     /// A notification channel that holds one message while there is a change that the handler has not seen.
     changed: (Sender<()>, Receiver<()>),
 }
@@ -37,6 +40,8 @@ pub(crate) struct Deadlines {
 struct Values {
     stop_grace: Option<Duration>,
     lease: Option<Lease>,
+    /// Whether the worker has reported the task's end. A task that has blocked its thread may still be running.
+    has_ended: bool,
 }
 
 impl Deadlines {
@@ -45,11 +50,29 @@ impl Deadlines {
             OnDisconnect::Keep => None,
             OnDisconnect::StopAfter { milliseconds } => Some(Duration::from_millis(milliseconds)),
         };
-        let deadlines = Self { stop_after, values: Mutex::default(), changed: async_channel::bounded(1) };
+        let changed = async_channel::bounded(1);
+        let deadlines = Self { stop_after, values: Mutex::default(), command_clock: None, changed };
         if let Some(lease) = worker_lease {
             deadlines.renew(lease);
         }
         deadlines
+    }
+
+    /// Makes the task refuse commands once its lease has expired by `clock`, or once it has ended.
+    pub(crate) fn guard_commands(&mut self, clock: fn() -> Instant) {
+        self.command_clock = Some(clock);
+    }
+
+    /// Returns false if another task may have this one's name by now.
+    pub(crate) fn may_take_command(&self) -> bool {
+        let Some(now) = self.command_clock else { return true };
+        let values = self.values();
+        planted!("name-outlives-lease")
+            || (!values.has_ended && values.lease.is_some_and(|lease| now() < lease.expires_at))
+    }
+
+    pub(crate) fn handle_end(&self) {
+        self.values().has_ended = true;
     }
 
     pub(crate) fn set_stop_grace(&self, grace: Duration) {

@@ -18,6 +18,7 @@ use crate::events::{Credit, OpenCommand, SendWindow};
 use crate::exit_status::normalize_reason;
 use crate::extensions::{ExtensionError, Extensions};
 use crate::items::artifact::ArtifactSource;
+use crate::named::TaskName;
 use crate::outcome::{Outcome, Reason};
 use crate::program_exit::ProgramExit;
 use crate::spans::Scope;
@@ -207,11 +208,18 @@ impl<C: JobClass> TaskContext<C> {
         self.instance.as_ref()
     }
 
-    /// Returns a number that is higher than that of every earlier attempt of this task's job instance, even
-    /// if the job was removed in between. Send it with each write to an external system, and make that system
-    /// reject a token that is lower than the highest one that it has seen for the instance.
+    /// Returns the name of a named task, unless it [is kept](Self::is_kept).
+    #[must_use]
+    pub fn name(&self) -> Option<String> {
+        TaskName::in_list(&self.shared.extensions)
+    }
+
+    /// Returns a number that is higher than that of every earlier task with this [name](Self::name), or of every earlier
+    /// attempt of this job instance, even if the job was removed in between. Send it with each write to an external
+    /// system, and make that system reject a token that is lower than the highest one that it has seen for the name or
+    /// the instance.
     ///
-    /// Returns `None` if no job started the task, if the task [is kept](Self::is_kept), or if the cluster
+    /// Returns `None` if the task has neither a name nor a job, if the task [is kept](Self::is_kept), or if the cluster
     /// still had a control node older than 0.1.13 when the task started.
     #[must_use]
     pub fn fencing_token(&self) -> Option<u64> {
@@ -359,6 +367,11 @@ impl<C: JobClass> TaskContext<C> {
                 ToTask::Stop(deadline) => {
                     self.note_stop_seen();
                     return Some(Signal::Stop { deadline });
+                }
+                ToTask::Command(call, ..) if !self.shared.deadlines.may_take_command() => {
+                    // If the inbox is full, the command fails at its deadline instead.
+                    let refusal = Outcome::NotExecuted(Reason::TaskEnded);
+                    let _ = self.to_driver.try_send(FromUser::Answer(call, refusal));
                 }
                 ToTask::Command(call, body, scope, open) => match codec::decode(&body) {
                     Ok(command) => {

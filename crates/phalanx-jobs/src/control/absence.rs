@@ -24,6 +24,8 @@ pub(super) struct Absence {
     duration: Duration,
     /// The duration after which all tasks are lost, whatever their handlers allow.
     limit: Duration,
+    /// Whether the handlers have been notified of the lost link.
+    is_reported: bool,
     began_at: Instant,
     check_at: Instant,
 }
@@ -38,7 +40,7 @@ impl Absence {
             (LinkEnd::Left | LinkEnd::Gone, _) => LOST_PROXY_KEPT,
         };
         let check_at = if limit.is_zero() { now } else { now + CHECK_INTERVAL };
-        Self { fence, end, duration: Duration::ZERO, limit, began_at: now, check_at }
+        Self { fence, end, duration: Duration::ZERO, limit, is_reported: false, began_at: now, check_at }
     }
 
     /// Returns whether the worker's process is known to have exited.
@@ -78,6 +80,13 @@ impl Absence {
         if would_know || self.has_exited() {
             self.duration += CHECK_INTERVAL;
         }
+    }
+
+    /// Returns true once, when the handlers should be notified. A node in a minority would not know of another owner.
+    pub(super) fn take_report(&mut self, has_majority: bool) -> bool {
+        let is_due = !self.is_reported && (has_majority || self.has_exited());
+        self.is_reported |= is_due;
+        is_due
     }
 
     /// Returns whether the tasks of a handler with this `lost_after` are lost.

@@ -11,7 +11,7 @@ use phalanx_base::{Generation, NodeId, planted};
 use super::absence::Absence;
 use super::event_logs::{BootLogs, PendingAck};
 use super::{ControlEvent, DriverRequest, Effects, HandledClasses};
-use crate::wire::TaskId;
+use crate::wire::{ClassId, TaskId};
 
 /// The maximum number of a worker's earlier incarnations whose event logs are retained because their event
 /// handlers are still running. Each restart of the worker adds at most one.
@@ -159,12 +159,13 @@ impl Boots {
         survivors: &BTreeSet<TaskId>,
         fx: &mut Effects,
     ) {
+        let has_ended = has_ended_elsewhere(&self.worker, fx);
         let mut boots = self.closing.make_contiguous();
         while let [boot, later @ ..] = boots
             && boot.generation() < generation
         {
             let is_listed = |task: &TaskId| later.iter().chain(&self.current).any(|logs| logs.contains(task));
-            boot.close(now, |task| survivors.contains(task) || is_listed(task), fx);
+            boot.close(now, |task| survivors.contains(task) || is_listed(task) || has_ended(task), fx);
             boots = later;
         }
         self.drop_done();
@@ -219,6 +220,8 @@ impl Boots {
         let handled = current.handled(task, through, checkpoint);
         if has_exited {
             current.dispatch(now, task, fx);
+        } else if self.absence.is_some() {
+            current.dispatch_notices(now, task, fx);
         }
         handled
     }
@@ -320,6 +323,10 @@ impl Boots {
             return fx.request(DriverRequest::ListSurvivors(self.worker.clone(), generation));
         }
 
+        if absence.take_report(has_majority) {
+            current.report_disconnected(now, fx);
+        }
+
         let tasks: Vec<TaskId> = current.awaited(|lost_after| absence.exceeds(lost_after)).cloned().collect();
         if tasks.is_empty() {
             return;
@@ -327,9 +334,49 @@ impl Boots {
 
         tracing::warn!(worker = %self.worker, tasks = tasks.len(), "ending the tasks of an absent worker as lost");
         let mut lost = current.split_off(&tasks);
-        lost.close(now, |_| false, fx);
+        lost.close(now, has_ended_elsewhere(&self.worker, fx), fx);
         if let Some(history) = &fx.history {
             history.record_lost(&self.worker, tasks);
+        }
+        self.closing.push_back(lost);
+    }
+
+    /// Ends named tasks of one boot as lost, even if this node has never followed them. Skips those that end anyway.
+    pub(super) fn end_as_lost(
+        &mut self,
+        now: Instant,
+        generation: Generation,
+        mut tasks: Vec<(TaskId, ClassId)>,
+        fx: &mut Effects,
+    ) {
+        self.notice_other_owner(fx);
+        let is_followed = |task: &TaskId| {
+            self.current.as_ref().is_some_and(|logs| logs.generation() == generation && logs.is_open(task))
+        };
+        tasks.retain(|(task, _)| {
+            let is_hosted = self.absence.is_none() && is_followed(task);
+            !is_hosted && !self.closing.iter().any(|logs| logs.contains(task))
+        });
+        if tasks.is_empty() {
+            return;
+        }
+
+        tracing::warn!(worker = %self.worker, tasks = tasks.len(), "ending named tasks as lost");
+        let ids: Vec<TaskId> = tasks.iter().map(|(task, _)| task.clone()).collect();
+        let followed: Vec<TaskId> = ids.iter().filter(|task| is_followed(task)).cloned().collect();
+        let mut lost = match &mut self.current {
+            Some(current) if !followed.is_empty() => current.split_off(&followed),
+            _ => BootLogs::new(self.worker.clone(), generation, self.handled.clone()),
+        };
+        for (task, class) in tasks {
+            if !lost.contains(&task) {
+                lost.adopt(task, class);
+            }
+        }
+
+        lost.close(now, |_| false, fx);
+        if let Some(history) = &fx.history {
+            history.record_lost(&self.worker, ids);
         }
         self.closing.push_back(lost);
     }
@@ -362,4 +409,11 @@ impl Boots {
     pub(super) fn are_needed(&self) -> bool {
         self.poll_timeout().is_some() || self.backlog() > 0
     }
+}
+
+/// Returns a test for whether some control node has already passed the end `Lost` of a task to its handler.
+fn has_ended_elsewhere(worker: &NodeId, fx: &Effects) -> impl Fn(&TaskId) -> bool + use<> {
+    let worker = worker.clone();
+    let history = fx.history.clone();
+    move |task| history.as_ref().is_some_and(|history| history.is_lost(&worker, task))
 }

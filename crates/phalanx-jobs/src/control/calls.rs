@@ -8,12 +8,13 @@ use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects, ProxyCall};
 use crate::extensions::Extensions;
+use crate::named::TaskName;
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::session::Session;
 use crate::wire::{Call, CallId, Cancel, Hosting, Message, TRACES_SINCE, TaskId, Verb};
 
 impl Proxy {
-    pub(super) fn handle_outcome(&mut self, id: &CallId, outcome: Outcome, fx: &mut Effects) {
+    pub(super) fn handle_outcome(&mut self, now: Instant, id: &CallId, outcome: Outcome, fx: &mut Effects) {
         if let Some(logs) = self.boots.current_mut() {
             match &outcome {
                 Outcome::NotExecuted(_) => logs.forget(&TaskId(id.clone())),
@@ -22,6 +23,9 @@ impl Proxy {
                         // Count the task now, so that scheduling sees it before the worker's next report.
                         self.reported.tasks = self.reported.tasks.saturating_add(1);
                         fx.changes.record(&self.worker);
+                        if self.claim.serves_events() {
+                            logs.dispatch(now, &TaskId(id.clone()), fx);
+                        }
                     }
                 }
                 Outcome::Failed(_) | Outcome::Aborted(_) | Outcome::Unknown(_) => {}
@@ -31,10 +35,10 @@ impl Proxy {
     }
 
     /// Handles the last outcome of a worker that shuts down. It has answered every call that it has started.
-    pub(super) fn handle_farewell(&mut self, fx: &mut Effects) {
+    pub(super) fn handle_farewell(&mut self, now: Instant, fx: &mut Effects) {
         self.has_left = true;
         for id in self.in_flight.ids() {
-            self.handle_outcome(&id, Outcome::NotExecuted(Reason::NotConnected), fx);
+            self.handle_outcome(now, &id, Outcome::NotExecuted(Reason::NotConnected), fx);
         }
     }
 
@@ -72,7 +76,8 @@ impl Proxy {
                 if let (Verb::Start { class, instance, .. }, Some(logs)) =
                     (&call.verb, self.boots.current_mut())
                 {
-                    logs.open(TaskId(call.id.clone()), class.clone(), instance.clone());
+                    let name = TaskName::in_list(extensions);
+                    logs.open(TaskId(call.id.clone()), class.clone(), instance.clone(), name);
                 }
                 self.in_flight.insert(call.id.clone(), call.deadline);
                 let remaining_ms = crate::wire::remaining_ms(call.deadline.saturating_duration_since(now));

@@ -14,7 +14,7 @@ use phalanx_base::{Generation, NodeId, TraceParent, planted};
 use super::limits::{
     DispatchedBatches, ENTRIES_MAX, EVENTS_BYTES_MAX, LimitExceeded, STATES_BYTES_MAX, TASKS_MAX,
 };
-use super::{ControlEvent, DriverRequest, Effects, Handle, HandledClasses};
+use super::{BatchDetails, ControlEvent, DriverRequest, Effects, Handle, HandledClasses, Naming, Notices};
 use crate::class::CLASS_NAME_BYTES_MAX;
 use crate::events::{Cursor, EVENTS_IN_FLIGHT_MAX, LOGS_MAX, Received};
 use crate::lifecycle::EndSummary;
@@ -172,13 +172,20 @@ impl BootLogs {
 
     /// Starts tracking the event log of a task that was started through this proxy, so that the task's job
     /// class is known before its first event arrives.
-    pub(crate) fn open(&mut self, task: TaskId, class: ClassId, instance: Option<Instance>) {
+    pub(crate) fn open(
+        &mut self,
+        task: TaskId,
+        class: ClassId,
+        instance: Option<Instance>,
+        name: Option<String>,
+    ) {
         // A retried start of a task that has already ended must not reopen its log.
         if !self.ended.iter().any(|ended| ended.task == task) {
             let log = self.tasks.entry(task).or_insert_with(|| TaskEventLog::new(class, instance));
             // If an earlier start was lost in transit, the log already exists here. The worker sends no
             // snapshot for it, because the task begins only now, so confirm it here.
             log.confirmed |= log.cursor.handled() == 0;
+            log.naming = name.map_or(Naming::Unnamed, |name| Naming::Named(name.into()));
         }
     }
 
@@ -194,7 +201,8 @@ impl BootLogs {
             return Err(Violation::TooLarge(Kind::Event));
         }
 
-        self.tasks.insert(task, TaskEventLog { reported: Reported::Ended, ..TaskEventLog::new(class, None) });
+        let log = TaskEventLog::new(class, None);
+        self.tasks.insert(task, TaskEventLog { reported: Reported::Ended, naming: Naming::Unnamed, ..log });
         Ok(())
     }
 
@@ -205,6 +213,7 @@ impl BootLogs {
             return false;
         };
         log.reported = Reported::Started;
+        log.notices.has_started = true;
         let (class, instance) = (log.class.clone(), log.instance.clone());
         let (worker, task) = (self.worker.clone(), task.clone());
         fx.event(ControlEvent::TaskStarted { worker, task, class, instance });
@@ -284,6 +293,7 @@ impl BootLogs {
         for (task, log) in self.tasks.iter_mut().filter(|(_, log)| !log.has_end()) {
             if continues(task) || log.is_dismissed {
                 log.waiting.clear();
+                log.notices = Notices::default();
                 continue;
             }
 
@@ -295,10 +305,43 @@ impl BootLogs {
         self.dispatch_all(now, fx);
     }
 
+    /// Adds the log of a task that no live control node follows, so that [`close`](Self::close) ends it.
+    pub(super) fn adopt(&mut self, task: TaskId, class: ClassId) {
+        let log = TaskEventLog {
+            reported: Reported::Ended,
+            restore: Some(None),
+            notices: Notices { is_state_lost: true, ..Notices::default() },
+            ..TaskEventLog::new(class, None)
+        };
+        self.tasks.insert(task, log);
+    }
+
+    /// Returns whether this node is responsible for the end of `task`.
+    pub(super) fn is_open(&self, task: &TaskId) -> bool {
+        self.stage == Stage::Open && self.tasks.get(task).is_some_and(|log| !log.is_dismissed)
+    }
+
+    /// Notifies the handlers of the running tasks that the worker's link is lost.
+    pub(super) fn report_disconnected(&mut self, now: Instant, fx: &mut Effects) {
+        let tasks: Vec<TaskId> = self.awaited(|_| true).cloned().collect();
+        for task in tasks {
+            if let Some(log) = self.tasks.get_mut(&task)
+                && log.reported == Reported::Started
+            {
+                log.notices.is_disconnected = true;
+                log.notices.is_resumed = false;
+                self.dispatch_notices(now, &task, fx);
+            }
+        }
+    }
+
     /// Records that another control node has hosted this boot, and is now responsible for its tasks.
     pub(super) fn supersede(&mut self) {
         self.rewind();
         self.stage = Stage::Superseded;
+        for log in self.tasks.values_mut() {
+            log.notices = Notices::default();
+        }
     }
 
     /// Returns the tasks whose handlers await an end from this node, and whose `lost_after` satisfies `is_due`.
@@ -388,6 +431,8 @@ struct TaskEventLog {
     reported: Reported,
     cursor: Cursor,
     waiting: VecDeque<(u64, EventBody)>,
+    notices: Notices,
+    naming: Naming,
     /// The traces of queued entries, by sequence number.
     traces: BTreeMap<u64, TraceParent>,
     /// The last sequence number of the batch that the handler is processing, if any.
@@ -416,6 +461,8 @@ impl TaskEventLog {
             reported: Reported::Nothing,
             cursor: Cursor::default(),
             waiting: VecDeque::new(),
+            notices: Notices::default(),
+            naming: Naming::Unknown,
             traces: BTreeMap::new(),
             dispatched_through: None,
             dispatched_at: None,
@@ -519,27 +566,39 @@ impl BootLogs {
     /// Passes a task's next batch of events to its event handler. Does nothing if that handler is still busy,
     /// or if the limit on batches in progress across all handlers is reached.
     pub(crate) fn dispatch(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
+        self.dispatch_up_to(now, task, BATCH_MAX, fx);
+    }
+
+    /// Passes only a task's notices to its handler. The entries of an unreachable worker may go to another owner.
+    pub(super) fn dispatch_notices(&mut self, now: Instant, task: &TaskId, fx: &mut Effects) {
+        self.dispatch_up_to(now, task, 0, fx);
+    }
+
+    fn dispatch_up_to(&mut self, now: Instant, task: &TaskId, entries_max: usize, fx: &mut Effects) {
         let Some(log) = self.tasks.get_mut(task) else { return };
-        if log.dispatched_through.is_some()
-            || log.waiting.is_empty()
-            || (self.is_winding_down && !log.has_end())
-        {
+        if log.dispatched_through.is_some() || (self.is_winding_down && !log.has_end()) {
             return;
         }
-        if !self.dispatched.has_capacity() {
+
+        let count = log.waiting.len().min(entries_max);
+        let is_awaited = self.handled.lost_after(&log.class).is_some();
+        if count == 0 && (log.notices.is_empty() || !is_awaited) {
+            return;
+        }
+        if count > 0 && !self.dispatched.has_capacity() {
             self.held_back.insert(task.clone());
             return;
         }
-        let count = log.waiting.len().min(BATCH_MAX);
+
+        let notices = std::mem::take(&mut log.notices);
+        let details = BatchDetails { notices, handled: log.cursor.handled(), naming: log.naming.clone() };
         let entries: Vec<(u64, EventBody)> = log.waiting.drain(..count).collect();
         self.waiting = self.waiting.saturating_sub(count);
         let bytes: usize = entries.iter().map(|(_, body)| body.bytes()).sum();
         self.waiting_bytes = self.waiting_bytes.saturating_sub(bytes);
-        log.dispatched_through = entries.last().map(|(sequence, body)| match body {
-            EventBody::Gap { through } => *through,
-            EventBody::Emitted(_) | EventBody::Ended(_) => *sequence,
-        });
-        if let (Some(through), false) = (log.dispatched_through, log.traces.is_empty()) {
+        let through = entries.last().map_or(details.handled, |(sequence, body)| body.through(*sequence));
+        log.dispatched_through = Some(through);
+        if count > 0 && !log.traces.is_empty() {
             let later = log.traces.split_off(&through.saturating_add(1));
             let traces = std::mem::replace(&mut log.traces, later);
             fx.traces(self.worker.clone(), task.clone(), traces.into_iter().collect());
@@ -552,14 +611,15 @@ impl BootLogs {
         self.states_bytes += log.state_bytes();
 
         let class = log.class.clone();
-        if let Some(through) = log.dispatched_through
-            && self.dismiss_if_lost(task, fx)
-        {
+        if self.dismiss_if_lost(task, fx) {
             let discarded = self.handled(task, through, None);
             self.discarded.extend(discarded);
-            return self.dispatch(now, task, fx);
+            return self.dispatch_up_to(now, task, entries_max, fx);
         }
 
+        if is_awaited {
+            fx.details.push_back((task.clone(), details));
+        }
         fx.event(ControlEvent::Handle(Handle {
             worker: self.worker.clone(),
             generation: self.generation,
@@ -582,7 +642,8 @@ impl BootLogs {
         let log = self.tasks.get_mut(task).filter(|log| log.dispatched_through == Some(through))?;
         log.dispatched_through = None;
         self.dispatched.end(task);
-        if through > log.cursor.handled() {
+        // The state that `started` has left is stored at the position 0.
+        if through > log.cursor.handled() || log.cursor.handled() == 0 {
             self.states_bytes -= log.state_bytes();
             log.cursor.handle(through);
             let budget = self.states_bytes_max.saturating_sub(self.states_bytes);
@@ -701,6 +762,7 @@ impl BootLogs {
         let is_new = !self.tasks.contains_key(&task);
         let log = self.tasks.entry(task.clone()).or_insert_with(|| TaskEventLog::new(class, instance));
         log.confirmed = true;
+        log.notices.is_resumed = true;
         let acked = if planted!("lost-cursor") && is_new { acked + 1 } else { acked };
         let mut exceeds = false;
         if log.cursor.resume(acked) || is_new {

@@ -44,6 +44,9 @@ impl Proxy {
         {
             fx.send(link.link, Beat { fence, roster: owners.roster(), standbys: None });
             self.boots.report_lost_tasks(now, fx);
+            if self.claim.serves_events() {
+                self.boots.dispatch_all(now, fx);
+            }
         }
     }
 

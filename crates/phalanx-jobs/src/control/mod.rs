@@ -29,6 +29,7 @@ mod limits;
 mod loss;
 mod mass;
 mod missing;
+mod notices;
 mod outgoing_handover;
 mod placement;
 mod proxy;
@@ -38,6 +39,7 @@ pub use block_reason::BlockReason;
 pub use drain::{BLOCKED_NAMED_MAX, Blocked, DrainProgress};
 pub use mass::{LossCounts, MASS_KNOWN_MIN, MASS_WINDOW, MassChange, MassFailure};
 pub use missing::{MISSED_TASKS_MAX, MissedTask, MissedWorker};
+pub(crate) use notices::{BatchDetails, Naming, Notices};
 pub use proxy::{Proxy, WorkerLink};
 pub use shard::{Forgotten, ShardCore};
 
@@ -235,6 +237,8 @@ pub(crate) struct Effects {
     trace: Option<TraceParent>,
     /// The traces of the event batches queued for handlers.
     traces: VecDeque<(NodeId, TaskId, EventTraces)>,
+    /// The details of the queued batches whose handlers await ends, in the order of the batches.
+    details: VecDeque<(TaskId, BatchDetails)>,
     /// Cumulative counts of handover outcomes. Unlike the queues, these are never drained.
     handovers: HandoverCounts,
     /// The workers for which [`ShardCore::hosted`] may return something new. This is never drained either.

@@ -272,8 +272,8 @@ impl Proxy {
                 self.reported.usage = gauge.usage;
                 fx.changes.record(&self.worker);
             }
-            Message::Outcome(outcome) if outcome.is_farewell() => self.handle_farewell(fx),
-            Message::Outcome(outcome) => self.handle_outcome(&outcome.id, outcome.outcome, fx),
+            Message::Outcome(outcome) if outcome.is_farewell() => self.handle_farewell(now, fx),
+            Message::Outcome(outcome) => self.handle_outcome(now, &outcome.id, outcome.outcome, fx),
             Message::Event(event) => return self.handle_event(now, event, fx),
             Message::Ending(ending) => self.handle_exit_status(ending, fx),
             other => return Err(Violation::NotPermitted(other.kind())),

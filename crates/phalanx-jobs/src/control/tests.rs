@@ -62,14 +62,14 @@ fn snapshot_count_is_bounded_and_enforced() {
 #[test]
 fn event_flood_and_skipped_number_are_violations() {
     let (mut logs, mut fx) = (new_logs(), Effects::default());
-    logs.open(task(1), class(), None);
+    logs.open(task(1), class(), None, None);
     let emitted = || EventBody::Emitted(Bytes::new());
     for sequence in 1..=2 * EVENTS_IN_FLIGHT_MAX as u64 {
         assert_eq!(logs.receive(event(&task(1), sequence, emitted())), Ok(false));
     }
     let next = 2 * EVENTS_IN_FLIGHT_MAX as u64 + 1;
     assert_eq!(logs.receive(event(&task(1), next, emitted())), Err(Violation::Flood));
-    logs.open(task(2), class(), None);
+    logs.open(task(2), class(), None, None);
     let hole = logs.receive(event(&task(2), 2, emitted()));
     assert_eq!(hole, Err(Violation::OutOfOrder(Kind::Event)));
     assert_eq!(
@@ -84,7 +84,7 @@ fn event_flood_and_skipped_number_are_violations() {
 #[test]
 fn gap_through_maximum_number_is_accepted() {
     let (mut logs, mut fx) = (new_logs(), Effects::default());
-    logs.open(task(1), class(), None);
+    logs.open(task(1), class(), None, None);
     assert_eq!(logs.receive(event(&task(1), 1, EventBody::Gap { through: u64::MAX })), Ok(false));
     let after = event(&task(1), u64::MAX, EventBody::Emitted(Bytes::new()));
     assert_eq!(logs.receive(after), Ok(true), "no entry can follow the gap");
@@ -94,7 +94,7 @@ fn gap_through_maximum_number_is_accepted() {
 #[test]
 fn one_batch_is_dispatched_at_a_time_and_stale_results_are_ignored() {
     let (mut logs, mut fx) = (new_logs(), Effects::default());
-    logs.open(task(1), class(), None);
+    logs.open(task(1), class(), None, None);
     for sequence in 1..=3 {
         logs.receive(event(&task(1), sequence, EventBody::Emitted(Bytes::new()))).unwrap();
         logs.dispatch(now(), &task(1), &mut fx);
@@ -113,7 +113,7 @@ fn ended_tasks_are_remembered_while_their_ack_may_be_lost() {
     let (mut logs, mut fx) = (new_logs(), Effects::default());
     let last = 3 * EVENTS_IN_FLIGHT_MAX as u64;
     for number in 1..=last {
-        logs.open(task(number), class(), None);
+        logs.open(task(number), class(), None, None);
         let end = EventBody::Ended(crate::outcome::TaskEnd::Stopped);
         logs.receive(event(&task(number), 1, end)).unwrap();
         logs.dispatch(now(), &task(number), &mut fx);
@@ -174,7 +174,7 @@ fn late_link_of_earlier_boot_is_closed() {
 fn restart_loses_only_tasks_that_do_not_continue() {
     let (mut logs, mut fx) = (new_logs(), Effects::default());
     for number in [1, 2] {
-        logs.open(task(number), class(), None);
+        logs.open(task(number), class(), None, None);
         logs.receive(event(&task(number), 1, EventBody::Emitted(Bytes::new()))).unwrap();
     }
     assert!(!logs.is_done(), "the boot has not been closed yet");
@@ -269,7 +269,7 @@ fn stuck_handlers_neither_block_later_boots_nor_accumulate() {
         boots.begin(now(), Generation::from_u64(boot), &mut fx);
         let flood = (1..100).map(task).find_map(|task| {
             let logs = boots.current_mut().unwrap();
-            logs.open(task.clone(), class(), None);
+            logs.open(task.clone(), class(), None, None);
             let received = logs.receive(event(&task, 1, EventBody::Emitted(megabyte.clone())));
             boots.dispatch(now(), &task, &mut fx);
             received.err()
@@ -288,7 +288,7 @@ fn interrupted_list_of_tasks_loses_only_those_that_the_worker_lacks() {
     let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(2));
     let (mut boots, mut fx) = new_boots();
     boots.begin(now(), Generation::from_u64(1), &mut fx);
-    (1..=3).for_each(|number| boots.current_mut().unwrap().open(task(number), class(), None));
+    (1..=3).for_each(|number| boots.current_mut().unwrap().open(task(number), class(), None, None));
     boots.begin(now(), generation, &mut fx);
     boots.current_mut().unwrap().begin(2).unwrap();
     boots.current_mut().unwrap().resume(snapshot(&task(1), 0)).unwrap();

@@ -116,6 +116,16 @@ impl EntryPoint {
         }
     }
 
+    /// Returns the control node at which calls enter, unless that is in another process.
+    pub(super) fn local_service(&self) -> Option<&ControlService> {
+        match self {
+            Self::Control(service) => Some(service),
+            Self::Guarded(guarded) => Some(&guarded.service),
+            Self::Gateway(_) => None,
+            Self::InTrace(traced) => traced.1.local_service(),
+        }
+    }
+
     /// Returns this entry point with its calls assigned to `trace`.
     pub(super) fn in_trace(self, trace: TraceParent) -> Self {
         match self {
@@ -267,7 +277,9 @@ impl ControlService {
         bound: Option<Generation>,
         attempts: &mut Attempts,
     ) -> CallResult {
-        let (mut id, mut target_generation, mut lookup_repeated) = (self.new_id(), bound, false);
+        let mut id = attempts.id.take().map_or_else(|| self.new_id(), |id| *id);
+        let mut target_generation = bound;
+        let mut lookup_repeated = false;
         let active = is_awaited(verb).then(|| self.0.activity.begin());
         if let Some(None) = active {
             return CallResult { id, generation: bound, outcome: Outcome::NotExecuted(Reason::ShuttingDown) };

@@ -13,6 +13,7 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::activity::Activity;
 use super::counters::CallerCounts;
+use super::event_dispatch::Surroundings;
 use super::exit_statuses::ExitStatuses;
 use super::forgotten_workers::ForgottenWorkers;
 use super::lookup::Locations;
@@ -83,6 +84,7 @@ pub(super) struct Inner {
     pub(super) location_lookups: AtomicU64,
     pub(super) callers: CallerCounts,
     pub(super) activity: Arc<Activity>,
+    pub(super) surroundings: Arc<Surroundings>,
     pub(super) observer: Arc<dyn Observer>,
     pub(super) tracer: Option<Arc<dyn Tracer>>,
 }
@@ -109,6 +111,8 @@ impl ControlService {
         let exit_statuses = Arc::<ExitStatuses>::default();
         let count = shards.max(1);
         let call_worker = Arc::<OnceLock<shard::CallWorker>>::default();
+        let surroundings =
+            Arc::new(Surroundings { state_types: handlers.state_types(), ..Surroundings::default() });
         let (losses, losses_receiver) = watch::channel(vec![LossCounts::default(); count]);
         let shards: Vec<mpsc::Sender<shard::Input>> = (0..count)
             .map(|number| {
@@ -127,6 +131,7 @@ impl ControlService {
                     peers: peers.downgrade(),
                     tracer: tracer.clone(),
                     call_worker: call_worker.clone(),
+                    surroundings: surroundings.clone(),
                 };
                 spawn.spawn(Box::pin(Shard::new(settings, inbox, sender.downgrade()).run()));
                 sender
@@ -158,10 +163,12 @@ impl ControlService {
             location_lookups: AtomicU64::new(0),
             callers: CallerCounts::default(),
             activity: Arc::default(),
+            surroundings,
             observer: handlers.observer.unwrap_or_else(|| Arc::new(NoObserver)),
             tracer,
         });
         let service = Arc::downgrade(&inner);
+        inner.surroundings.service.get_or_init(|| service.clone());
         inner.spawn.spawn(Box::pin(mass::find_rehosted(service.clone(), inner.mass_failure.clone())));
 
         call_worker.get_or_init(|| {

@@ -1,26 +1,70 @@
 //! Runs the control node's event handlers and stores their states between batches.
 
-use std::sync::Arc;
+use std::any::{Any, TypeId};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Instant;
 
 use bytes::Bytes;
-use futures_util::future::{AbortHandle, Abortable};
+use futures_util::future::{AbortHandle, Abortable, BoxFuture};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, NodeId, Spawn, planted};
 use tokio::sync::mpsc;
 
+use super::name_records::NameRecords;
 use super::now;
 use super::shard::Input;
-use crate::control::{EventTraces, Handle};
+use crate::control::{BatchDetails, EventTraces, Handle, Naming};
 use crate::counts::{ByClass, ControlCounts, Durations};
 use crate::handler::EventContext;
 use crate::observer::TaskObservation;
+use crate::outcome::TaskEnd;
 use crate::registry::{AnyState, Delivery, EventHandlers};
 use crate::spans::{EventScopes, Tracer};
-use crate::wire::{ClassId, EventBody, OFFER_STATES_BYTES_MAX, Offer, TaskId, TaskState};
+use crate::wire::{ClassId, OFFER_STATES_BYTES_MAX, Offer, TaskId, TaskState};
 
 /// The number of class versions without a handler after which a shard logs no further one.
 const UNHANDLED_MAX: usize = 64;
+
+/// The parts of a control node that its event handlers use. The service and the names are created after the shards.
+#[derive(Default)]
+pub(super) struct Surroundings {
+    /// The service that owns the shards. Its type is erased, because it depends on this module.
+    pub(super) service: OnceLock<Weak<dyn Any + Send + Sync>>,
+    pub(super) names: OnceLock<Arc<dyn NameRecords>>,
+    pub(super) state_types: SortedMap<ClassId, TypeId>,
+}
+
+tokio::task_local! {
+    /// The surroundings of the handler that is being polled. `EventContext` is released, and cannot gain a field.
+    static SURROUNDINGS: Arc<Surroundings>;
+}
+
+/// Returns the service whose event handler is being polled.
+pub(super) fn current_service() -> Option<Arc<dyn Any + Send + Sync>> {
+    SURROUNDINGS.try_with(|surroundings| surroundings.service.get()?.upgrade()).ok()?
+}
+
+impl Surroundings {
+    async fn name_of(&self, cx: &EventContext, naming: &Naming) -> Option<String> {
+        match naming {
+            Naming::Unnamed => None,
+            Naming::Named(name) => Some(name.to_string()),
+            Naming::Unknown => self.names.get()?.name_of(cx).await,
+        }
+    }
+
+    /// Starts recording the end of a task if that has a name, and returns the wait for the record.
+    fn record_end(
+        &self,
+        batch: &HandledBatch,
+        is_named: bool,
+        is_lost: bool,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let names = self.names.get()?;
+        let is_named = is_named || names.has_record(&batch.worker, &batch.task);
+        is_named.then(|| names.record_end(&batch.worker, &batch.task, is_lost))
+    }
+}
 
 /// The result of an event handler for one batch.
 pub(super) struct HandledBatch {
@@ -43,6 +87,7 @@ pub(super) struct HandlerStates {
     control: Boot,
     handlers: EventHandlers,
     states: SortedMap<(NodeId, TaskId), StoredState>,
+    surroundings: Arc<Surroundings>,
     latest_batches: LatestBatches,
     /// The running handlers, by the numbers of their batches.
     running: SortedMap<u64, RunningHandler>,
@@ -104,7 +149,12 @@ pub(super) struct StoredState {
 }
 
 impl HandlerStates {
-    pub(super) fn new(control: Boot, handlers: EventHandlers, tracer: Option<Arc<dyn Tracer>>) -> Self {
+    pub(super) fn new(
+        control: Boot,
+        handlers: EventHandlers,
+        surroundings: Arc<Surroundings>,
+        tracer: Option<Arc<dyn Tracer>>,
+    ) -> Self {
         let mut durations = ByClass::default();
         for class in handlers.names() {
             durations.index_of(&class.name);
@@ -113,6 +163,7 @@ impl HandlerStates {
             control,
             awaited: handlers.awaiting_ends().keys().cloned().collect(),
             handlers,
+            surroundings,
             unhandled: SortedSet::new(),
             states: SortedMap::new(),
             latest_batches: LatestBatches::default(),
@@ -133,16 +184,17 @@ impl HandlerStates {
     pub(super) fn handle(
         &mut self,
         batch: Handle,
+        details: BatchDetails,
         traces: EventTraces,
         spawn: &dyn Spawn,
         inbox: &mpsc::Sender<Input>,
     ) -> Option<HandledBatch> {
         let Handle { worker, generation, task, class, restore, entries } = batch;
-        let ended = matches!(entries.last(), Some((_, EventBody::Ended(_))));
-        let through = entries.last().map_or(0, |(sequence, body)| match body {
-            EventBody::Gap { through } => *through,
-            EventBody::Emitted(_) | EventBody::Ended(_) => *sequence,
-        });
+        let end = entries.last().and_then(|(_, body)| body.end());
+        let has_ended = end.is_some();
+        let is_lost = end == Some(&TaskEnd::Lost);
+        let is_named = matches!(details.naming, Naming::Named(_));
+        let through = entries.last().map_or(details.handled, |(sequence, body)| body.through(*sequence));
         let key = (worker.clone(), task.clone());
         let before = self.states.remove(&key);
         let number = self.latest_batches.begin(&worker, generation, &task);
@@ -151,13 +203,17 @@ impl HandlerStates {
             HandledBatch { worker, generation, task, through, checkpoint, state, number, timer };
         let Some(handler) = self.handlers.class(&class) else {
             self.log_unhandled(&class);
+            if has_ended {
+                // No handler could get the end twice, so the acknowledgement need not wait.
+                drop(self.surroundings.record_end(&handled, is_named, is_lost));
+            }
             return Some(handled);
         };
         handled.timer = Some((self.durations.index_of(&class.name), now()));
 
-        let first = entries.first().map_or(1, |(sequence, _)| *sequence);
+        let first = entries.first().map_or(details.handled + 1, |(sequence, _)| *sequence);
         // A task that has survived a restart of its worker numbers its events from 1 again.
-        let had_state = first > 1 || before.is_some();
+        let had_state = first > 1 || before.is_some() || details.notices.is_state_lost;
         let state = match restore {
             Some(checkpoint) => checkpoint.and_then(|checkpoint| handler.restore(&checkpoint)),
             None => before.map(|kept| kept.state),
@@ -190,11 +246,25 @@ impl HandlerStates {
         let (abort, aborted) = AbortHandle::new_pair();
         let (worker, task) = key;
         self.running.insert(number, RunningHandler { worker, generation, task, abort });
+
+        let surroundings = self.surroundings.clone();
+        let handling = SURROUNDINGS.scope(surroundings.clone(), async move {
+            let name = match state {
+                Some(_) => None,
+                None => SURROUNDINGS.get().name_of(&cx, &details.naming).await,
+            };
+            let notices = details.notices;
+            handler.handle(Delivery { cx, state, is_state_lost, name, notices, entries, scopes }).await
+        });
+
         spawn.spawn_user(Box::pin(async move {
-            let delivery = Delivery { cx, state, is_state_lost, entries, scopes };
-            let handling = Abortable::new(handler.handle(delivery), aborted);
-            let Ok((state, checkpoint)) = handling.await else { return };
-            let state = (!ended).then_some(StoredState { class, generation, state });
+            let Ok((state, checkpoint)) = Abortable::new(handling, aborted).await else { return };
+            // This precedes the acknowledgement, after which only the record could show that the end was handled.
+            if has_ended && let Some(recording) = surroundings.record_end(&handled, is_named, is_lost) {
+                recording.await;
+            }
+
+            let state = (!has_ended).then_some(StoredState { class, generation, state });
             let handled = HandledBatch { checkpoint, state, ..handled };
             // A stopped shard no longer tracks its tasks.
             let _ = inbox.send(Input::Handled(handled)).await;

@@ -8,7 +8,7 @@ use phalanx_base::{Boot, Fence, Generation, Lane, NodeId, NodeStatus, Spawn};
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 
 use super::alarm::Alarm;
-use super::event_dispatch::{HandledBatch, HandlerStates};
+use super::event_dispatch::{HandledBatch, HandlerStates, Surroundings};
 use super::exit_statuses::ExitStatuses;
 use super::pages::{ShardChanges, ShardPage};
 use super::reply::Reply;
@@ -29,7 +29,7 @@ use crate::registry::EventHandlers;
 use crate::session::LinkNumber;
 use crate::spans::Tracer;
 use crate::wire::{
-    CallId, Declined, HostedWorker, Hosting, Instance, Kind, Message, Offer, Opening, TaskId, Wanted,
+    CallId, ClassId, Declined, HostedWorker, Hosting, Instance, Kind, Message, Offer, Opening, TaskId, Wanted,
 };
 
 /// The latest counts of lost workers from each shard of the control node. A watch channel keeps only the
@@ -61,6 +61,7 @@ pub(super) enum Input {
     Counts(oneshot::Sender<ControlCounts>),
     Handled(HandledBatch),
     Survivors(NodeId, Generation, BTreeSet<TaskId>),
+    EndAsLost(Boot, Vec<(TaskId, ClassId)>),
     Wanted(NodeId, Wanted),
     Offer(NodeId, Offer),
     Declined(NodeId, Declined),
@@ -88,6 +89,7 @@ pub(super) struct ShardSettings {
     pub(super) tracer: Option<Arc<dyn Tracer>>,
     /// Set as soon as the service that owns the shard exists.
     pub(super) call_worker: Arc<OnceLock<CallWorker>>,
+    pub(super) surroundings: Arc<Surroundings>,
 }
 
 pub(super) struct Shard {
@@ -126,7 +128,12 @@ impl Shard {
         Self {
             core,
             streams: Streams::new(Some(Opening::Session)),
-            states: HandlerStates::new(settings.boot, settings.handlers, settings.tracer.clone()),
+            states: HandlerStates::new(
+                settings.boot,
+                settings.handlers,
+                settings.surroundings,
+                settings.tracer.clone(),
+            ),
             replies: CallMap::default(),
             calls: CallTally::default(),
             read_at: now(),
@@ -256,6 +263,7 @@ impl Shard {
             }
             Input::Handled(handled) => self.handle_handled(handled),
             Input::Survivors(worker, boot, tasks) => self.core.handle_survivors(now(), &worker, boot, &tasks),
+            Input::EndAsLost(worker, tasks) => self.core.end_as_lost(now(), &worker, tasks),
             Input::Wanted(by, wanted) => self.core.handle_wanted(now(), &by, &wanted),
             Input::Offer(from, offer) => self.core.handle_offer(now(), from, offer),
             Input::Declined(by, declined) => self.core.handle_declined(now(), &by, &declined),
@@ -364,10 +372,12 @@ impl Shard {
                 }
             }
             ControlEvent::Handle(batch) => {
+                let details = self.core.take_details(&batch);
                 // The inbox is gone only while the shard is shutting down.
                 let Some(inbox) = self.own_inbox.upgrade() else { return };
                 let traces = self.core.take_traces(&batch);
-                if let Some(handled) = self.states.handle(batch, traces, self.spawn.as_ref(), &inbox) {
+                if let Some(handled) = self.states.handle(batch, details, traces, self.spawn.as_ref(), &inbox)
+                {
                     self.handle_handled(handled);
                 }
             }

@@ -63,10 +63,10 @@ const OUT_OF_ORDER: Outcome = Outcome::NotExecuted(Reason::CommandOutOfOrder);
 /// # Ok(()) }
 /// ```
 pub struct TaskHandle<C> {
-    entry_point: EntryPoint,
+    pub(super) entry_point: EntryPoint,
     worker: NodeId,
     task: TaskId,
-    options: CallOptions,
+    pub(super) options: CallOptions,
     shared: Arc<Shared>,
     class: PhantomData<fn() -> C>,
 }
@@ -165,7 +165,18 @@ impl<C: JobClass> TaskHandle<C> {
     /// # Errors
     /// Returns a [`CallError`] that indicates whether the task may have received the command.
     pub async fn command(&self, command: C::Command) -> Result<C::CommandReply, CallError<C::Error>> {
-        let body = codec::encode(&command).map_err(CallError::NotExecuted)?;
+        self.encoded_command(Self::encode_command(&command)?).await
+    }
+
+    /// Encodes a command, for a caller that may send it to more than one task.
+    #[doc(hidden)]
+    pub fn encode_command(command: &C::Command) -> Result<Bytes, CallError<C::Error>> {
+        codec::encode(command).map_err(CallError::NotExecuted)
+    }
+
+    /// Like [`command`](Self::command), for the result of [`encode_command`](Self::encode_command).
+    #[doc(hidden)]
+    pub async fn encoded_command(&self, body: Bytes) -> Result<C::CommandReply, CallError<C::Error>> {
         let mut attempts = Attempts::new(now(), &self.options, true);
         let boot = Some(self.generation());
         let (result, alone) = self.send_command(boot, body.clone(), &mut attempts).await;

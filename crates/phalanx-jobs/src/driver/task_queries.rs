@@ -119,6 +119,15 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
             TaskAnswer::Users(tasks.iter().take(USAGE_TASKS_MAX).filter_map(user).collect())
         }
         TaskQuestion::Unfinished => TaskAnswer::Unfinished(core.unfinished_since_stop(now()) as u64),
+        TaskQuestion::State(_) => unreachable!("the driver queues reads of states"),
+        TaskQuestion::CheckNamed { from, starts } => {
+            let (time, progress) = core.check_named(now(), *from, starts);
+            TaskAnswer::Named { time, progress }
+        }
+        TaskQuestion::Names(tasks) => {
+            let name = |task: &TaskId| Some((task.clone(), core.task_name(task)?));
+            TaskAnswer::Names(tasks.iter().take(USAGE_TASKS_MAX).filter_map(name).collect())
+        }
         TaskQuestion::Exit(task) => TaskAnswer::Exit(core.task_exit(task)),
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
@@ -142,7 +151,7 @@ fn are_notes_unavailable(error: &OperationError) -> bool {
 }
 
 /// Returns whether `error` means that the worker is too old to support the query.
-fn is_unsupported(error: &OperationError) -> bool {
+pub(super) fn is_unsupported(error: &OperationError) -> bool {
     matches!(error.reason(), Some(Reason::NoSuchClass | Reason::Malformed))
 }
 
@@ -224,10 +233,28 @@ impl WorkerHandle {
     /// Same as [`info`](Self::info).
     #[doc(hidden)]
     pub async fn task_users(&self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, String>, OperationError> {
+        self.task_texts(tasks, TaskQuestion::Users).await
+    }
+
+    /// Returns the names of those of `tasks` that have one. Omits all if the worker or the gateway is older than 0.1.16.
+    ///
+    /// # Errors
+    ///
+    /// Same as [`info`](Self::info).
+    #[doc(hidden)]
+    pub async fn task_names(&self, tasks: &[TaskId]) -> Result<BTreeMap<TaskId, String>, OperationError> {
+        self.task_texts(tasks, TaskQuestion::Names).await
+    }
+
+    async fn task_texts(
+        &self,
+        tasks: &[TaskId],
+        query: fn(Vec<TaskId>) -> TaskQuestion,
+    ) -> Result<BTreeMap<TaskId, String>, OperationError> {
         let mut all = BTreeMap::new();
         for page in tasks.chunks(USAGE_TASKS_MAX) {
-            match self.request::<TaskQuestions>(TaskQuestion::Users(page.to_vec())).await {
-                Ok(TaskAnswer::Users(users)) => all.extend(users),
+            match self.request::<TaskQuestions>(query(page.to_vec())).await {
+                Ok(TaskAnswer::Users(texts) | TaskAnswer::Names(texts)) => all.extend(texts),
                 Ok(_) => return Err(UNEXPECTED),
                 Err(error) if are_notes_unavailable(&error) => break,
                 Err(error) => return Err(error),

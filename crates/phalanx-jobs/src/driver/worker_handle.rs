@@ -22,7 +22,7 @@ use crate::ledger::{Needs, TasksMax};
 use crate::operations::{Operation, OperationReply, Operations};
 use crate::outcome::{CallError, Outcome, Reason};
 use crate::pinned_input::PinId;
-use crate::wire::{ClassId, Instance, OnDisconnect, TaskId, Verb};
+use crate::wire::{CallId, ClassId, Instance, OnDisconnect, TaskId, Verb};
 
 /// A handle for calling a worker by name. It is cheap to clone, and creating or dropping it has no side
 /// effects.
@@ -52,7 +52,9 @@ pub struct WorkerHandle {
     on_disconnect: OnDisconnect,
     instance: Option<Instance>,
     pin: Option<PinId>,
-    extensions: Extensions,
+    pub(super) extensions: Extensions,
+    /// The ID of the next start, if it has been recorded.
+    pub(super) start_id: Option<Box<CallId>>,
 }
 
 phalanx_base::opaque_debug!(WorkerHandle, id);
@@ -84,7 +86,7 @@ impl Gateway {
 }
 
 impl WorkerHandle {
-    fn new(service: EntryPoint, worker: NodeId) -> Self {
+    pub(super) fn new(service: EntryPoint, worker: NodeId) -> Self {
         let (options, on_disconnect) = (CallOptions::default(), OnDisconnect::default());
         Self {
             service,
@@ -94,6 +96,7 @@ impl WorkerHandle {
             instance: None,
             pin: None,
             extensions: Extensions::default(),
+            start_id: None,
         }
     }
 
@@ -309,6 +312,7 @@ impl WorkerHandle {
         let verb = start(self.pin.map_or(body.clone(), |pin| pin_trailer::append(&body, pin)));
         let mut attempts = Attempts::new(now(), &self.options, bound.is_some());
         attempts.forms.push((verb.clone(), self.extensions.clone()));
+        attempts.id.clone_from(&self.start_id);
         if split.is_some() || self.pin.is_some() {
             let (body, list) = split.unwrap_or((body, Extensions::default()));
             let list = self.pin.map_or(Ok(list.clone()), |pin| list.with(&pin));
@@ -319,7 +323,10 @@ impl WorkerHandle {
         self.service.call_in(&self.worker, &verb, bound, &mut attempts).await
     }
 
-    pub(super) fn task_handle<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {
+    /// Returns a handle to a task of this class, without asking the worker.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn task_handle<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {
         let (service, worker, options) = (self.service.clone(), self.worker.clone(), self.options.clone());
         TaskHandle::new(service, worker, generation, task, options)
     }

@@ -45,10 +45,7 @@ impl Cursor {
 
     /// Classifies an incoming entry, and advances the cursor if the entry is the next one.
     pub fn receive(&mut self, sequence: u64, body: &EventBody) -> Received {
-        let through = match body {
-            EventBody::Gap { through } => *through,
-            EventBody::Emitted(_) | EventBody::Ended(_) => sequence,
-        };
+        let through = body.through(sequence);
         if through <= self.received {
             return Received::Repeat;
         }

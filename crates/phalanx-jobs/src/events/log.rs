@@ -23,10 +23,7 @@ pub struct Entry {
 
 impl Entry {
     pub(super) fn through(&self) -> u64 {
-        match self.body {
-            EventBody::Gap { through } => through,
-            EventBody::Emitted(_) | EventBody::Ended(_) => self.from,
-        }
+        self.body.through(self.from)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -58,6 +55,8 @@ pub struct Log {
     /// stays in this list even after it is evicted from the log, because the receiver may still hold it.
     pub(super) in_flight: VecDeque<InFlight>,
     pub(super) checkpoint: Option<Bytes>,
+    /// Whether an owner has acknowledged anything, even if only the task's start.
+    pub(super) is_acknowledged: bool,
     /// Whether the task has ended, so that no more entries follow.
     pub(super) ended: bool,
     /// Whether the log belongs to a batch item.
@@ -98,6 +97,7 @@ impl Log {
             acked: 0,
             in_flight: VecDeque::new(),
             checkpoint: None,
+            is_acknowledged: false,
             ended: false,
             is_item: false,
         }
@@ -179,7 +179,12 @@ impl Log {
     pub(super) fn ack(&mut self, through: u64, checkpoint: Option<Bytes>) -> Freed {
         let mut freed = Freed::default();
         let through = through.min(self.highest_sent);
+        self.is_acknowledged = true;
         if through <= self.acked {
+            // The handler's state before the first event.
+            if self.acked == 0 {
+                self.checkpoint = checkpoint;
+            }
             return freed;
         }
         while let Some(first) = self.entries.pop_front_if(|first| first.through() <= through) {

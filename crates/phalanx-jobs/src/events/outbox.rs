@@ -11,6 +11,7 @@ use phalanx_base::{TraceParent, planted};
 use super::Credit;
 use super::log::{Entry, Log};
 use crate::counts::WorkerCounts;
+use crate::task_queries::StoredState;
 use crate::wire::{ClassId, CursorsDigest, EventBody, Instance, TaskId, TaskSnapshot};
 
 /// The maximum number of unacknowledged events in flight on one session. This covers a 10 ms round trip at
@@ -189,6 +190,20 @@ impl Outbox {
             checkpoint: log.checkpoint.clone().filter(|_| !planted!("checkpoint-lost")),
             instance: log.instance.clone(),
         })
+    }
+
+    /// Returns the sequence number of a task's newest entry, or `None` if its log is closed.
+    pub(crate) fn last_sequence(&self, task: &TaskId) -> Option<u64> {
+        self.logs.get(task).map(Log::last_sequence)
+    }
+
+    /// Returns the handler's state for a task, or `None` while the entries up to `through` are unacknowledged.
+    pub(crate) fn state_after(&self, task: &TaskId, through: u64) -> Option<StoredState> {
+        let Some(log) = self.logs.get(task) else { return Some(StoredState::Ended) };
+        if !log.is_acknowledged || log.acked < through {
+            return None;
+        }
+        Some(log.checkpoint.clone().map_or(StoredState::Missing, StoredState::Stored))
     }
 
     /// Returns a hash of how far each task's event log has been acknowledged.

@@ -113,6 +113,7 @@ impl TaskTable {
                 program: Vec::new(),
                 exit: None,
                 user: None,
+                name: None,
                 end_reason: None,
                 end_extensions: Extensions::default(),
             },
@@ -357,6 +358,8 @@ impl TaskTable {
         self.change_all(|running| {
             running.abandoned_at = match running.on_disconnect {
                 OnDisconnect::Keep => None,
+                // A named task is stopped only by its lease, which outlasts a slow failover.
+                OnDisconnect::StopAfter { .. } if running.metadata.name.is_some() => None,
                 // A deadline that overflows the clock never expires.
                 OnDisconnect::StopAfter { milliseconds } => {
                     now.checked_add(Duration::from_millis(milliseconds))
@@ -581,6 +584,21 @@ impl TaskTable {
         }
     }
 
+    pub(crate) fn set_name(&mut self, task: &TaskId, name: Option<String>) {
+        if let Some(running) = self.running.get_mut(task) {
+            running.metadata.name = name;
+        }
+    }
+
+    pub(crate) fn name(&self, task: &TaskId) -> Option<String> {
+        self.metadata(task)?.name.clone()
+    }
+
+    /// Returns the state of an unfinished task.
+    pub(crate) fn state(&self, task: &TaskId) -> Option<TaskState> {
+        self.running.get(task).map(RunningTask::state)
+    }
+
     pub(crate) fn backdate(&mut self, task: &TaskId, age: Duration) {
         if let Some(since) = self.running.get_mut(task).map(|running| &mut running.metadata.since) {
             *since = since.checked_sub(age).unwrap_or(*since);
@@ -663,6 +681,7 @@ struct TaskMetadata {
     user: Option<String>,
     /// The task's program and arguments.
     program: Vec<String>,
+    name: Option<String>,
     /// The exit code or signal of the task's program.
     exit: Option<ProgramExit>,
     /// The handler's explanation of why the task ended.

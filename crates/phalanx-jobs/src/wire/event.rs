@@ -66,6 +66,14 @@ impl EventBody {
         }
     }
 
+    /// Returns the last sequence number that the entry covers, given its first one.
+    pub(crate) fn through(&self, sequence: u64) -> u64 {
+        match self {
+            Self::Gap { through } => *through,
+            Self::Emitted(_) | Self::Ended(_) => sequence,
+        }
+    }
+
     /// Truncates a panic message to the usual limit, because a misbehaving worker could send one as large as
     /// a frame.
     pub(crate) fn truncate_message(&mut self) {

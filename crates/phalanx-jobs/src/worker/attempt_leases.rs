@@ -1,4 +1,4 @@
-//! How a worker accepts and enforces the [leases of attempts](crate::attempt_lease).
+//! How a worker accepts and enforces the [leases](crate::attempt_lease) of attempts and of named tasks.
 //!
 //! A task has such a lease from its first grant on. When the lease expires, the task is stopped even if the
 //! worker has an owner.
@@ -9,10 +9,14 @@ use super::WorkerCore;
 use crate::attempt_lease::{LEASE_SLACK, LEASED_START_WINDOW, WorkerTime, minus_drift};
 use crate::config::DISCONNECT_GRACE;
 use crate::extensions::Extensions;
+use crate::lifecycle::TaskState;
+use crate::named::{Progress, RecordedStart};
 use crate::outcome::Reason;
+use crate::started_calls::Begun;
 use crate::wire::{Instance, OnDisconnect, TaskId};
 
 const EXPIRED: &str = "its stop-after lease expired, because no control node with a quorum renewed it";
+const NAME_EXPIRED: &str = "the lease of its name expired, because no control node with a quorum renewed it";
 
 impl WorkerCore {
     /// Grants the tasks of `attempts` a lease that counts from `from`, and returns the worker's time.
@@ -27,6 +31,39 @@ impl WorkerCore {
                 self.grant_lease(now, &task, from);
             }
         }
+        self.read_clock(now)
+    }
+
+    /// Returns the progress of named tasks and the worker's time. Grants the running tasks a lease that counts from `from`.
+    pub(crate) fn check_named(
+        &mut self,
+        now: Instant,
+        from: Option<WorkerTime>,
+        starts: &[RecordedStart],
+    ) -> (WorkerTime, Vec<Progress>) {
+        if let Some(from) = from.and_then(|from| self.instant_of(now, from)) {
+            for start in starts {
+                self.grant_lease(now, &start.task, from);
+            }
+        }
+        (self.read_clock(now), starts.iter().map(|start| self.progress(now, start)).collect())
+    }
+
+    fn progress(&self, now: Instant, RecordedStart { task, leased_from }: &RecordedStart) -> Progress {
+        let may_arrive = || {
+            matches!(self.begun.lookup(&task.0), Begun::No | Begun::TooManyCallers)
+                && self.instant_of(now, *leased_from).is_some_and(|from| now < from + LEASED_START_WINDOW)
+        };
+        match self.tasks.state(task) {
+            Some(TaskState::Stopping) => Progress::Stopping,
+            Some(_) => Progress::Running,
+            None if self.outbox.last_sequence(task).is_some() => Progress::Ended,
+            None if may_arrive() => Progress::Expected,
+            None => Progress::Gone,
+        }
+    }
+
+    fn read_clock(&mut self, now: Instant) -> WorkerTime {
         let elapsed = now.saturating_duration_since(*self.clock_origin.get_or_insert(now));
         let milliseconds = u64::try_from(elapsed.as_millis()).unwrap_or(0);
         WorkerTime { generation: self.generation(), milliseconds }
@@ -63,7 +100,8 @@ impl WorkerCore {
     pub(super) fn expire_leases(&mut self, now: Instant) {
         for (task, expiry) in self.tasks.expired_leases(now) {
             if !self.tasks.stops_by(&task, expiry + DISCONNECT_GRACE) {
-                self.tasks.explain(&task, EXPIRED.to_owned());
+                let note = if self.tasks.name(&task).is_some() { NAME_EXPIRED } else { EXPIRED };
+                self.tasks.explain(&task, note.to_owned());
                 self.stop_task(now, &task, expiry + DISCONNECT_GRACE);
             }
         }

@@ -9,6 +9,7 @@ use super::{CALL_TIME_MAX, CallKind, RunningCall, WorkerCore, WorkerEvent};
 use crate::class::JobClass;
 use crate::codec;
 use crate::extensions::Extensions;
+use crate::named::TaskName;
 use crate::outcome::{Cap, Outcome, Reason, TaskEnd};
 use crate::session::LinkNumber;
 use crate::started_calls::Begun;
@@ -168,6 +169,7 @@ impl WorkerCore {
             }
             Verb::Start { class, body, on_disconnect, instance } => {
                 let (lease, user) = (self.start_lease(now, &extensions), TaskUser::in_list(&extensions));
+                let name = TaskName::in_list(&extensions);
                 // A driver that has declared no tags does not take the list.
                 if !extensions.is_empty() && self.extension_tags.contains_key(&class) {
                     self.start_extensions.insert(TaskId(id.clone()), extensions);
@@ -176,6 +178,7 @@ impl WorkerCore {
                 self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);
                 self.set_task_user(&TaskId(id.clone()), user);
+                self.tasks.set_name(&TaskId(id.clone()), name);
                 if let Ok(Some(from)) = lease {
                     self.grant_lease(now, &TaskId(id.clone()), from);
                 }

@@ -493,6 +493,14 @@ impl WorkerCore {
         sequence
     }
 
+    pub(crate) fn outbox(&self) -> &Outbox {
+        &self.outbox
+    }
+
+    pub(crate) fn task_name(&self, task: &TaskId) -> Option<String> {
+        self.tasks.name(task)
+    }
+
     /// Returns the number of a task's commands whose callers are waiting.
     pub(crate) fn awaited_commands(&self, task: &TaskId) -> usize {
         self.tasks.pending_commands(task)

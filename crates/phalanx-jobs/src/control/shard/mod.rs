@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
-use phalanx_base::{Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent, planted};
+use phalanx_base::{Boot, Fence, Generation, Lane, NodeId, NodeStatus, Role, TraceParent, planted};
 
 use self::moves::Moves;
 use self::timers::Timers;
@@ -20,8 +20,8 @@ use super::drain::{Blocked, BlockedList, DrainProgress, Draining};
 use super::event_logs::BootLogs;
 use super::mass::{Losses, Presence};
 use super::{
-    ControlEvent, DriverRequest, Effects, Handle, HandledClasses, LinkEnd, LossCounts, MissedWorker, Proxy,
-    ProxyCall, WorkerLink,
+    BatchDetails, ControlEvent, DriverRequest, Effects, Handle, HandledClasses, LinkEnd, LossCounts,
+    MissedWorker, Proxy, ProxyCall, WorkerLink,
 };
 use crate::config::Config;
 use crate::counts::ControlCounts;
@@ -348,6 +348,28 @@ impl ShardCore {
             boots.handle_survivors(now, generation, tasks, &mut self.effects);
             self.refresh(worker);
         }
+    }
+
+    /// Ends named tasks of one boot of a worker as lost.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver knows names"))]
+    pub(crate) fn end_as_lost(&mut self, now: Instant, worker: &Boot, tasks: Vec<(TaskId, ClassId)>) {
+        let Boot { node, generation } = worker;
+        let boots = match self.proxies.get_mut(node) {
+            Some(proxy) => &mut proxy.boots,
+            None => {
+                let unknown = || Boots::new(node.clone(), self.handled.clone());
+                self.orphaned.entry(node.clone()).or_insert_with(unknown)
+            }
+        };
+        boots.end_as_lost(now, *generation, tasks, &mut self.effects);
+        self.refresh(node);
+    }
+
+    /// Takes the details of a batch. Call this for each batch that [`poll_event`](Self::poll_event) returns.
+    #[cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the driver runs handlers"))]
+    pub(crate) fn take_details(&mut self, batch: &Handle) -> BatchDetails {
+        let details = self.effects.details.pop_front_if(|(task, _)| *task == batch.task);
+        details.map(|(_, details)| details).unwrap_or_default()
     }
 
     /// Returns the next request. The shard makes no requests before the first call. Poll this before the events, so that

@@ -14,6 +14,7 @@ use tokio::sync::{mpsc, watch};
 use super::counters::{Counters, Request};
 use super::pinned_inputs::PinnedInputs;
 use super::spans::Spans;
+use super::state_reads::StateReads;
 use super::tasks::{NewTask, RunningTasks};
 use super::{Input, WorkerSettings, WorkerTransfer, WorkerView};
 use crate::call_map::CallMap;
@@ -29,6 +30,7 @@ use crate::driver::task_queries::{PendingQuery, answer};
 use crate::driver::{BURST_MAX, INBOX_MAX, now};
 use crate::extensions::{Extension, Extensions};
 use crate::ledger::{Ledger, Needs};
+use crate::named::TaskName;
 use crate::observer::{Observer, TaskObservation};
 use crate::outcome::{Cap, Outcome, Reason};
 use crate::pinned_input::PinId;
@@ -60,6 +62,7 @@ pub(super) struct Driver {
     read_at: Instant,
     pub(super) tasks: RunningTasks,
     end_reports: ShutdownBarrier,
+    state_reads: StateReads,
     /// The number of transfers in progress that a shutdown waits for.
     awaited_transfers: usize,
     search: Option<OwnerSearch>,
@@ -94,7 +97,8 @@ impl Driver {
         let mut core = WorkerCore::new(identity, config);
         core.set_ledger(ledger);
         for job in jobs.all() {
-            core.support_extensions(job.name(), [job.extension_tags(), &[PinId::TAG, Needs::TAG]].concat());
+            let tags = [job.extension_tags(), &[PinId::TAG, Needs::TAG, TaskName::TAG]].concat();
+            core.support_extensions(job.name(), tags);
             if let Some(admission) = job.admission() {
                 core.add_admission(job.name(), admission);
             }
@@ -127,6 +131,7 @@ impl Driver {
             counters,
             read_at: now(),
             end_reports: ShutdownBarrier::default(),
+            state_reads: StateReads::default(),
             awaited_transfers: 0,
             search: finder.map(|(config, seed, dial)| OwnerSearch::new(config, seed, dial)),
             alarm: Alarm::default(),
@@ -430,7 +435,8 @@ impl Driver {
             WorkerEvent::StopTask(task, at) => self.tasks.stop(&task, at),
             WorkerEvent::AbortTask(task) => self.tasks.abort(&task),
             WorkerEvent::Status(status) => self.tasks.broadcast_status(status),
-            WorkerEvent::Acknowledged(..) | WorkerEvent::TaskAccepted { .. } => {}
+            WorkerEvent::Acknowledged(task, _) => self.state_reads.answer(self.core.outbox(), &task),
+            WorkerEvent::TaskAccepted { .. } => {}
             WorkerEvent::CloseLink(link, why) => self.close_link(link, why),
             WorkerEvent::Owned { .. }
             | WorkerEvent::Standbys(_)
@@ -507,11 +513,21 @@ impl Driver {
     /// Answers a query about tasks. If the query changes a task's stop grace period or lease, also passes the
     /// new value to the task's handler.
     pub(super) fn answer_query(&mut self, query: PendingQuery) {
+        if let PendingQuery::Task(TaskQuestion::State(task), reply) = query {
+            return self.state_reads.begin(self.core.outbox(), &task, reply);
+        }
+
         let changed = match &query {
             PendingQuery::Task(TaskQuestion::SetStopGrace { task, .. }, _) => Some(task.clone()),
             _ => None,
         };
-        let is_grant = matches!(query, PendingQuery::Task(TaskQuestion::GrantLeases { .. }, _));
+        let is_grant = matches!(
+            query,
+            PendingQuery::Task(
+                TaskQuestion::GrantLeases { .. } | TaskQuestion::CheckNamed { from: Some(_), .. },
+                _
+            )
+        );
         answer(&mut self.core, query);
         if is_grant {
             self.tasks.grant(|task| self.core.granted_lease(task));

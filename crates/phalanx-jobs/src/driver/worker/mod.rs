@@ -5,6 +5,7 @@ mod counters;
 mod driver;
 mod pinned_inputs;
 mod spans;
+mod state_reads;
 mod tasks;
 
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use super::WorkerTransfer;
 use super::pinned_inputs::{PinnedInput, PinnedInputs};
 use super::spans::Spans;
 use crate::context::{Deadlines, EventSink, FromUser, TaskShared, ToTask};
+use crate::driver::now;
 use crate::driver::outflow::serve;
 use crate::driver::signals::Signals;
 use crate::driver::transfers::receive;
@@ -22,6 +23,7 @@ use crate::events::{SendBudget, SendWindow};
 use crate::extensions::Extensions;
 use crate::items::artifact::ArtifactSource;
 use crate::ledger::Reservation;
+use crate::named::TaskName;
 use crate::outcome::{Cap, Reason, TaskEnd};
 use crate::registry::{AnyJob, JobHandlers, TaskParts};
 use crate::spans::Scope;
@@ -98,7 +100,11 @@ impl RunningTasks {
         let find = |inputs: &PinnedInputs| inputs.find(&task, kept, &extensions, &mut body);
         let input = self.pinned_inputs.as_ref().and_then(find).map(Arc::new);
         let (stop_requested, scope) = (Arc::new(AtomicBool::new(false)), scope.map(Arc::new));
-        let deadlines = Arc::new(Deadlines::new(on_disconnect, self.lease));
+        let mut deadlines = Deadlines::new(on_disconnect, self.lease);
+        if TaskName::in_list(&extensions).is_some() {
+            deadlines.guard_commands(now);
+        }
+        let deadlines = Arc::new(deadlines);
         granted_lease.inspect(|expiry| deadlines.grant(*expiry));
         let track = |scope: &Arc<Scope>| self.spans.track_task(scope.trace(), job.name().name.into_owned());
         let traced = scope.as_ref().map(track);
@@ -204,13 +210,16 @@ impl RunningTasks {
             // Mark the task as stopped so that its program ends too. Only worker shutdown leaves such
             // programs running.
             slot.stop_requested.store(true, Ordering::Relaxed);
+            slot.deadlines.handle_end();
             slot.abort.abort();
         }
     }
 
     /// Removes a task whose handler has finished. Returns the commands that it has not received.
     pub(super) fn remove(&mut self, task: &TaskId) -> Vec<CallId> {
-        self.slots.remove(task).map(|slot| slot.signals.into_unreceived()).unwrap_or_default()
+        let Some(slot) = self.slots.remove(task) else { return Vec::new() };
+        slot.deadlines.handle_end();
+        slot.signals.into_unreceived()
     }
 
     /// Drops the futures of all tasks at worker shutdown. Programs that were declared to outlive the worker
