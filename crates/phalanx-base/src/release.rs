@@ -18,6 +18,8 @@ impl Release {
     pub const V0_1_14: Self = Self([0, 1, 14]);
     /// The first release whose nodes announce it.
     pub const V0_1_15: Self = Self([0, 1, 15]);
+    /// The first release whose clusters record the releases of their nodes.
+    pub const V0_1_16: Self = Self([0, 1, 16]);
     /// The release of this build.
     pub const CURRENT: Self = Self([
         number(env!("CARGO_PKG_VERSION_MAJOR")),

@@ -23,6 +23,7 @@ mod control;
 mod event;
 mod labels;
 mod missing;
+mod named;
 mod peers;
 mod secret_change;
 mod services;

@@ -23,6 +23,11 @@
 //! - [`Control::submit`] starts a task that outlives its caller. It returns a [`TaskHandle`].
 //! - Errors: [`RunError`], [`MapError`], [`SubmitError`].
 //!
+//! # Find a task by its name
+//!
+//! [`Control::named`] returns a [`Named`], which starts or finds the one task that has a name. [`Control::names`] lists
+//! the names. Their error is [`NamedError`].
+//!
 //! # Call a specific worker
 //!
 //! [`Control::worker`] returns a [`WorkerHandle`], which sends requests and starts tasks. A [`TaskHandle`] controls a
@@ -31,11 +36,13 @@
 //! - Options: [`CallOptions`], [`OnDisconnect`].
 //! - Identifiers: [`TaskId`], [`CallId`], [`ClassId`].
 //! - Streaming large payloads to and from a task: [`Transfer`], [`OutgoingTransfer`], [`Fetch`], [`Receipt`].
-//! - Errors: [`CallError`], [`TaskError`], [`TransferError`]. A [`Reason`] gives the cause, and a [`Cap`] names the
-//!   limit that was reached.
+//! - Errors: [`CallError`], [`TaskError`], [`TransferError`], [`ReadStateError`]. A [`Reason`] gives the cause, and a
+//!   [`Cap`] names the limit that was reached.
 //!
 //! [`AnyError`]: crate::AnyError
 //! [`Control::map`]: crate::Control::map
+//! [`Control::named`]: crate::Control::named
+//! [`Control::names`]: crate::Control::names
 //! [`Control::run`]: crate::Control::run
 //! [`Control::submit`]: crate::Control::submit
 //! [`Control::worker`]: crate::Control::worker
@@ -58,9 +65,10 @@ pub use phalanx_jobs::wire::{CallId, ClassId, OnDisconnect, Receipt, TaskId};
 #[doc(inline)]
 pub use phalanx_jobs::{
     BlockingPanicked, CallError, CallOptions, Cap, CommandReply, EmitError, EventFn, Fetch, ItemInfo, Kept,
-    OutgoingTransfer, PayloadError, Reason, RegisterError, RequestAndTaskFn, RequestFn, TaskError, TaskFn,
-    TaskHandle, Transfer, TransferError, WorkerHandle, check_payload,
+    OutgoingTransfer, PayloadError, ReadStateError, Reason, RegisterError, RequestAndTaskFn, RequestFn,
+    TaskError, TaskFn, TaskHandle, Transfer, TransferError, WorkerHandle, check_payload,
 };
 
+pub use crate::named::{Named, NamedError};
 pub use crate::work::{MapArrivals, MapError, MapProgress, MapResults, MapTasks, RunError, RunTask};
 pub use crate::workforce::SubmitError;

@@ -271,29 +271,18 @@ impl Control {
     where
         C::Task: Clone,
     {
-        let (name, requirements) = requiring::<C>(requirements.clone());
-        let Listing { workforce, near, .. } = self.list_for(&name, &requirements, preferences).await;
+        let (class, requirements) = requiring::<C>(requirements.clone());
 
         // Only a worker knows what it has free, so be ready to try many.
         let widened = preferences.clone().ranked(Preferences::RANKED_MAX);
         let preferences = if requirements.needed().is_empty() { preferences } else { &widened };
-        let choice = {
-            let mut workforce = workforce.lock();
-            workforce.set_seed(self.node.environment.entropy.bits64());
-            let choice = workforce.choose(&requirements, preferences).map_err(SubmitError::NeverPlaceable)?;
-            workforce.note_start(choice.best());
-            choice
-        };
+        let ranked =
+            self.rank(&class, &requirements, preferences).await.map_err(SubmitError::NeverPlaceable)?;
 
-        let mut ranked = choice.ranked().iter().map(|ranked| ranked.node.clone());
-        let mut worker = choice.best().clone();
-        ranked.next();
+        let mut worker = &ranked.workers[0];
+        let mut others = ranked.workers[1..].iter();
         loop {
-            let handle = match &near {
-                Some(near) => near.pin(self.worker(&worker)).await,
-                None => Ok(self.worker(&worker)),
-            };
-            let started = match handle.and_then(|handle| limited(handle, &requirements)) {
+            let started = match ranked.prepare(self.worker(worker), &requirements).await {
                 Ok(handle) => handle.start::<C>(task.clone()).await,
                 Err(reason) => Err(CallError::NotExecuted(reason)),
             };
@@ -301,14 +290,33 @@ impl Control {
                 Ok(handle) => return Ok(handle),
                 Err(error) => error,
             };
-            match (&error, ranked.next()) {
+            match (&error, others.next()) {
                 (CallError::NotExecuted(reason), Some(next)) => {
                     tracing::debug!(%worker, %reason, %next, "a worker did not start the task; trying the next one");
                     worker = next;
                 }
-                _ => return Err(SubmitError::Call { worker, error }),
+                _ => return Err(SubmitError::Call { worker: worker.clone(), error }),
             }
         }
+    }
+
+    /// Ranks the workers for one task, and counts the task on the best of them.
+    pub(crate) async fn rank(
+        &self,
+        class: &ClassId,
+        requirements: &Requirements,
+        preferences: &Preferences,
+    ) -> Result<RankedWorkers, NeverPlaceable> {
+        let Listing { workforce, near, .. } = self.list_for(class, requirements, preferences).await;
+        let mut workforce = workforce.lock();
+        workforce.set_seed(self.node.environment.entropy.bits64());
+
+        let choice = workforce.choose(requirements, preferences)?;
+        workforce.note_start(choice.best());
+        Ok(RankedWorkers {
+            workers: choice.ranked().iter().map(|ranked| ranked.node.clone()).collect(),
+            near,
+        })
     }
 
     /// Maps a key, such as a device or call ID, to a worker, and returns a handle to it. Returns `None` if no worker meets
@@ -327,6 +335,27 @@ impl Control {
             worker = assigning => worker?,
         };
         Some(self.worker(worker))
+    }
+}
+
+/// The workers to try for one task.
+pub(crate) struct RankedWorkers {
+    /// At least one worker, the best first.
+    pub(crate) workers: Vec<NodeId>,
+    near: Option<ObjectLocation>,
+}
+
+impl RankedWorkers {
+    /// Returns a handle whose start pins the task's object, and is subject to its limits.
+    pub(crate) async fn prepare(
+        &self,
+        mut worker: WorkerHandle,
+        requirements: &Requirements,
+    ) -> Result<WorkerHandle, Reason> {
+        if let Some(near) = &self.near {
+            worker = near.pin(worker).await?;
+        }
+        limited(worker, requirements)
     }
 }
 

@@ -76,10 +76,11 @@ impl Source {
     }
 }
 
-/// Builds the current example that pushes a delayed item, which the CLI cannot do. Returns its path.
-pub(super) fn delayed_item(workspace: &Workspace) -> Result<PathBuf, String> {
-    run(cargo(&workspace.root).args("build --workspace --profile test --example delayed_item".split(' ')))?;
-    Ok(workspace.target.join("debug/examples/delayed_item"))
+/// Builds the current examples that use features which the CLI lacks. Returns their directory.
+pub(super) fn feature_examples(workspace: &Workspace) -> Result<PathBuf, String> {
+    let build = "build --workspace --profile test --example delayed_item --example named_task";
+    run(cargo(&workspace.root).args(build.split(' ')))?;
+    Ok(workspace.target.join("debug/examples"))
 }
 
 /// Builds and runs the examples of an earlier version against the current crates. Each must compile unchanged

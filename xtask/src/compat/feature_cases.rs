@@ -103,9 +103,14 @@ pub(super) const CASES: &[Case] = &[
     refused(
         &["delayed items"],
         r#"queue 'printf %s "$0"'
-        "$DELAYED_ITEM" "$PHALANX_SOCKET" "$name" > output
+        "$EXAMPLES/delayed_item" "$PHALANX_SOCKET" "$name" > output
         test "$(cat output)" = later
         phalanx batch cancel "$name""#,
+    ),
+    refused(
+        &["named tasks"],
+        r#""$EXAMPLES/named_task" compat "$SECRET_FILE" "$PEER" "$name" > output
+        test "$(cat output)" = "$name""#,
     ),
     refused(&["--edition"], "copy --edition 2027"),
     refused(&["--in-place"], "copy --in-place"),

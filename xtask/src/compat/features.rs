@@ -2,7 +2,7 @@
 //!
 //! The list of features comes from their declarations in the crates, so a new one fails the task until it has a case.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fs;
 use std::path::Path;
 
@@ -86,10 +86,10 @@ fn check_cases(features: &[Feature], cases: &[Case]) -> Result<(), String> {
 }
 
 /// Tries the features with the old node in each state, then upgrades that node, and finally rolls it back.
-pub(super) fn run(cluster: &Cluster<'_>, features: &[Feature], delayed_item: &Path) -> Result<(), String> {
+pub(super) fn run(cluster: &Cluster<'_>, features: &[Feature], examples: &Path) -> Result<(), String> {
     let version = cluster.programs.old.run(&["--version"]).with_code(0)?.out;
     let version = parse_version(&version).ok_or_else(|| format!("cannot parse the version {version:?}"))?;
-    let trial = Trial { cluster, features, version, delayed_item, runs: Cell::new(0) };
+    let trial = Trial { cluster, features, version, examples, peer: RefCell::default(), runs: Cell::new(0) };
 
     let worker = cluster.programs.new.path(&format!("{}.toml", WORKERS[0]));
     let settings =
@@ -103,6 +103,7 @@ pub(super) fn run(cluster: &Cluster<'_>, features: &[Feature], delayed_item: &Pa
     let others = [CONTROLS[0], CONTROLS[1], WORKERS[0]].map(|name| cluster.start(name, true));
     let others = others.into_iter().collect::<Result<Vec<_>, _>>()?;
     cluster.wait_until_ready(&others)?;
+    trial.peer.replace(others[0].agent.listen());
     cluster.wait_for_voters()?;
     trial.try_all("running", true)?;
 
@@ -139,8 +140,10 @@ struct Trial<'a> {
     features: &'a [Feature],
     /// The earlier version.
     version: Version,
-    /// The example that pushes a delayed item.
-    delayed_item: &'a Path,
+    /// The directory of the examples that the scripts run.
+    examples: &'a Path,
+    /// The address of a current control node.
+    peer: RefCell<String>,
     /// The number of scripts that have run.
     runs: Cell<usize>,
 }
@@ -208,7 +211,8 @@ impl Trial<'_> {
 
         let mut shell = launcher.other_program("sh");
         shell.args(["-euc", &format!("{FUNCTIONS}{}", case.script)]).current_dir(directory);
-        shell.env("name", name).env("DELAYED_ITEM", self.delayed_item);
+        shell.env("name", name).env("EXAMPLES", self.examples);
+        shell.env("SECRET_FILE", launcher.path("secret")).env("PEER", self.peer.borrow().as_str());
         shell.env("PROGRAM", launcher.command(&[]).get_program());
         shell.env("PHALANX_SOCKET", launcher.path(&format!("{}.sock", CONTROLS[0])));
         CommandOutput::of(&mut shell)

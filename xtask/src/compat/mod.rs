@@ -74,8 +74,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
     if is_rolling {
         println!("==> trying {} features beside a control node of {}", features.len(), options.revision);
-        let delayed_item = build::delayed_item(&workspace)?;
-        with_cluster(&programs, |cluster| features::run(cluster, &features, &delayed_item))?;
+        let examples = build::feature_examples(&workspace)?;
+        with_cluster(&programs, |cluster| features::run(cluster, &features, &examples))?;
     } else {
         for plan in [Plan::ControlsAtOnce, Plan::AllAtOnce] {
             println!("==> moving the records of {} to the cluster state, {plan}", options.revision);

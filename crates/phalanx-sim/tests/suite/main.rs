@@ -17,6 +17,7 @@ mod keys;
 mod leases;
 mod losses;
 mod mqtt;
+mod named;
 mod one_seed;
 mod probed;
 mod provisioning;

@@ -153,6 +153,7 @@ impl ControlBuilder {
         let mut cx = ControlContext::new(node, self.options, log.sink())?;
         let (missing, data) = services::start_on_control(&mut cx, log, self.mqtt_limits);
         WorkerList::start(&mut cx, missing, data);
+        crate::named::start_on_control(&mut cx);
         let changes = phalanx_node::internal::HostedChanges::new(cx.control.service.clone());
         let control = Control { node: cx.run().await };
         super::temporary_workers::start(&control, changes);

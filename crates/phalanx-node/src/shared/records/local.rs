@@ -150,6 +150,23 @@ impl LocalCopy {
         found.map(|(name, record)| (name.clone(), record.clone())).collect()
     }
 
+    pub(super) fn parents(&self, table: RecordTable) -> Vec<String> {
+        let copies = self.read();
+        let Some(records) = copies.visible().0.get(table.name) else { return Vec::new() };
+
+        let mut parents = Vec::new();
+        let mut from = String::new();
+        while let Some((name, _)) =
+            records.range::<str, _>((Bound::Included(&*from), Bound::Unbounded)).next()
+        {
+            let parent = name.split_once(' ').map_or(&**name, |(parent, _)| parent);
+            // The exclamation mark follows the space, so this skips the parent's other records.
+            from = format!("{parent}!");
+            parents.push(parent.to_owned());
+        }
+        parents
+    }
+
     /// Adds an observer, and passes it the existing records.
     pub(super) fn observe(&self, table: RecordTable, observer: Arc<dyn RecordObserver>) {
         let mut observers = self.observers.lock().unwrap_or_else(PoisonError::into_inner);

@@ -127,6 +127,13 @@ impl Records {
         only_child.into_iter().chain(self.0.local.list(table, &format!("{parent} "))).collect()
     }
 
+    /// Returns the distinct first words of the names in a table from the local copy, in order. The cost grows with their
+    /// number, and not with that of the records.
+    #[must_use]
+    pub fn parents(&self, table: RecordTable) -> Vec<String> {
+        self.0.local.parents(table)
+    }
+
     /// Returns a watch that is notified when any record changes. It closes when the node stops.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<u64> {

@@ -1,0 +1,455 @@
+//! The life of a name, and what a task's controller learns.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use phalanx::prelude::*;
+use phalanx::{Named, NamedError, ReadStateError, Reason, Requirements, TaskError, TaskHandle};
+use phalanx_sim::{self as sim, Blackout, Cluster, Effect, Fault, Sim};
+use tokio::time::sleep;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The time in which the name of an unreachable task is freed.
+const FREED_WITHIN: Duration = Duration::from_secs(55);
+
+job_class! {
+    /// A task's input is the number of seconds that it needs to stop. A command sends an event, keeps the task busy for a
+    /// number of seconds, and returns the fencing token.
+    struct Room = "room", version 1 { task: u32 => (), command: u32 => u64, event: (), error: String }
+}
+
+job_class! { struct NextRoom = "room", version 2 { task: () => (), command: () => () } }
+
+/// The input that a task refuses.
+const REFUSED: u32 = u32::MAX;
+
+async fn room(cx: TaskContext<Room>, linger: u32) -> Result<(), String> {
+    if linger == REFUSED {
+        return Err("refused".to_owned());
+    }
+    while let Some(signal) = cx.recv().await {
+        match signal {
+            Signal::Command(busy, reply) => {
+                cx.send_event(()).await?;
+                reply.send(cx.fencing_token().ok_or_else(|| "no token".to_owned())).await;
+                sleep(busy * SECOND).await;
+            }
+            Signal::Status(_) => {}
+            Signal::Stop { .. } => break,
+        }
+    }
+    sleep(linger * SECOND).await;
+    Ok(())
+}
+
+/// A controller that logs its calls. Its state is the task's name and the number of events.
+#[derive(Clone, Default)]
+struct Controller {
+    /// Whether `started` sends its task a command.
+    greets: bool,
+    log: Arc<Mutex<Vec<String>>>,
+}
+
+impl Controller {
+    fn note(&self, call: String) {
+        self.log.lock().unwrap().push(call);
+    }
+
+    fn take_log(&self) -> Vec<String> {
+        std::mem::take(&mut self.log.lock().unwrap())
+    }
+
+    fn cluster(&self) -> Sim {
+        let controller = self.clone();
+        sim::cluster()
+            .controls(3)
+            .workers(2)
+            .seeds(1)
+            .control(move |builder, _| builder.strict_state().events::<Room>(controller.clone()))
+            .worker(|builder, _| builder.job::<Room>(task_fn(room)))
+    }
+}
+
+impl EventHandler<Room> for Controller {
+    type State = (String, u32);
+
+    async fn started(&self, cx: &EventContext, state: &mut Self::State, name: Option<&str>) {
+        state.0 = name.unwrap_or("unnamed").to_owned();
+        self.note(format!("started {}", state.0));
+        if self.greets {
+            cx.task::<Room>().unwrap().command(0).await.unwrap();
+        }
+    }
+
+    async fn event(&self, _: &EventContext, state: &mut Self::State, (): ()) {
+        state.1 += 1;
+    }
+
+    async fn disconnected(&self, _: &EventContext, _: &Self::State) {
+        self.note("disconnected".to_owned());
+    }
+
+    async fn resumed(&self, _: &EventContext, _: &Self::State) {
+        self.note("resumed".to_owned());
+    }
+
+    async fn state_lost(&self, _: &EventContext, _: &mut Self::State) {
+        self.note("state lost".to_owned());
+    }
+
+    async fn ended(&self, _: &EventContext, state: &mut Self::State, end: Result<(), TaskError<String>>) {
+        sleep(SECOND).await;
+        self.note(format!("ended {} after {}: {end:?}", state.0, state.1));
+    }
+}
+
+fn controls(cluster: &Cluster) -> Vec<Control> {
+    (1..=3).filter_map(|number| cluster.control(number)).collect()
+}
+
+fn lobby(control: &Control) -> Named<Room> {
+    control.named("lobby")
+}
+
+/// The room "lobby", and the nodes around it.
+struct Lobby {
+    task: TaskHandle<Room>,
+    token: u64,
+    worker: String,
+    owner: String,
+    /// A control node other than the owner.
+    control: Control,
+}
+
+/// Opens the lobby, and lets its controller handle one event.
+async fn open(cluster: &Cluster, linger: u32) -> Lobby {
+    cluster.formed().await;
+    let worker = lobby(&cluster.any_control()).get_or_start(linger).await.unwrap().worker().clone();
+
+    let mut workers = (1..=2).filter_map(|number| cluster.worker(number));
+    let owner = workers.find(|it| *it.id() == worker).unwrap().owner().unwrap();
+    let control = controls(cluster).into_iter().find(|control| *control.id() != owner).unwrap();
+
+    let task = lobby(&control).get().await.unwrap().unwrap();
+    let token = task.command(0).await.unwrap();
+    task.state::<Controller>().await.unwrap();
+    Lobby { task, token, worker: worker.to_string(), owner: owner.to_string(), control }
+}
+
+async fn names(control: &Control) -> Vec<String> {
+    control.names::<Room>().await.unwrap()
+}
+
+fn crash(node: &str) -> Fault {
+    Fault::Crash { node: node.to_owned(), silent: true, wipe: false }
+}
+
+/// Returns a partition between `nodes` and all others.
+fn isolate(nodes: &[&str]) -> Fault {
+    let all = ["control-1", "control-2", "control-3", "worker-1", "worker-2"].map(str::to_owned);
+    let (from, to) = all.into_iter().partition(|node| nodes.contains(&node.as_str()));
+    Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
+}
+
+#[test]
+fn concurrent_callers_get_one_task_whose_end_frees_the_name() {
+    let controller = Controller { greets: true, ..Controller::default() };
+    controller.cluster().run(async |cluster| {
+        cluster.formed().await;
+        let controls = controls(&cluster);
+        assert!(matches!(lobby(&controls[0]).command(0).await, Err(NamedError::NotRunning)));
+
+        let callers = controls.iter().cycle().take(30);
+        let tasks =
+            join_all(callers.map(async |control| lobby(control).get_or_start(0).await.unwrap())).await;
+        assert!(tasks.iter().all(|task| task.id() == tasks[0].id()));
+
+        cluster.sleep(100 * SECOND).await;
+        for (control, events) in controls.iter().zip(2..) {
+            lobby(control).command(0).await.unwrap();
+            assert_eq!(tasks[0].state::<Controller>().await, Ok(("lobby".to_owned(), events)));
+            assert_eq!(names(control).await, ["lobby"]);
+        }
+
+        tasks[0].stop(SECOND).await.unwrap();
+        cluster.sleep(2 * SECOND).await;
+        assert_eq!(names(&controls[0]).await, [""; 0]);
+        assert!(lobby(&controls[1]).get().await.unwrap().is_none());
+        assert_eq!(tasks[0].state::<Controller>().await, Err(ReadStateError::Ended));
+    });
+    assert_eq!(controller.take_log(), ["started lobby", "ended lobby after 4: Ok(())"]);
+}
+
+#[test]
+fn caller_who_arrives_while_the_task_is_ending_gets_a_new_one() {
+    Controller::default().cluster().run(async |cluster| {
+        let Lobby { task, token, control, .. } = open(&cluster, 5).await;
+        task.stop(10 * SECOND).await.unwrap();
+
+        let name = lobby(&control);
+        let (late, next) = tokio::join!(task.command(0), name.get_or_start(0));
+        assert_eq!(late, Err(CallError::NotExecuted(Reason::TaskEnded)));
+        assert_ne!(next.unwrap().id(), task.id());
+
+        cluster.sleep(10 * SECOND).await;
+        assert!(name.command(0).await.unwrap() > token, "the old task's end leaves the new one its name");
+    });
+}
+
+#[test]
+fn failed_start_reaches_every_caller_and_leaves_the_name_free() {
+    Controller::default().cluster().run(async |cluster| {
+        cluster.formed().await;
+        let controls = controls(&cluster);
+        let callers = || controls.iter().cycle().take(6);
+
+        // The workers refuse the start, because each already has a task.
+        for worker in ["worker-1", "worker-2"] {
+            controls[0].worker(NodeId::new(worker).unwrap()).start::<Room>(0).await.unwrap();
+        }
+        let alone = Requirements { tasks_max: Some(1), ..Requirements::default() };
+        let start = async |control| lobby(control).requirements(alone.clone()).get_or_start(0).await;
+        for result in join_all(callers().map(start)).await {
+            let error = result.unwrap_err();
+            let is_refusal =
+                matches!(error, NamedError::Call(CallError::NotExecuted(_)) | NamedError::NeverPlaceable(_));
+            assert!(is_refusal, "{error}");
+        }
+        assert_eq!(names(&controls[0]).await, [""; 0]);
+
+        let start = async |control| lobby(control).get_or_start(REFUSED).await.unwrap().output().await;
+        for end in join_all(callers().map(start)).await {
+            assert_eq!(end, Err(TaskError::Failed("refused".to_owned())));
+        }
+        cluster.sleep(2 * SECOND).await;
+        assert_eq!(names(&controls[0]).await, [""; 0]);
+    });
+}
+
+#[test]
+fn frozen_task_takes_no_further_command_and_its_name_moves_on() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { task, token, worker, control, .. } = open(&cluster, 0).await;
+
+        // The second command is in the task's queue when its machine freezes.
+        task.command(3).await.unwrap();
+        let queued = task.clone();
+        cluster.run_on(control.id().as_str(), async move { drop(queued.command(0).await) });
+        cluster.sleep(SECOND).await;
+        cluster.fault(Fault::Pause { node: worker }, FREED_WITHIN + 5 * SECOND);
+
+        assert!(matches!(lobby(&control).get_or_start(0).await, Err(NamedError::Unreachable { .. })));
+        while !names(&control).await.is_empty() {
+            cluster.sleep(SECOND).await;
+        }
+        assert_ne!(lobby(&control).get_or_start(0).await.unwrap().worker(), task.worker());
+
+        cluster.sleep(FREED_WITHIN).await;
+        assert!(lobby(&control).command(0).await.unwrap() > token);
+        assert!(matches!(task.command(0).await, Err(CallError::NotExecuted(_))));
+    });
+
+    let mut log = controller.take_log();
+    log.sort();
+    assert_eq!(log, ["disconnected", "ended lobby after 2: Err(Lost)", "started lobby", "started lobby"]);
+}
+
+#[test]
+fn name_is_freed_without_a_caller_if_the_owner_dies_at_the_end() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { task, owner, control, .. } = open(&cluster, 0).await;
+        task.stop(SECOND).await.unwrap();
+        cluster.sleep(SECOND / 2).await;
+
+        cluster.during(crash(&owner), 30 * SECOND).await;
+        assert_eq!(names(&control).await, [""; 0]);
+    });
+    assert_eq!(controller.take_log(), ["started lobby", "resumed", "ended lobby after 1: Ok(())"]);
+}
+
+#[test]
+fn names_of_a_caller_that_dies_before_their_starts_are_freed() {
+    Controller::default().cluster().run(async |cluster| {
+        let Lobby { owner, control, .. } = open(&cluster, 0).await;
+        let owner = controls(&cluster).into_iter().find(|control| control.id().as_str() == owner).unwrap();
+        let tasks = || (1..=2).map(|number| cluster.worker(number).unwrap().task_count()).sum::<usize>();
+
+        // The starts are staggered, so that the crash finds some of them at each step.
+        control.named::<Room>("first").get_or_start(0).await.unwrap();
+        for number in 0..200 {
+            let name = control.named::<Room>(number.to_string());
+            cluster.run_on(control.id().as_str(), async move { drop(name.get_or_start(0).await) });
+            cluster.sleep(Duration::from_millis(1)).await;
+        }
+        cluster.fault(crash(control.id().as_str()), 60 * SECOND);
+
+        cluster.sleep(12 * SECOND).await;
+        assert!(names(&owner).await.len() > tasks(), "the crash has missed every start");
+        cluster.sleep(30 * SECOND).await;
+        assert_eq!(names(&owner).await.len(), tasks());
+    });
+}
+
+#[test]
+fn task_that_is_lost_with_its_owner_ends_at_another_node() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { worker, owner, control, .. } = open(&cluster, 0).await;
+        controller.take_log();
+
+        cluster.fault(crash(&worker), 2 * FREED_WITHIN);
+        cluster.during(crash(&owner), 2 * FREED_WITHIN).await;
+        assert_eq!(names(&control).await, [""; 0]);
+    });
+    assert_eq!(controller.take_log(), ["started lobby", "state lost", "ended lobby after 0: Err(Lost)"]);
+}
+
+#[test]
+fn restart_of_the_worker_frees_the_name_at_once() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { worker, control, .. } = open(&cluster, 0).await;
+        cluster.during(Fault::Crash { node: worker, silent: false, wipe: false }, SECOND).await;
+        cluster.sleep(10 * SECOND).await;
+        assert_eq!(names(&control).await, [""; 0]);
+    });
+
+    let mut log = controller.take_log();
+    log.retain(|call| call.starts_with("ended"));
+    assert_eq!(log, ["ended lobby after 1: Err(Lost)"]);
+}
+
+#[test]
+fn task_keeps_its_name_and_its_state_while_nodes_leave_join_and_are_cut_off() {
+    /// Returns a fault, and its length in seconds.
+    type Outage = fn(&Lobby) -> (Fault, u32);
+
+    let faults: [Outage; 5] = [
+        |lobby| (Fault::Leave { node: lobby.owner.clone() }, 60),
+        |lobby| (crash(&lobby.owner), 60),
+        |lobby| (isolate(&[&lobby.owner]), 60),
+        |lobby| (isolate(&[&lobby.worker]), 16),
+        |lobby| (Fault::Leave { node: format!("worker-{}", 1 + u8::from(lobby.worker == "worker-1")) }, 10),
+    ];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let controller = Controller::default();
+        controller.cluster().run(async |cluster| {
+            let room = open(&cluster, 0).await;
+            let (fault, seconds) = fault(&room);
+            cluster.during(fault, seconds * SECOND).await;
+            cluster.sleep(FREED_WITHIN).await;
+
+            for control in controls(&cluster) {
+                assert_eq!(lobby(&control).get_or_start(0).await.unwrap().id(), room.task.id());
+            }
+            assert_eq!(room.task.state::<Controller>().await, Ok(("lobby".to_owned(), 1)));
+        });
+
+        let last = if number < 4 { "resumed" } else { "started lobby" };
+        assert_eq!(controller.take_log().last().unwrap(), last, "fault {number}");
+    }
+}
+
+#[test]
+fn without_a_quorum_no_name_starts_and_a_task_answers_until_its_lease_ends() {
+    Controller::default().cluster().run(async |cluster| {
+        let Lobby { task, token, worker, owner, .. } = open(&cluster, 0).await;
+        let control = controls(&cluster).into_iter().find(|control| control.id().as_str() == owner).unwrap();
+        cluster.fault(isolate(&[&owner, &worker]), 2 * FREED_WITHIN);
+
+        cluster.sleep(15 * SECOND).await;
+        assert_eq!(lobby(&control).command(0).await.unwrap(), token);
+        assert_eq!(lobby(&control).get_or_start(0).await.unwrap().id(), task.id());
+        assert!(matches!(control.named::<Room>("other").get().await, Err(NamedError::State(_))));
+        assert!(control.named::<Room>("other").get_or_start(0).await.is_err());
+
+        cluster.sleep(20 * SECOND).await;
+        assert!(lobby(&control).command(0).await.is_err());
+    });
+}
+
+#[test]
+fn invalid_names_and_other_versions_get_typed_errors() {
+    Controller::default().cluster().run(async |cluster| {
+        let Lobby { control, .. } = open(&cluster, 0).await;
+        for name in ["", "a\0b", "a\nb", &"ä".repeat(129)] {
+            let name = control.named::<Room>(name);
+            assert!(matches!(name.get_or_start(0).await, Err(NamedError::InvalidName)));
+            assert!(matches!(name.command(0).await, Err(NamedError::InvalidName)));
+        }
+
+        let next = control.named::<NextRoom>("lobby");
+        assert!(matches!(next.get_or_start(()).await, Err(NamedError::OtherVersion { ours: 2, theirs: 1 })));
+        assert!(matches!(next.command(()).await, Err(NamedError::OtherVersion { .. })));
+
+        let odd = [" a/b ".to_owned(), "lobby".to_owned(), "lobby 2".to_owned(), "ä".repeat(128)];
+        for name in &odd {
+            control.named::<Room>(name.as_str()).get_or_start(0).await.unwrap();
+        }
+        assert_eq!(names(&control).await, odd);
+    });
+}
+
+#[test]
+fn graceful_restart_of_a_cluster_with_one_control_node_ends_each_task_once() {
+    /// A handler that returns at once, so that its node is still shutting down.
+    struct Prompt(Controller);
+
+    impl EventHandler<Room> for Prompt {
+        type State = ();
+
+        async fn event(&self, _: &EventContext, (): &mut (), (): ()) {}
+
+        async fn ended(&self, _: &EventContext, (): &mut (), end: Result<(), TaskError<String>>) {
+            self.0.note(format!("{end:?}"));
+        }
+    }
+
+    let controller = Controller::default();
+    let log = controller.clone();
+    let sim = controller
+        .cluster()
+        .controls(1)
+        .control(move |builder, _| builder.events::<Room>(Prompt(log.clone())));
+    sim.run(async |cluster| {
+        cluster.formed().await;
+        for number in 0..10 {
+            cluster.any_control().named::<Room>(number.to_string()).get_or_start(0).await.unwrap();
+        }
+        cluster.sleep(5 * SECOND).await;
+
+        cluster.blackout(Blackout::Leave, 5 * SECOND).await;
+        cluster.sleep(30 * SECOND).await;
+    });
+    assert_eq!(controller.take_log(), ["Ok(())"; 10]);
+}
+
+#[test]
+fn frozen_owner_does_not_report_a_disconnection_after_the_end() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { task, owner, .. } = open(&cluster, 0).await;
+        cluster.fault(Fault::Pause { node: owner }, 30 * SECOND);
+        cluster.sleep(20 * SECOND).await;
+        task.stop(SECOND).await.unwrap();
+    });
+    assert_eq!(controller.take_log(), ["started lobby", "resumed", "ended lobby after 1: Ok(())"]);
+}
+
+#[test]
+fn state_of_a_handler_that_is_not_registered_is_not_stored() {
+    let sim = Controller::default().cluster().control(|builder, _| builder);
+    sim.run(async |cluster| {
+        cluster.formed().await;
+        let task = lobby(&cluster.any_control()).get_or_start(0).await.unwrap();
+        assert_eq!(task.state::<Controller>().await, Err(ReadStateError::NotStored));
+
+        task.stop(SECOND).await.unwrap();
+        cluster.sleep(SECOND).await;
+        assert_eq!(names(&cluster.any_control()).await, [""; 0]);
+    });
+}
