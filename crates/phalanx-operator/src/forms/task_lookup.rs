@@ -69,9 +69,12 @@ async fn rows_of(worker: &WorkerHandle, all: bool) -> Result<Vec<Row>, Operation
     // A task that ended in between has two notes. The later, more complete one wins.
     let mut notes: SortedMap<TaskId, TaskNote> = notes.collect();
     let tasks: Vec<TaskId> = rows.iter().map(|row| row.task.clone()).collect();
-    let mut users = worker.task_users(&tasks).await?;
+    let (users, names) = join(worker.task_users(&tasks), worker.task_names(&tasks)).await;
+    let mut users = users?;
+    let mut names = names?;
     for row in &mut rows {
         row.owner = users.remove(&row.task);
+        row.name = names.remove(&row.task);
         if let Some(note) = notes.remove(&row.task) {
             row.note(note);
         }
@@ -111,6 +114,15 @@ pub async fn find(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeI
     if let Some(resolved) = name.whole() {
         return Ok(resolved);
     }
+
+    match search(cx, calls, name).await {
+        // The name of a named task may contain a slash.
+        Err(error) if name.worker.is_some() => search(cx, calls, &name.to_named()).await.or(Err(error)),
+        result => result,
+    }
+}
+
+async fn search(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeId, TaskId), ApiError> {
     let (workers, mut unreachable) = match &name.worker {
         Some(worker) => (vec![worker.clone()], Vec::new()),
         None => {
@@ -123,13 +135,13 @@ pub async fn find(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeI
     let mut best = Vec::new();
     while let Some((worker, response)) = responses.next().await {
         match response {
-            Ok(rows) => best.extend(rows.into_iter().map(|row| (worker.clone(), row.task))),
+            Ok(rows) => best.extend(rows.into_iter().map(|row| (worker.clone(), row))),
             Err(error) if name.worker.is_some() => return Err(error.into()),
             Err(error) => unreachable.push((worker, error.to_string())),
         }
         // Keep only as many matches as an error needs, because this may run in a node.
-        best.shared_sort_by_cached_key(|(worker, task)| {
-            (Reverse(name.fits(worker, task)), worker.clone(), task.clone())
+        best.shared_sort_by_cached_key(|(worker, row)| {
+            (Reverse(name.fits_row(worker, row)), worker.clone(), row.task.clone())
         });
         best.truncate(NAMED_MAX + 1);
     }
@@ -140,14 +152,20 @@ pub async fn find(cx: &Context, calls: &Calls, name: &TaskName) -> Result<(NodeI
 /// Returns the task that best matches `name`. Fails if none matches, or if the best match is ambiguous.
 fn unique_match(
     name: &TaskName,
-    tasks: Vec<(NodeId, TaskId)>,
+    tasks: Vec<(NodeId, Row)>,
     unreachable: &[(NodeId, String)],
 ) -> Result<(NodeId, TaskId), ApiError> {
-    let fit = |(worker, task): &(NodeId, TaskId)| name.fits(worker, task);
+    let fit = |(worker, row): &(NodeId, Row)| name.fits_row(worker, row);
     let best = tasks.iter().map(fit).max().unwrap_or(Fit::Not);
-    let mut found: Vec<_> = tasks.into_iter().filter(|task| best != Fit::Not && fit(task) == best).collect();
+    let found = tasks.into_iter().filter(|task| best != Fit::Not && fit(task) == best);
+    let mut found: Vec<_> = found.map(|(worker, row)| (worker, row.task)).collect();
+
     match (found.pop(), found.is_empty()) {
         (Some(only), true) => Ok(only),
+        (None, _) if !name.is_id() && unreachable.is_empty() => Err(ApiError::usage(format!(
+            "invalid task name: no running task is named {:?}; see `phalanx task ls`",
+            name.to_string()
+        ))),
         (None, _) => {
             let missing = match unreachable {
                 [] => String::new(),
@@ -176,14 +194,40 @@ fn unique_match(
 
 #[cfg(test)]
 mod tests {
+    use phalanx::{ClassId, EndSummary, TaskInfo, TaskState};
+
+    use super::super::exit_status::Ending;
     use super::super::samples::{id, task_id};
     use super::*;
 
+    fn row(number: u64) -> Row {
+        let class = ClassId { name: "room".into(), version: 1 };
+        TaskInfo { task: task_id(number), class, instance: None, state: TaskState::Running }.into()
+    }
+
+    #[test]
+    fn name_of_a_named_task_matches_only_the_live_one() {
+        let named = |number, name: &str, ended_ms_ago: Option<u64>| {
+            let ended = ended_ms_ago.map(|ago| (Ending::told("room", EndSummary::Done.state(), "done"), ago));
+            (id("worker-1"), Row { name: Some(name.to_owned()), ended, ..row(number) })
+        };
+        let tasks = || {
+            let [old, live] = [named(1, "7", Some(5)), named(2, "7", None)];
+            vec![old, live, named(3, "ended", Some(9)), named(4, "a b", None), named(7, "other", None)]
+        };
+        let find = |text: &str| unique_match(&text.parse().unwrap(), tasks(), &[]).map(|(_, task)| task);
+
+        assert_eq!(find("7").unwrap(), task_id(2));
+        assert_eq!(find("a b").unwrap(), task_id(4));
+        assert_eq!(find("ended").unwrap_err().code, Code::NotFound);
+        assert_eq!(find("worker-1/other").unwrap_err().code, Code::NotFound, "that is another name");
+        assert_eq!(find("oth").unwrap_err().code, Code::NotFound, "a name has no abbreviation");
+        assert_eq!(find("a c").unwrap_err().code, ApiError::usage("").code);
+    }
+
     #[test]
     fn name_must_match_exactly_one_task() {
-        let tasks = || {
-            vec![(id("worker-1"), task_id(7)), (id("worker-1"), task_id(71)), (id("worker-2"), task_id(8))]
-        };
+        let tasks = || vec![(id("worker-1"), row(7)), (id("worker-1"), row(71)), (id("worker-2"), row(8))];
         let find = |text: &str| unique_match(&text.parse().unwrap(), tasks(), &[]);
         assert_eq!(find("8").unwrap(), (id("worker-2"), task_id(8)));
         assert_eq!(find("worker-2").unwrap(), (id("worker-2"), task_id(8)));

@@ -3,11 +3,18 @@
 //! A task's ID identifies its caller but not its worker, so the full name starts with the worker. Commands
 //! then need not search for the task, and can still reach one that is no longer listed, for example to read
 //! its log.
+//!
+//! A named task can also be given by the name that its application has chosen, which may be any text.
 
 use std::fmt;
 use std::str::FromStr;
 
 use phalanx::{NodeId, TaskId};
+
+use super::task_row::Row;
+
+/// The maximum length of a named task's name.
+const NAME_BYTES_MAX: usize = 256;
 
 /// Returns the full name of a task, as `WORKER/TASK_ID`.
 pub fn shown(worker: &NodeId, task: &TaskId) -> String {
@@ -15,12 +22,14 @@ pub fn shown(worker: &NodeId, task: &TaskId) -> String {
 }
 
 /// A task name as a user writes it. This can be the full name from [`shown`], a prefix of the full name, a
-/// prefix of the task's ID, or just the number at the end of the name.
+/// prefix of the task's ID, just the number at the end of the name, or the name of a named task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskName {
     /// The worker, if the name specifies one.
     pub worker: Option<NodeId>,
     rest: String,
+    /// False if the text can only be the name of a named task.
+    is_id: bool,
 }
 
 /// The error for a text that is not a valid [`TaskName`].
@@ -41,15 +50,13 @@ impl std::error::Error for TaskNameError {}
 impl FromStr for TaskName {
     type Err = TaskNameError;
     fn from_str(text: &str) -> Result<Self, TaskNameError> {
-        let (worker, rest) = match text.split_once('/') {
-            Some((worker, rest)) => (Some(worker.parse().map_err(|_| TaskNameError)?), rest),
-            None => (None, text),
-        };
-        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@#".contains(letter);
-        match (worker.is_some() || !rest.is_empty()) && rest.chars().all(is_allowed) {
-            true => Ok(Self { worker, rest: rest.to_owned() }),
-            false => Err(TaskNameError),
+        if let Some(id) = Self::parse_id(text) {
+            return Ok(id);
         }
+        if text.is_empty() || text.len() > NAME_BYTES_MAX || text.contains(char::is_control) {
+            return Err(TaskNameError);
+        }
+        Ok(Self { worker: None, rest: text.to_owned(), is_id: false })
     }
 }
 
@@ -69,11 +76,41 @@ pub enum Fit {
     Not,
     /// The name is an abbreviation that matches the task, and possibly others.
     InPart,
+    /// The application has given the task this name.
+    Named,
     /// The name matches, and contains the task's full ID.
     Wholly,
 }
 
 impl TaskName {
+    fn parse_id(text: &str) -> Option<Self> {
+        let (worker, rest) = match text.split_once('/') {
+            Some((worker, rest)) => (Some(worker.parse().ok()?), rest),
+            None => (None, text),
+        };
+        let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || "._-@#".contains(letter);
+        let is_id = (worker.is_some() || !rest.is_empty()) && rest.chars().all(is_allowed);
+        is_id.then(|| Self { worker, rest: rest.to_owned(), is_id })
+    }
+
+    /// Returns whether the text is a full name or an abbreviation, if no named task has it.
+    pub(super) fn is_id(&self) -> bool {
+        self.is_id
+    }
+
+    /// Returns the same text as the name of a named task, so that a slash in it selects no worker.
+    pub(super) fn to_named(&self) -> Self {
+        Self { worker: None, rest: self.to_string(), is_id: false }
+    }
+
+    /// Like [`fits`](Self::fits), but also compares the name of a named task. An ended task does not match its name, because
+    /// a newer one on an unreachable worker may have it.
+    pub(super) fn fits_row(&self, worker: &NodeId, row: &Row) -> Fit {
+        let fit = self.fits(worker, &row.task);
+        let has_name = self.worker.is_none() && row.ended.is_none() && row.name.as_ref() == Some(&self.rest);
+        if has_name { fit.max(Fit::Named) } else { fit }
+    }
+
     /// Returns the worker and task ID if the name is complete, so that no lookup is needed.
     pub fn whole(&self) -> Option<(NodeId, TaskId)> {
         Some((self.worker.clone()?, self.rest.parse().ok()?))
@@ -82,7 +119,7 @@ impl TaskName {
     /// Returns whether this task name, which can be abbreviated, matches `task` on `worker` exactly, partly
     /// or not at all.
     pub fn fits(&self, worker: &NodeId, task: &TaskId) -> Fit {
-        if self.worker.as_ref().is_some_and(|own| own != worker) {
+        if !self.is_id || self.worker.as_ref().is_some_and(|own| own != worker) {
             return Fit::Not;
         }
         let id = task.to_string();
@@ -143,8 +180,11 @@ mod tests {
 
     #[test]
     fn invalid_names_are_rejected() {
-        for invalid in ["", "/7", "a b", "a/b/c", "worker-1/7\u{1b}", "ä"] {
+        for invalid in ["", "worker-1/7\u{1b}", &"ä".repeat(129)] {
             assert_eq!(invalid.parse::<TaskName>(), Err(TaskNameError), "{invalid:?}");
+        }
+        for text in ["/7", "a b", "a/b/c", "ä"] {
+            assert!(!name(text).is_id() && name(text).to_string() == text, "{text}");
         }
     }
 }

@@ -10,6 +10,8 @@ use super::exit_status::{Ending, UNJUDGED};
 pub struct Row {
     /// The task's ID.
     pub task: TaskId,
+    /// The name that the application has given the task, if any.
+    pub name: Option<String>,
     /// The task's job class.
     pub class: ClassId,
     /// The task's state as a keyword, such as `running`.
@@ -61,6 +63,7 @@ impl From<TaskInfo> for Row {
         let (state, program) = (info.state.as_str(), Vec::new());
         Self {
             task: info.task,
+            name: None,
             class: info.class,
             state,
             instance,
@@ -77,6 +80,7 @@ impl From<EndedTask> for Row {
         let status = Ending::told(&task.class.name, task.end.state(), &task.end.to_string());
         Self {
             task: task.task,
+            name: None,
             class: task.class,
             state: status.state,
             owner: None,

@@ -175,9 +175,11 @@ fn operation_requirement(request: &Operation) -> Requirement {
 
 fn task_query_requirement(request: &TaskQuestion) -> Requirement {
     match request {
-        TaskQuestion::Exit(_) | TaskQuestion::Resources | TaskQuestion::Usage(_) | TaskQuestion::Users(_) => {
-            READ
-        }
+        TaskQuestion::Exit(_)
+        | TaskQuestion::Resources
+        | TaskQuestion::Usage(_)
+        | TaskQuestion::Users(_)
+        | TaskQuestion::Names(_) => READ,
         TaskQuestion::Note(_) | TaskQuestion::Notes { .. } => Requirement::Class(PROCESS_CLASS.to_owned()),
         // Unknown variants of this non-exhaustive enum require `admin`.
         _ => ADMIN,

@@ -35,8 +35,9 @@ function Actions({ task, action }) {
 }
 
 function propertiesOf(details) {
-  const { node, class: kind, program, instance, running_ms: runningMs, end, ended_ms_ago: ended } = details;
+  const { name, node, class: kind, program, instance, running_ms: runningMs, end, ended_ms_ago: ended } = details;
   return [
+    ["Name", name && escapeText(name)],
     ["Worker", html`<a href=${linkTo("node", { name: node })}>${node}</a>`],
     ["Job class", kind],
     ["Program", program?.length > 0 && html`<code>${escapeText(commandLine(program))}</code>`],

@@ -25,7 +25,7 @@ export const cpuOf = (usage) => (typeof usage?.cpu_percent === "number" ? `${num
 export const memoryOf = (usage) => bytes(usage?.memory_bytes) || UNKNOWN;
 
 export const COLUMNS = [
-  { name: "Task", cell: ({ task }) => html`<a href=${linkTo("task", { task })} title=${task}>${shortTask(task)}</a>` },
+  { name: "Task", cell: ({ task, name }) => html`<a href=${linkTo("task", { task })} title=${task}>${name ? escapeText(name) : shortTask(task)}</a>` },
   { name: "State", cell: ({ state }) => html`<${State} state=${state} />` },
   { name: "CPU", wide: true, numeric: true, cell: ({ usage }) => cpuOf(usage) },
   { name: "Memory", wide: true, numeric: true, cell: ({ usage }) => memoryOf(usage) },

@@ -17,7 +17,7 @@ use crate::target::Target;
 #[derive(Debug, Args)]
 #[command(after_help = "Example: phalanx task describe camera-7/control-1@18c2a#7")]
 pub(crate) struct Describe {
-    /// Task: its full name, a prefix of it, or the number after its #
+    /// Task: its full name, a prefix of it, the number after its #, or the name of a named task
     task: TaskName,
     #[command(flatten)]
     target: Target,
@@ -42,6 +42,9 @@ fn text(TaskDescription { task, running_ms, log }: &TaskDescription) -> String {
     ];
     if !task.program.is_empty() {
         lines.insert(2, format!("program   {}", command_line(&task.program)));
+    }
+    if let Some(name) = &task.name {
+        lines.insert(1, format!("name      {name}"));
     }
     if let Some(usage) = task.usage {
         let rate = usage.cpu_percent.map(|cpu| format!("{cpu:.1}% of one core, ")).unwrap_or_default();

@@ -68,14 +68,19 @@ fn is_of_job(task: &TaskView, job: &JobName) -> bool {
 fn table(tasks: &[TaskView], all: bool) -> Table {
     let table = match all {
         true => Table::new(&[
-            "TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "ENDED", "PROGRAM", "RESULT",
+            "TASK", "NAME", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "ENDED", "PROGRAM",
+            "RESULT",
         ]),
-        false => Table::new(&["TASK", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "PROGRAM"]),
+        false => {
+            Table::new(&["TASK", "NAME", "CLASS", "STATE", "INSTANCE", "CPU", "MEMORY", "OWNER", "PROGRAM"])
+        }
     };
-    let mut table = table.key_columns(&["TASK", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
-    for TaskView { task, class, state, instance, owner, program, end, ended_ms_ago, usage, .. } in
+    let mut table =
+        table.key_columns(&["TASK", "NAME", "STATE", "INSTANCE"]).reason_columns(&["RESULT", "PROGRAM"]);
+    for TaskView { task, name, class, state, instance, owner, program, end, ended_ms_ago, usage, .. } in
         tasks.iter().cloned()
     {
+        let name = name.unwrap_or_default();
         let owner = owner_text(owner.as_deref(), false);
         let cpu =
             usage.and_then(|usage| usage.cpu_percent).map(|cpu| format!("{cpu:.0}%")).unwrap_or_default();
@@ -83,11 +88,11 @@ fn table(tasks: &[TaskView], all: bool) -> Table {
         let (instance, program) = (instance.map(attempt_name).unwrap_or_default(), program_cell(&program));
         let (ended, end) = (ended_ms_ago.map(ago).unwrap_or_default(), single_line(&end.unwrap_or_default()));
         match all {
-            true => table.row([task, class, state, instance, cpu, memory, owner, ended, program, end]),
-            false => table.row([task, class, state, instance, cpu, memory, owner, program]),
+            true => table.row([task, name, class, state, instance, cpu, memory, owner, ended, program, end]),
+            false => table.row([task, name, class, state, instance, cpu, memory, owner, program]),
         }
     }
-    table.without_empty("OWNER")
+    table.without_empty("NAME").without_empty("OWNER")
 }
 
 /// Formats how long ago a task ended, rounded down to whole seconds.

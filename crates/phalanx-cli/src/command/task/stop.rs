@@ -33,7 +33,7 @@ pub(crate) struct Kill {
 /// The task to operate on
 #[derive(Debug, Args)]
 pub(super) struct TaskArguments {
-    /// Task: its full name, a prefix of it, or the number after its #
+    /// Task: its full name, a prefix of it, the number after its #, or the name of a named task
     pub(super) task: TaskName,
     #[command(flatten)]
     pub(super) target: Target,

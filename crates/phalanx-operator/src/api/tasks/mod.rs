@@ -56,7 +56,7 @@ pub async fn resolve(cx: &Context, name: &TaskName) -> Result<(WorkerHandle, Tas
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DescribeTask {
-    /// The task's full name, a prefix of it, or the number after its #.
+    /// The task's full name, a prefix of it, the number after its #, or the name of a named task.
     pub task: Text<TaskName>,
 }
 
@@ -77,6 +77,7 @@ impl ApiOperation for DescribeTask {
         let mut description = TaskDescription::new(worker.id(), details, program, status);
         description.task.usage = usage.map(Into::into);
         description.task.owner = worker.task_users(std::slice::from_ref(&task)).await?.remove(&task);
+        description.task.name = worker.task_names(std::slice::from_ref(&task)).await?.remove(&task);
         Ok(description)
     }
 }
@@ -102,7 +103,7 @@ async fn program_and_status(worker: &WorkerHandle, details: &TaskDetails) -> (Ve
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StopTask {
-    /// The task's full name, a prefix of it, or the number after its #.
+    /// The task's full name, a prefix of it, the number after its #, or the name of a named task.
     pub task: Text<TaskName>,
     /// The grace period before the task is killed. Defaults to 10s.
     pub grace: Option<Text<TimeSpan>>,
@@ -135,7 +136,7 @@ impl ApiOperation for StopTask {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KillTask {
-    /// The task's full name, a prefix of it, or the number after its #.
+    /// The task's full name, a prefix of it, the number after its #, or the name of a named task.
     pub task: Text<TaskName>,
 }
 

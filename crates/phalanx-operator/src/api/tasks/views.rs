@@ -11,6 +11,9 @@ use crate::forms::{Ending, Row, class, shown};
 pub struct TaskView {
     /// The task's full name.
     pub task: String,
+    /// The name of a named task, which its application has chosen. Absent for other tasks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
     pub node: String,
     pub class: String,
     pub state: String,
@@ -70,6 +73,7 @@ impl TaskView {
         let (status, ended_ms_ago) = row.ended.unzip();
         Self {
             task: shown(worker, &row.task),
+            name: row.name,
             node: worker.to_string(),
             class: class(&row.class),
             state: row.state.to_owned(),
@@ -105,6 +109,7 @@ impl TaskDescription {
         let TaskDetails { task, class, instance, state, running_ms, ended_ms_ago, log, .. } = details;
         let row = Row {
             task,
+            name: None,
             class,
             state: status.as_ref().map_or(state.as_str(), |status| status.state),
             instance: instance.map(|instance| instance.to_string()),
