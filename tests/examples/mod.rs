@@ -1,5 +1,7 @@
 //! Runs the examples that finish quickly and checks their output.
 
+mod conference;
+mod http;
 mod queue_service;
 
 use std::process::Command;

@@ -5,6 +5,8 @@
 mod autoscale;
 #[path = "../../examples/batch.rs"]
 mod batch;
+#[path = "../../examples/conference/main.rs"]
+mod conference;
 #[path = "../../examples/double.rs"]
 mod double;
 #[path = "../../examples/labels.rs"]
@@ -28,6 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     match std::env::var("EXAMPLE")?.as_str() {
         "autoscale" => autoscale::main(),
         "batch" => batch::main(),
+        "conference" => Ok(conference::main()?),
         "double" => double::main(),
         "labels" => labels::main(),
         "leader_election" => leader_election::main(),
