@@ -5,6 +5,7 @@
 //! several processes, one per core.
 
 mod mutants;
+mod names;
 mod options;
 mod outcome;
 mod pool;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use phalanx_sim::{Blackout, Class, Cluster, Config, Fault, Faults, Report, Sim, cluster};
 
-use crate::rooms;
+use crate::{names, rooms};
 
 /// The number of fault-free minutes at the end of a run.
 const QUIET_MINUTES: u64 = 2;
@@ -44,6 +44,8 @@ enum Activity {
     Batches,
     /// An application runs conference rooms with slow event handlers, beside the probes.
     Rooms,
+    /// Applications on the control nodes start named tasks, and send them commands.
+    Names,
     /// MQTT clients use the control nodes, while faults occur one at a time. There are no workers.
     Mqtt,
 }
@@ -51,7 +53,7 @@ enum Activity {
 /// The default number of control nodes.
 const CONTROLS: usize = 3;
 
-/// The number of workers in the scenario `tasks`.
+/// The number of workers in the scenarios `tasks` and `names`.
 const ROOM_WORKERS: usize = 4;
 
 /// The number of control nodes in the topics scenario. Four allow an even network split.
@@ -212,6 +214,21 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         episodes_per_minute: 5.0,
         activity: Activity::Rooms,
     },
+    Scenario {
+        name: "names",
+        description: "named tasks, while nodes are cut off, freeze, crash and leave, and clocks jump",
+        classes: &[
+            Class::Partition,
+            Class::PartialPartition,
+            Class::Pause,
+            Class::ClockJump,
+            Class::Crash,
+            Class::SilentCrash,
+            Class::Leave,
+        ],
+        episodes_per_minute: 4.0,
+        activity: Activity::Names,
+    },
 ];
 
 impl Scenario {
@@ -246,6 +263,9 @@ impl Scenario {
         if self.activity == Activity::Rooms {
             return rooms::serve(sim.controls(CONTROLS).workers(ROOM_WORKERS).probed());
         }
+        if self.activity == Activity::Names {
+            return names::serve(sim.controls(CONTROLS).workers(ROOM_WORKERS));
+        }
         if self.activity == Activity::Batches {
             return sim.controls(CONTROLS).workers(4).batches();
         }
@@ -278,6 +298,9 @@ impl Scenario {
         }
         if self.activity == Activity::Rooms {
             rooms::run(&cluster, CONTROLS, ROOM_WORKERS, fault_time).await;
+        }
+        if self.activity == Activity::Names {
+            names::run(&cluster, seed, CONTROLS, ROOM_WORKERS, fault_time).await;
         }
         until(fault_time).await;
     }
