@@ -27,6 +27,13 @@ pub(crate) enum Order {
         /// How long to run cycles.
         duration_ms: u64,
     },
+    /// Concurrent callers share a number of operations on tasks.
+    Sessions {
+        /// The name of the operation.
+        operation: String,
+        /// The total number of operations.
+        count: usize,
+    },
     /// The worker runs programs one after another.
     Starts {
         /// The number of programs to run.
@@ -156,6 +163,7 @@ impl fmt::Display for Order {
             Self::Cycles { concurrency, events, duration_ms } => {
                 write!(f, "cycles {concurrency} {events} {duration_ms}")
             }
+            Self::Sessions { operation, count } => write!(f, "sessions {operation} {count}"),
             Self::Starts { count } => write!(f, "starts {count}"),
             Self::Bulk { bytes } => write!(f, "bulk {bytes}"),
             Self::CallsDuringBulk { bytes, duration_ms } => {
@@ -200,6 +208,9 @@ impl FromStr for Order {
                 events: events.parse()?,
                 duration_ms: duration_ms.parse()?,
             },
+            ["sessions", operation, count] => {
+                Self::Sessions { operation: (*operation).to_owned(), count: count.parse()? }
+            }
             ["starts", count] => Self::Starts { count: count.parse()? },
             ["bulk", bytes] => Self::Bulk { bytes: bytes.parse()? },
             ["beside", bytes, duration_ms] => {

@@ -18,7 +18,7 @@ pub(crate) use etcd::Etcd;
 pub(crate) use mqtt::{Broker, Clients, RunningBroker};
 pub(crate) use network::without_udp;
 pub(crate) use ours::queue::{Backlog, Queue};
-pub(crate) use ours::{Cluster, Fleet, Runner, Stores, Supervisors, Voters};
+pub(crate) use ours::{Cluster, Fleet, Runner, Sessions, Stores, Supervisors, Voters};
 pub(crate) use pair::{Pair, Peer};
 pub(crate) use postgres::Postgres;
 
@@ -41,6 +41,7 @@ pub(crate) async fn run_role(arguments: &[String]) -> Result<(), Failure> {
         ["runner", rest @ ..] => ours::runner(rest).await,
         ["store", rest @ ..] => ours::store(rest).await,
         ["voter", rest @ ..] => ours::voter(rest).await,
+        ["sessions", directory, rest @ ..] => ours::sessions::control(directory, rest).await,
         ["queue-control", backlog, store, rest @ ..] => ours::queue::control(backlog, store, rest).await,
         ["queue-worker", secret, address] => ours::queue::worker(secret, address).await,
         ["workers", rest @ ..] => ours::workers(rest, Config::default()).await,

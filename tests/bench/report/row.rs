@@ -44,7 +44,7 @@ pub(crate) enum Unit {
     Mebibytes,
     /// Kilobytes of memory per worker.
     KilobytesPerWorker,
-    /// Kilobytes of memory per MQTT client.
+    /// Kilobytes of memory per MQTT client or session.
     KilobytesPerClient,
     /// CPU use as a percentage of one core.
     PercentOfACore,

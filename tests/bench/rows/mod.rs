@@ -23,6 +23,7 @@ mod records;
 mod rounds;
 mod routes;
 mod script;
+mod sessions;
 mod starts;
 mod state;
 mod tasks;
@@ -78,6 +79,7 @@ pub(crate) const GROUPS: &[Group] = &[
     Group { name: "python", measure: python::python },
     Group { name: "tasks", measure: tasks::tasks },
     Group { name: "events", measure: tasks::events },
+    Group { name: "sessions_", measure: sessions::sessions },
     Group { name: "starts", measure: starts::starts },
     Group { name: "supervise_tasks", measure: jobs::supervise_tasks },
     Group { name: "supervise_idle", measure: jobs::supervise_idle },

@@ -37,6 +37,11 @@ impl Fleet {
         Self::start_at(&["scheduler", &directory.to_string_lossy()], controls, HOSTS, "")
     }
 
+    /// Starts three control nodes that run the operations of [`Sessions`](super::Sessions), and one host process.
+    pub(super) fn start_for_sessions(directory: &Path) -> Result<Self, Failure> {
+        Self::start_at(&["sessions", &directory.to_string_lossy()], 3, 1, "")
+    }
+
     /// Like [`Self::start`], but spreads the workers over more processes, and makes heartbeats five times
     /// less frequent.
     pub(crate) fn start_large(controls: usize) -> Result<Self, Failure> {

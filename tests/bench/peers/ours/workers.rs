@@ -16,6 +16,7 @@ use super::CLUSTER;
 use super::class::{Load, LoadHandler};
 use super::disk::Disk;
 use super::items::{Sleep, sleeper, slot};
+use super::sessions::{Session, session};
 use crate::Failure;
 use crate::client::{Client, NoCaller, reply, serve_orders};
 use crate::order::{Measurement, Order};
@@ -83,6 +84,7 @@ impl Workers {
             .environment(environment)
             .resources(slot())
             .job::<Sleep>(sleeper())
+            .job::<Session>(phalanx::task_fn(session))
             .job::<Load>(LoadHandler);
         let worker = Box::pin(worker.start()).await?;
         let ready = timeout(ATTACH_MAX, worker.wait_for(NodeStatus::Ready)).await;
