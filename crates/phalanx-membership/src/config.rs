@@ -152,7 +152,7 @@ impl Config {
     /// # Errors
     /// Returns a [`ConfigError`] that names the invalid field.
     pub fn check(&self) -> Result<(), ConfigError> {
-        for (field, duration) in [
+        let durations = [
             ("probe_period", self.probe_period),
             ("probe_rtt", self.probe_rtt),
             ("suspicion", self.suspicion),
@@ -164,7 +164,8 @@ impl Config {
             ("gone_after", self.gone_after),
             ("autoclean_after", self.autoclean_after),
             ("forget_down_after", self.forget_down_after),
-        ] {
+        ];
+        for (field, duration) in durations {
             if duration.is_zero() {
                 return Err(ConfigError::ZeroDuration { field });
             }
@@ -172,18 +173,22 @@ impl Config {
                 return Err(ConfigError::TooLong { field });
             }
         }
-        for (field, fanout) in [
+
+        let fanouts = [
             ("indirect_probes", self.indirect_probes),
             ("gossip_fanout", self.gossip_fanout),
             ("announce_down_fanout", self.announce_down_fanout),
-        ] {
+        ];
+        for (field, fanout) in fanouts {
             if !(1..=Self::FANOUT_MAX).contains(&fanout) {
                 return Err(ConfigError::Fanout { field });
             }
         }
+
         if self.probe_rtt * 2 >= self.probe_period {
             return Err(ConfigError::RoundTrip);
         }
+
         Ok(())
     }
 

@@ -320,7 +320,9 @@ impl Detector {
             let after = after.min(Duration::from_secs(u64::from(u32::MAX)));
             self.timers.insert(now + after, timer);
         }
-        let (mut stopped, mut renewed) = (false, false);
+
+        let mut stopped = false;
+        let mut renewed = false;
         while let Some(notification) = self.runtime.to_notify() {
             stopped = match notification {
                 OwnedNotification::Rejoin(_) => {
@@ -340,6 +342,7 @@ impl Detector {
             };
             self.prober.cancel();
         }
+
         if stopped {
             self.timers.stop_probing();
         }
@@ -480,7 +483,8 @@ impl Detector {
             self.raise_suspicion(now, &member);
             self.gossip(now);
         }
-        let (member_id, incarnation) = (member.id().clone(), member.incarnation());
+        let member_id = member.id().clone();
+        let incarnation = member.incarnation();
         let time = self.config.suspicion_with_evidence.min(self.config.suspicion_at(self.tuned_for.0));
         self.timers.expedite(now + time, Timer::ChangeSuspectToDown { member_id, incarnation, token });
         true
@@ -524,7 +528,8 @@ impl Detector {
     /// Adapts the suspicion timeout and the retransmit limit to the cluster size and the local health.
     pub(crate) fn tune(&mut self, now: Instant) {
         self.resolve_own_suspicions();
-        let (size, multiplier) = (self.active() + 1, self.health.multiplier());
+        let size = self.active() + 1;
+        let multiplier = self.health.multiplier();
         if (size, multiplier) != self.tuned_for {
             self.tuned_for = (size, multiplier);
             let result = self.foca.set_config(self.config.for_detector(size, multiplier));

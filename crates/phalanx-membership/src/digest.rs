@@ -85,7 +85,8 @@ mod tests {
 
     #[test]
     fn nodes_that_agree_have_the_same_digest() {
-        let (a, b) = (identity("a", 1), identity("b", 1));
+        let a = identity("a", 1);
+        let b = identity("b", 1);
         let records = [record("a", 3), record("b", 4)];
         let digest_a =
             Digest::of(&a, [&Member::new(b.clone(), 7, State::Suspect)].into_iter(), records.iter());

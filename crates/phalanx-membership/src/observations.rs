@@ -86,6 +86,7 @@ impl Observations {
         }
         self.table.clear();
         self.table.extend(detector.members().cloned());
+
         let mut count = 0;
         let mut changed: Vec<MemberView> = detector
             .members()
@@ -95,6 +96,7 @@ impl Observations {
             .collect();
         // The table's order is random, so sort to make the order of events deterministic.
         changed.shared_sort_by(|a, b| a.boot.cmp(&b.boot));
+
         let mut differs = !changed.is_empty();
         for view in changed {
             let before = self.seen.remove(&view.boot.node).map(|seen| seen.view);
@@ -102,6 +104,8 @@ impl Observations {
             let seen = Observation { view, since: now, kept_until: None };
             self.seen.insert(seen.view.boot.node.clone(), seen);
         }
+
+        // Forget the members that have left the table.
         if count != self.seen.len() {
             self.seen.retain(|node, seen| {
                 let kept = detector.member(node).is_some_and(|member| !is_removed(member, roster))
@@ -113,6 +117,7 @@ impl Observations {
                 kept
             });
         }
+
         self.stale = self.seen.values().any(|seen| seen.kept_until.is_some());
         differs
     }
@@ -135,7 +140,9 @@ impl Observations {
     /// Handles this node resuming after it was suspended for `paused`. That time does not count toward how
     /// long other nodes have been missing.
     pub(crate) fn resume(&mut self, paused: Duration) {
-        self.missing_since.values_mut().for_each(|since| *since += paused);
+        for since in self.missing_since.values_mut() {
+            *since += paused;
+        }
     }
 
     /// Updates the time since which each roster node has been missing.

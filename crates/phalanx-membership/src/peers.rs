@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn announcement_is_retried_with_backoff_until_the_feed() {
-        let (start, config) = (origin(), Config::lan());
+        let start = origin();
+        let config = Config::lan();
         let mut peers = Peers::default();
         assert!(peers.insert(start, boot("a"), None));
         let mut announced_ms = Vec::new();
@@ -170,7 +171,8 @@ mod tests {
 
     #[test]
     fn rejoin_announces_to_a_few_distinct_peers() {
-        let (start, config) = (origin(), Config::lan());
+        let start = origin();
+        let config = Config::lan();
         let mut peers = Peers::default();
         for name in ["a", "b", "c", "d", "e"] {
             peers.insert(start, boot(name), None);

@@ -66,7 +66,8 @@ impl Prober {
         let neighbour = if self.neighbour_is_next { neighbour(own, &active) } else { None };
         self.neighbour_is_next = !self.neighbour_is_next;
         let member = neighbour.or_else(|| self.next_of_round(&active))?;
-        let (target, incarnation) = (member.id().clone(), member.incarnation());
+        let target = member.id().clone();
+        let incarnation = member.incarnation();
         self.number = self.number.wrapping_add(1);
         self.in_flight =
             Some(Probe { target: target.clone(), incarnation, helpers: Vec::new(), answered: false });

@@ -43,7 +43,9 @@ impl TryRng for Random {
     fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
         for chunk in bytes.chunks_mut(8) {
             let block = self.next().to_le_bytes();
-            chunk.iter_mut().zip(block).for_each(|(byte, random)| *byte = random);
+            for (byte, random) in chunk.iter_mut().zip(block) {
+                *byte = random;
+            }
         }
         Ok(())
     }

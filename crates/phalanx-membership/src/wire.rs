@@ -88,12 +88,14 @@ impl<'a> Packet<'a> {
         let Some((&WIRE_VERSION, packet)) = datagram.split_first() else {
             return Err(DatagramError::Version);
         };
+
         let mut rest = packet;
         let header =
             PostcardCodec.decode_header(&mut rest).map_err(|_| malformed("cannot decode the header"))?;
         if !rest.is_empty() && matches!(header.message, Message::Announce | Message::TurnUndead) {
             return Err(malformed("unexpected data after the header"));
         }
+
         let updates = match header.message {
             // This crate never sends `Broadcast`. It carries only records, and would bypass the detector's
             // accounting.
@@ -101,6 +103,7 @@ impl<'a> Packet<'a> {
             _ if rest.is_empty() => Vec::new(),
             _ => decode_updates(&mut rest)?,
         };
+
         let body = &packet[..packet.len() - rest.len()];
         let records = decode_records(rest)?;
         Ok(Self { header, updates, records, body })
@@ -179,7 +182,8 @@ mod tests {
     }
 
     fn datagram(message: Message<Identity>, tail: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-        let (src, dst) = (Identity::new(boot("a"), None), Identity::new(boot("b"), None));
+        let src = Identity::new(boot("a"), None);
+        let dst = Identity::new(boot("b"), None);
         let mut bytes = vec![WIRE_VERSION];
         PostcardCodec.encode_header(&Header { src, src_incarnation: 0, dst, message }, &mut bytes).unwrap();
         tail(&mut bytes);

@@ -72,7 +72,8 @@ fn record_matches_its_vector() {
 
 #[test]
 fn gossip_datagram_matches_its_vector() {
-    let (src, dst) = (identity("anna", Some("10.0.0.5:7000")), identity("bela", None));
+    let src = identity("anna", Some("10.0.0.5:7000"));
+    let dst = identity("bela", None);
     let header = Header { src, src_incarnation: 1, dst, message: Message::Gossip };
     let mut datagram = vec![WIRE_VERSION];
     PostcardCodec.encode_header(&header, &mut datagram).unwrap();
@@ -92,7 +93,8 @@ fn exchange_matches_its_vector() {
     let sender = identity("anna", None);
     let encoded = Exchange::encode_all(&sender, 5, true, vec![member()], [record()]);
     assert_eq!(encoded.iter().map(|message| hex(message)).collect::<Vec<_>>(), [EXCHANGE]);
-    let (members, records) = (vec![member()], vec![record()]);
+    let members = vec![member()];
+    let records = vec![record()];
     let exchange = Exchange { sender, incarnation: 5, reply_wanted: true, members, records };
     assert_eq!(SyncMessage::decode(&bytes(EXCHANGE)), Ok(SyncMessage::Exchange(exchange)));
 }

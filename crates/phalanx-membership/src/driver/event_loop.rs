@@ -37,7 +37,8 @@ pub fn drive<S: DatagramSocket>(
         health_score: health_score.clone(),
     };
     let revision = core.revision();
-    let (inbox, leave_waiters) = (Some(inbox), Vec::new());
+    let inbox = Some(inbox);
+    let leave_waiters = Vec::new();
     let event_loop = EventLoop { core, socket, inbox, view, revision, events, leave_waiters, health_score };
     (handle, event_loop.run())
 }
@@ -63,6 +64,7 @@ impl<S: DatagramSocket> EventLoop<S> {
             if self.core.has_left() {
                 break;
             }
+
             let timeout = self.core.poll_timeout().map(Instant::from_std);
             tokio::select! {
                 biased;
@@ -74,6 +76,7 @@ impl<S: DatagramSocket> EventLoop<S> {
                 },
             }
         }
+
         if self.core.has_left() {
             for waiter in self.leave_waiters.drain(..) {
                 // The caller may have stopped waiting.

@@ -37,6 +37,7 @@ impl Membership {
             Merge::Changed => {
                 self.roster_changed = true;
                 let Some(record) = self.roster.record(&node) else { return };
+
                 // A record that is too large for gossip was sent to all peers by its writer, and spreads
                 // further by anti-entropy.
                 self.detector.broadcast(now, record);
@@ -65,7 +66,9 @@ impl Membership {
         }
         for message in self.encode_exchange(false, declared_down, []) {
             let alive = self.peers.nodes().filter(|node| self.observations.is_alive(node));
-            alive.for_each(|node| self.outbox.push_sync(node.clone(), message.clone()));
+            for node in alive {
+                self.outbox.push_sync(node.clone(), message.clone());
+            }
         }
     }
 
@@ -80,7 +83,9 @@ impl Membership {
     /// Sends a record to each peer on the sync channel.
     pub(super) fn send_to_peers(&mut self, record: Record) {
         for message in self.encode_exchange(false, Vec::new(), [record]) {
-            self.peers.nodes().for_each(|node| self.outbox.push_sync(node.clone(), message.clone()));
+            for node in self.peers.nodes() {
+                self.outbox.push_sync(node.clone(), message.clone());
+            }
         }
     }
 
@@ -114,15 +119,20 @@ impl Membership {
         let own = self.detector.identity();
         let is_suspected =
             members.iter().any(|member| member.id() == own && member.state() == State::Suspect);
+
         // Ignore a down sender's accusations of third members. One side of a partition must not adopt the
         // declarations that the other side made while they were apart.
         if self.detector.is_down(&sender) {
             members.retain(|member| member.state() == State::Alive || member.id() == own);
         }
+
         // Apply the sender first, so that the detector has a member to send refutations to.
         members.insert(0, Member::new(sender, incarnation, State::Alive));
         self.detector.handle_members(now, members)?;
-        records.into_iter().for_each(|record| self.merge_record(now, record));
+        for record in records {
+            self.merge_record(now, record);
+        }
+
         if is_suspected {
             // The detector's refutation packet reveals the new incarnation, which the reply needs.
             self.flush_detector();
@@ -130,6 +140,7 @@ impl Membership {
                 self.outbox.push_sync(from.clone(), message);
             }
         }
+
         if reply_wanted && self.peers.may_reply(now, &from) {
             self.send_full_state(now, &from, false);
         }
@@ -157,7 +168,9 @@ impl Membership {
     pub(super) fn send_full_state(&mut self, now: Instant, to: &NodeId, reply_wanted: bool) {
         let members = self.members_to_send(now).cloned().collect();
         let messages = self.encode_exchange(reply_wanted, members, self.roster.records().cloned());
-        messages.into_iter().for_each(|message| self.outbox.push_sync(to.clone(), message));
+        for message in messages {
+            self.outbox.push_sync(to.clone(), message);
+        }
     }
 
     pub(super) fn encode_exchange(
@@ -166,7 +179,8 @@ impl Membership {
         members: Vec<Member>,
         records: impl IntoIterator<Item = Record>,
     ) -> Vec<Bytes> {
-        let (sender, incarnation) = (self.detector.identity(), self.detector.incarnation());
+        let sender = self.detector.identity();
+        let incarnation = self.detector.incarnation();
         Exchange::encode_all(sender, incarnation, reply_wanted, members, records)
     }
 

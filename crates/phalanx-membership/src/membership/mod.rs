@@ -104,10 +104,14 @@ impl Membership {
     pub fn new(config: Config, local: LocalMember, seed: u64, now: Instant) -> Result<Self, StartError> {
         config.check()?;
         let record = local.record()?;
+
         let mut random = Random::new(seed);
         let identity = Identity::new(record.boot.clone(), first_address(&record));
+
+        // A random offset keeps nodes that start together from exchanging their state at the same time.
         let period_ms = u64::try_from(config.exchange_period.as_millis()).unwrap_or(u64::MAX);
         let exchange_at = now + Duration::from_millis(random.below(period_ms));
+
         let mut membership = Self {
             boot: record.boot.clone(),
             phase: Phase::Present,
@@ -129,6 +133,7 @@ impl Membership {
             counters: Counters::default(),
             config,
         };
+
         membership.spread_own(now);
         membership.after_input(now);
         Ok(membership)
@@ -150,11 +155,13 @@ impl Membership {
         if self.phase != Phase::Present {
             return Ok(());
         }
+
         let mut packet = Packet::decode(datagram)?;
         let source = packet.header.src.clone();
         if source.node() != from || *from == self.boot.node {
             return Err(DatagramError::Spoofed { from: from.clone(), claimed: source.node().clone() });
         }
+
         self.detect_suspension(now);
         self.handle_contact(now, &source, packet.is_reply());
         let result = self.detector.handle_packet(now, &packet).map_err(|rejection| match rejection {
@@ -165,8 +172,11 @@ impl Membership {
             if packet.is_feed() && self.detector.has_active(&source) {
                 self.peers.handle_feed(from);
             }
-            packet.records.drain(..).for_each(|record| self.merge_record(now, record));
+            for record in packet.records.drain(..) {
+                self.merge_record(now, record);
+            }
         }
+
         self.after_input(now);
         result
     }
@@ -180,15 +190,18 @@ impl Membership {
         if self.phase != Phase::Present {
             return Ok(());
         }
+
         let message = SyncMessage::decode(message)?;
         let sender = message.sender();
         if sender.node() != from || *from == self.boot.node {
             return Err(SyncError::Spoofed { from: from.clone(), claimed: sender.node().clone() });
         }
+
         self.detect_suspension(now);
         // Many sync messages are unsolicited. Only one that lists this node as alive shows that the sender
         // receives from it.
         self.handle_contact(now, sender, message.lists_as_alive(self.detector.identity()));
+
         let result = match message {
             SyncMessage::Exchange(exchange) => self.handle_exchange(now, exchange),
             SyncMessage::Digest { digest, .. } => {
@@ -196,6 +209,7 @@ impl Membership {
                 Ok(())
             }
         };
+
         self.after_input(now);
         result.map_err(|rejection| match rejection {
             Rejection::TableFull => SyncError::Crowded,
@@ -392,6 +406,7 @@ impl Membership {
         while let Some((boot, address)) = self.peers.pop_due(now, &self.config) {
             self.detector.announce(now, Identity::new(boot, address));
         }
+
         if self.roster_changed {
             self.observations.mark_stale();
         }
@@ -401,16 +416,19 @@ impl Membership {
             self.observations.refresh_missing(now, &self.roster);
             self.revision += 1;
         }
+
         self.send_declared_down();
         self.detector.tune(now);
         self.watch_majority(now, members_changed || self.roster_changed);
         self.remind_suspects(now);
         self.evict_missing(now);
+
         if std::mem::take(&mut self.roster_changed) {
             // The roster may also have changed since the members were compared above.
             self.observations.mark_stale();
             self.events.push(MemberEvent::Updated(self.roster.view().version()));
         }
+
         self.flush_detector();
         if self.phase == Phase::Present && self.roster.own().standing == Standing::Removed {
             self.events.push(MemberEvent::Expelled);
@@ -611,7 +629,9 @@ impl Membership {
         self.revision += u64::from(holds != self.majority.holds());
         let alone = self.detector.active() == 0;
         let event = self.majority.observe(now, holds, alone, self.config.probe_period);
-        event.into_iter().for_each(|event| self.events.push(event));
+        if let Some(event) = event {
+            self.events.push(event);
+        }
     }
 
     /// Returns whether this node is on the smaller side of a network partition, which is the side that must
@@ -682,7 +702,9 @@ impl Membership {
         let view = self.view();
         let dead = view.members.iter().filter(|member| member.liveness == Liveness::Down);
         let dead: Vec<NodeId> = dead.map(|member| member.boot.node.clone()).collect();
-        dead.iter().for_each(|node| self.expel(now, node));
+        for node in dead.iter() {
+            self.expel(now, node);
+        }
         dead
     }
 
@@ -701,7 +723,8 @@ impl Membership {
     /// the records of those down for `autoclean_after` into tombstones. All nodes that do this write
     /// identical records, so the roster changes only once.
     fn evict_missing(&mut self, now: Instant) {
-        let (gone_after, autoclean_after) = (self.config.gone_after, self.config.autoclean_after);
+        let gone_after = self.config.gone_after;
+        let autoclean_after = self.config.autoclean_after;
         let mut written = Vec::new();
         let overdue = self.observations.overdue(now, gone_after.min(autoclean_after));
         if !overdue.is_empty() && self.has_majority() {
@@ -713,7 +736,9 @@ impl Membership {
             written.extend(tombstones);
         }
         if !written.is_empty() {
-            written.into_iter().for_each(|record| self.spread(now, record));
+            for record in written {
+                self.spread(now, record);
+            }
             self.roster_changed = true;
             self.observations.refresh_missing(now, &self.roster);
             self.revision += 1;

@@ -62,7 +62,8 @@ fn majorities_count_evicted_nodes_but_not_those_that_left() {
 #[test]
 fn tombstones_are_identical_on_all_nodes_and_do_not_count_towards_majorities() {
     let others = ["a", "b", "c", "d"].map(|name| record(name, 1, Standing::GivenUp, 1));
-    let (mut here, mut there) = (roster(others.clone()), roster(others));
+    let mut here = roster(others.clone());
+    let mut there = roster(others);
     assert!(!here.has_majority(|node| *node == id("a")));
     for name in ["c", "d"] {
         let written = here.write_tombstone(&id(name), Standing::Cleaned).cloned();
@@ -178,7 +179,9 @@ proptest! {
         b in proptest::collection::vec(any_record(), 0..12),
         c in proptest::collection::vec(any_record(), 0..12),
     ) {
-        let (a, b, c) = (roster(a), roster(b), roster(c));
+        let a = roster(a);
+        let b = roster(b);
+        let c = roster(c);
         prop_assert_eq!(merged(&a, &b), merged(&b, &a));
         prop_assert_eq!(merged(&merged(&a, &b), &c), merged(&a, &merged(&b, &c)));
         prop_assert_eq!(merged(&a, &a), a);
