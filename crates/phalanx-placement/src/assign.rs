@@ -92,7 +92,8 @@ mod tests {
     #[test]
     fn only_eligible_workers_get_keys_and_load_is_ignored() {
         let nodes: Vec<NodeId> = ["a", "b", "c", "d"].map(|name| NodeId::new(name).unwrap()).into();
-        let (gpu, none) = ("gpu".parse::<Labels>().unwrap(), Labels::default());
+        let gpu = "gpu".parse::<Labels>().unwrap();
+        let none = Labels::default();
         let mut requirements =
             Requirements { selector: "gpu".parse().unwrap(), tasks_max: Some(1), ..Requirements::default() };
         requirements.excluded.insert(nodes[3].clone());
@@ -111,11 +112,13 @@ mod tests {
 
     #[test]
     fn a_hundred_workers_share_evenly_and_a_new_one_takes_its_share() {
-        let (before, after) = (assignees(&names(100)), assignees(&names(101)));
+        let before = assignees(&names(100));
+        let after = assignees(&names(101));
         let mut shares = std::collections::BTreeMap::<&NodeId, usize>::new();
         let mut moved = 0;
         for key in keys(50_000) {
-            let (old, new) = (before.assign(key.as_bytes()).unwrap(), after.assign(key.as_bytes()).unwrap());
+            let old = before.assign(key.as_bytes()).unwrap();
+            let new = after.assign(key.as_bytes()).unwrap();
             *shares.entry(old).or_default() += 1;
             moved += usize::from(old != new);
         }
@@ -137,9 +140,11 @@ mod tests {
             let names: Vec<String> = names.into_iter().collect();
             let gone = gone.get(&names);
             let rest: Vec<String> = names.iter().rev().filter(|name| *name != gone).cloned().collect();
-            let (with, without) = (assignees(&names), assignees(&rest));
+            let with = assignees(&names);
+            let without = assignees(&rest);
             for key in keys(200) {
-                let (more, fewer) = (with.assign(key.as_bytes()).unwrap(), without.assign(key.as_bytes()).unwrap());
+                let more = with.assign(key.as_bytes()).unwrap();
+                let fewer = without.assign(key.as_bytes()).unwrap();
                 prop_assert!(more == fewer || more.as_str() == gone);
             }
         }
@@ -150,7 +155,8 @@ mod tests {
             let failed = failed.index(count);
             let mut rest = names.clone();
             let failed = rest.remove(failed);
-            let (with, without) = (assignees(&names), assignees(&rest));
+            let with = assignees(&names);
+            let without = assignees(&rest);
             let orphans: Vec<String> =
                 keys(300 * count).filter(|key| with.assign(key.as_bytes()).unwrap().as_str() == failed).collect();
             let mut inherited = std::collections::BTreeMap::<&NodeId, usize>::new();

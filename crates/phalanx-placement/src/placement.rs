@@ -177,19 +177,22 @@ impl Assigner<'_> {
     fn assign(&self, partition: Partition, caps: &[usize], shares: &mut [usize]) -> Assignment {
         let Self { ring, zones, successors } = self;
         let mut attempt = 0;
+
         let below_cap = |index: u16| shares[usize::from(index)] < caps[usize::from(index)];
         // The caps add up to more than the number of partitions, so some node is always below its cap.
         let owner = ring
             .find(partition, &mut attempt, below_cap)
             .expect("caps add up to 1.1 times the partitions, so not every node is full");
         shares[usize::from(owner)] += 1;
+
         let mut standbys = [NO_NODE; Owner::STANDBYS];
         let mut taken = vec![owner];
-        let successor = successors
+        let mut successor = successors
             .map(|successors| successors.after(partition, attempt - 1))
             .filter(|successor| *successor != owner);
-        for (number, standby) in standbys.iter_mut().enumerate() {
-            let found = successor.filter(|_| number == 0).or_else(|| {
+        for standby in &mut standbys {
+            // Only the first standby can be the successor.
+            let found = successor.take().or_else(|| {
                 let rule = zones.strictest_rule(&taken)?;
                 ring.find(partition, &mut attempt, |index| zones.allow(rule, index, &taken))
             });
@@ -197,6 +200,7 @@ impl Assigner<'_> {
             *standby = index;
             taken.push(index);
         }
+
         Assignment { owner, standbys }
     }
 }

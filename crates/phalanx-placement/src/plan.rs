@@ -18,11 +18,12 @@ impl Plan {
     /// Computes the moves that lead from one placement to another.
     #[must_use]
     pub fn between(before: &Placement, after: &Placement) -> Self {
-        let (old, new): (SortedSet<&NodeId>, SortedSet<&NodeId>) =
-            (before.owner_nodes().iter().collect(), after.owner_nodes().iter().collect());
+        let old: SortedSet<&NodeId> = before.owner_nodes().iter().collect();
+        let new: SortedSet<&NodeId> = after.owner_nodes().iter().collect();
         let mut plan = Self::default();
         for partition in (0..=u16::MAX).map(Partition) {
-            let (from, to) = (before.owner_node(partition), after.owner_node(partition));
+            let from = before.owner_node(partition);
+            let to = after.owner_node(partition);
             if from == to {
                 continue;
             }
@@ -85,8 +86,10 @@ mod tests {
 
     #[test]
     fn first_node_gains_and_last_node_loses_every_partition() {
-        let (empty, one) = (Placement::default(), placement(&[("a", 1)]));
-        let (first, last) = (Plan::between(&empty, &one), Plan::between(&one, &empty));
+        let empty = Placement::default();
+        let one = placement(&[("a", 1)]);
+        let first = Plan::between(&empty, &one);
+        let last = Plan::between(&one, &empty);
         for plan in [&first, &last] {
             assert_eq!((plan.moves().len(), plan.ideal()), (Partition::COUNT, Partition::COUNT));
         }

@@ -23,7 +23,8 @@ impl Successors {
         entries.sort_by_key(|(position, _)| *position);
         // Walk backwards around the ring twice, since the last point's successor is at the start.
         let mut next = vec![0; entries.len()];
-        let (mut last, mut other) = (0, 0);
+        let mut last = 0;
+        let mut other = 0;
         for at in (0..entries.len()).rev().chain((0..entries.len()).rev()) {
             let (_, node) = entries[at];
             if node != last {

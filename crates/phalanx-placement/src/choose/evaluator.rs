@@ -52,17 +52,22 @@ impl<'r, 'w> Evaluator<'r, 'w> {
             let is_over = used > f64::from(*max_percent) / 100.0;
             is_over.then_some(Refusal::Used { metric: *metric, used, max_percent: *max_percent })
         });
+
         let spreads = self.preferences.spreads().iter().zip(&self.spread_counts);
         let spread = spreads.map(move |(spread, counts)| {
             let max = spread.tasks_max?;
             let running = tasks_at(counts, spread, &worker);
             (running >= max).then_some(Refusal::Spread { label: &spread.label, running, max })
         });
+
+        let tasks = once_with(move || {
+            let running = worker.tasks;
+            let max = self.requirements.tasks_max?;
+            (running >= max).then_some(Refusal::Tasks { running, max })
+        });
+
         static_refusals(self.requirements, worker)
-            .chain(once_with(move || {
-                let (running, max) = (worker.tasks, self.requirements.tasks_max?);
-                (running >= max).then_some(Refusal::Tasks { running, max })
-            }))
+            .chain(tasks)
             .chain(used)
             .chain(spread)
             .enumerate()
@@ -99,7 +104,8 @@ pub(crate) fn static_refusals<'r>(
     let clauses = clauses.map(move |clause| (!clause.is_met_by(&worker)).then_some(Refusal::Clause(clause)));
     let excluded = move || requirements.excluded.contains(worker.node).then_some(Refusal::Excluded);
     let status = move || {
-        let (purpose, found) = (requirements.purpose, worker.status);
+        let purpose = requirements.purpose;
+        let found = worker.status;
         (!purpose.allows(found)).then_some(Refusal::Status { purpose, found })
     };
     once_with(class).chain(clauses).chain(once_with(excluded)).chain(once_with(status))

@@ -237,7 +237,8 @@ mod tests {
         assert_eq!(postcard::from_bytes::<Preferences>(&bytes), Ok(built));
 
         let spreads = vec![Spread { label: zone, tasks_max: None }; Preferences::SPREADS_MAX + 1];
-        let (ranking, affinities) = (Ranking::Random, Vec::new());
+        let ranking = Ranking::Random;
+        let affinities = Vec::new();
         let unchecked = Unchecked { ranking, affinities, spreads, ranked_max: 1 };
         let bytes = postcard::to_stdvec(&unchecked).unwrap();
         assert!(postcard::from_bytes::<Preferences>(&bytes).is_err());

@@ -42,7 +42,8 @@ impl<'r> Score<'r> {
         random: u64,
     ) -> Self {
         let ranking = ranking_of(preferences.ranking(), worker, random);
-        let (mut matched, mut weight_percent) = (0, 0);
+        let mut matched = 0;
+        let mut weight_percent = 0;
         for (index, affinity) in preferences.affinities().iter().enumerate() {
             if affinity.selector.matches(worker.labels) {
                 matched |= 1 << index;
@@ -145,7 +146,8 @@ mod tests {
 
     #[test]
     fn random_rankings_stay_between_0_and_1() {
-        let (node, labels) = (NodeId::new("w").unwrap(), Labels::default());
+        let node = NodeId::new("w").unwrap();
+        let labels = Labels::default();
         for (used, draw) in
             [0.0, 0.5, 1.0].into_iter().flat_map(|used| [0, 1, u64::MAX].map(|draw| (used, draw)))
         {

@@ -186,7 +186,8 @@ fn a_job_spreads_over_zones_whatever_their_size_and_load() {
     // The limit also counts tasks on ineligible workers.
     let two = [Worker::new("a1", "n;zone=a").status(NodeStatus::NotConnected), Worker::new("a2", "n;zone=a")];
     let two = two.map(|worker| Worker { tasks_of_job: 1, ..worker });
-    let (open, preferences) = (Requirements::default(), spread(Some(2)));
+    let open = Requirements::default();
+    let preferences = spread(Some(2));
     let refused = choose(&open, &preferences, views(&two), 1).unwrap_err();
     assert_eq!(
         refused.to_string(),
@@ -415,7 +416,8 @@ proptest! {
             let is_near = |one: f64, other: f64| (one - other).abs() < 1e-9;
             for (ranked, best) in choice.ranked().iter().zip(fit) {
                 let worker = workers.iter().find(|worker| worker.node == ranked.node).unwrap();
-                let ((crowd, total), best) = (value(worker), value(best));
+                let (crowd, total) = value(worker);
+                let best = value(best);
                 prop_assert!(crowd == best.0 && is_near(total, best.1), "{total} {best:?}");
                 prop_assert!(is_near(-ranked.score.total(), total));
             }

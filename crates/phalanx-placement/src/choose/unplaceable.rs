@@ -56,7 +56,7 @@ impl NeverPlaceable {
             Condition::Clause(clause) => clause.object(),
             _ => None,
         });
-        missing.filter(|_| !self.may_pass())
+        if self.may_pass() { None } else { missing }
     }
 }
 
@@ -67,21 +67,18 @@ impl fmt::Display for NeverPlaceable {
             1 => f.write_str("of 1 node, ")?,
             workers => write!(f, "of {workers} nodes, ")?,
         }
+
         for (index, Cause { workers, condition }) in self.causes.iter().enumerate() {
             let separator = if index > 0 { ", " } else { "" };
             write!(f, "{separator}{workers} {}", condition.failure(*workers))?;
         }
-        match self.missing_object() {
-            Some(object) => {
-                let set = object.split_once('/').map_or(object, |(set, _)| set);
-                write!(
-                    f,
-                    "; write it with `phalanx data put`, or check where it is stored with `phalanx data \
-                     show {set}`"
-                )
-            }
-            None => Ok(()),
-        }
+
+        let Some(object) = self.missing_object() else { return Ok(()) };
+        let set = object.split_once('/').map_or(object, |(set, _)| set);
+        write!(
+            f,
+            "; write it with `phalanx data put`, or check where it is stored with `phalanx data show {set}`"
+        )
     }
 }
 

@@ -116,7 +116,8 @@ mod tests {
 
     #[test]
     fn worker_without_health_checks_is_refused_with_a_reason() {
-        let (id, labels) = (NodeId::new("w").unwrap(), Labels::default());
+        let id = NodeId::new("w").unwrap();
+        let labels = Labels::default();
         let requirements = Requirements::default().checked().unwrap();
         let chosen = |classes: &[Class]| {
             let worker = WorkerView { classes, ..WorkerView::new(&id, &labels, NodeStatus::Ready) };

@@ -60,7 +60,8 @@ impl Clause {
             Expression::Term(Term { path: LabelPath { item: None, key }, values, is_negated: false })
                 if key == Labels::NEAR =>
             {
-                values.first().filter(|_| values.len() == 1).map(String::as_str)
+                let [value] = values.as_slice() else { return None };
+                Some(value)
             }
             _ => None,
         }
@@ -92,7 +93,8 @@ mod tests {
 
     #[test]
     fn worker_without_the_object_is_refused_with_a_reason() {
-        let (id, labels) = (NodeId::new("w").unwrap(), Labels::default());
+        let id = NodeId::new("w").unwrap();
+        let labels = Labels::default();
         let with = labels.clone().near(["photos/x", "photos/y"]);
         let requirements = Requirements::default().near("photos/y").unwrap();
         let chosen = |labels| {

@@ -123,27 +123,24 @@ impl Clause {
 
     /// Describes a failure to match the clause, such as "lacks gpu". Uses a plural verb if `many` is set.
     pub(crate) fn failure(&self, many: bool) -> String {
+        let [lacks, has, supports, does] =
+            if many { ["lack", "have", "support", "do"] } else { ["lacks", "has", "supports", "does"] };
+
         if let Some(object) = self.object() {
-            return format!("{} the object {object}", if many { "lack" } else { "lacks" });
+            return format!("{lacks} the object {object}");
         }
         if let Some(need) = self.need() {
-            return format!("{} less than {need}", if many { "have" } else { "has" });
+            return format!("{has} less than {need}");
         }
         if self.is_check() {
-            return format!(
-                "{} no health checks (added in version 0.1.7)",
-                if many { "support" } else { "supports" }
-            );
+            return format!("{supports} no health checks (added in version 0.1.7)");
         }
+
         let is_existence = |term: &expression::Term| term.values.is_empty();
         match &self.0 {
-            Expression::Term(term) if is_existence(term) && term.is_negated => {
-                format!("{} {}", if many { "have" } else { "has" }, term.path)
-            }
-            Expression::Term(term) if is_existence(term) => {
-                format!("{} {}", if many { "lack" } else { "lacks" }, term.path)
-            }
-            other => format!("{} not match {other}", if many { "do" } else { "does" }),
+            Expression::Term(term) if is_existence(term) && term.is_negated => format!("{has} {}", term.path),
+            Expression::Term(term) if is_existence(term) => format!("{lacks} {}", term.path),
+            other => format!("{does} not match {other}"),
         }
     }
 }

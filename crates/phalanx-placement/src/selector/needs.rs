@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn a_worker_that_is_too_small_is_refused_for_good() {
-        let (id, labels) = (NodeId::new("w").unwrap(), Labels::default());
+        let id = NodeId::new("w").unwrap();
+        let labels = Labels::default();
         let classes: Vec<Class> =
             Resources::new().cores(2.0).class_names().map(|name| Class { name, version: 1 }).collect();
         let chosen = |needs: &str| {

@@ -134,11 +134,15 @@ impl<'a> Parser<'a> {
         if self.take("==") || self.take("=") {
             return Ok((vec![self.value()?], false));
         }
-        match self.peek_token() {
-            "in" => self.at += "in".len(),
+
+        let is_negated = match self.peek_token() {
+            "in" => {
+                self.at += "in".len();
+                false
+            }
             "notin" => {
                 self.at += "notin".len();
-                return Ok((self.list()?, true));
+                true
             }
             "not" => {
                 self.at += "not".len();
@@ -147,12 +151,12 @@ impl<'a> Parser<'a> {
                     return Err(self.expected(Expected::In));
                 }
                 self.at += "in".len();
-                return Ok((self.list()?, true));
+                true
             }
             "" if self.peek() != Some('(') && self.peek() != Some(';') => return Ok((Vec::new(), false)),
             other => return Err(self.no_operator(start, other)),
-        }
-        Ok((self.list()?, false))
+        };
+        Ok((self.list()?, is_negated))
     }
 
     /// Builds the error for a token or parenthesis that follows the path at `start` but is not an operator.
@@ -182,36 +186,37 @@ impl<'a> Parser<'a> {
         if !self.take("(") {
             return Err(self.expected(Expected::List));
         }
+
         let mut values: Vec<String> = Vec::new();
         loop {
             let at = self.at;
             let value = self.token(ItemPart::Value)?;
             if value.is_empty() {
-                let end = self.rest().is_empty();
-                return Err(if end {
-                    SelectorError::Unclosed { at: opened }
-                } else {
-                    self.expected(Expected::Value)
-                });
+                return Err(self.list_error(opened, Expected::Value));
             }
+
             if !values.contains(&value) {
                 if values.len() == Selector::VALUES_MAX {
                     return Err(SelectorError::TooManyValues { at });
                 }
                 values.push(value);
             }
+
             if self.take(")") {
                 return Ok(values);
             }
             if !self.take(",") {
-                let end = self.rest().is_empty();
-                return Err(if end {
-                    SelectorError::Unclosed { at: opened }
-                } else {
-                    self.expected(Expected::ListEnd)
-                });
+                return Err(self.list_error(opened, Expected::ListEnd));
             }
         }
+    }
+
+    /// Returns the error for a list that starts at `opened`, and does not continue as expected.
+    fn list_error(&self, opened: usize, expected: Expected) -> SelectorError {
+        if self.rest().is_empty() {
+            return SelectorError::Unclosed { at: opened };
+        }
+        self.expected(expected)
     }
 
     fn path(&mut self) -> Result<LabelPath, SelectorError> {

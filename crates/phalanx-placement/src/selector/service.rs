@@ -37,7 +37,10 @@ impl Requirements {
 impl Clause {
     pub(super) fn shutdown_delay(&self) -> Option<Duration> {
         let Expression::Term(Term { path, values, is_negated: true }) = &self.0 else { return None };
-        let value = values.first().filter(|_| path.item.as_deref() == Some(ITEM))?;
+        if path.item.as_deref() != Some(ITEM) {
+            return None;
+        }
+        let value = values.first()?;
         Some(Duration::from_millis(value.parse::<u32>().ok()?.into()))
     }
 }
