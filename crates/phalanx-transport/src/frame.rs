@@ -111,6 +111,7 @@ pub(crate) fn encode_frames<'a>(
     scratch: &mut BytesMut,
     chunks: &mut VecDeque<Bytes>,
 ) -> Result<(), FrameError> {
+    // Check every frame first, so that an error leaves nothing half encoded.
     let mut packed_bytes = 0;
     for (kind, body) in frames.clone() {
         let bytes = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -119,6 +120,7 @@ pub(crate) fn encode_frames<'a>(
         }
         packed_bytes += HEADER_BYTES + if body.len() < SHARE_BYTES_MIN { body.len() } else { 0 };
     }
+
     scratch.reserve(packed_bytes);
     for (kind, body) in frames {
         scratch.put_u8(kind);
@@ -189,6 +191,8 @@ impl FrameDecoder {
             self.header_filled = 0;
         }
         let Some(partial) = &mut self.partial else { return Ok(None) };
+
+        // A large body that arrived in one chunk is shared, not copied.
         if partial.body.is_empty()
             && partial.length >= SHARE_BYTES_MIN
             && let Some(front) = self.chunks.front_mut().filter(|front| front.len() >= partial.length)
@@ -198,6 +202,7 @@ impl FrameDecoder {
             self.partial = None;
             return Ok(Some(frame));
         }
+
         while partial.body.len() < partial.length {
             let Some(front) = self.chunks.front_mut() else { return Ok(None) };
             let piece = front.len().min(partial.length - partial.body.len());
@@ -210,6 +215,7 @@ impl FrameDecoder {
                 self.chunks.pop_front();
             }
         }
+
         Ok(self.partial.take().map(|partial| Frame { kind: partial.kind, body: partial.body.freeze() }))
     }
 
@@ -313,7 +319,8 @@ mod tests {
     #[test]
     fn oversized_body_is_not_encoded() {
         let frames = [Frame::new(1, "fits"), Frame::new(2, vec![0; FRAME_BYTES_MAX as usize + 1])];
-        let (mut scratch, mut chunks) = (BytesMut::new(), VecDeque::new());
+        let mut scratch = BytesMut::new();
+        let mut chunks = VecDeque::new();
         assert!(encode_frames(kinds_and_bodies(&frames), &mut scratch, &mut chunks).is_err());
         assert!(scratch.is_empty() && chunks.is_empty(), "the preceding frame must not be written either");
     }

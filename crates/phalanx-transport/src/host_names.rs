@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn latest_name_wins_and_table_is_bounded() {
-        let (names, ip) = (HostNames::default(), |n: u32| IpAddr::from(n.to_be_bytes()));
+        let names = HostNames::default();
+        let ip = |n: u32| IpAddr::from(n.to_be_bytes());
         names.note(ip(7), &"a.example.".parse().unwrap());
         names.clone().note("::ffff:0.0.0.7".parse().unwrap(), &"stack_control.".parse().unwrap());
         assert_eq!((names.get(ip(7)).as_deref(), names.get(ip(8))), (Some("stack_control"), None));

@@ -104,7 +104,8 @@ mod tests {
 
     #[tokio::test]
     async fn worker_accepts_only_its_own_unaltered_tickets() {
-        let (seams, listen) = (Seams::real(), (Ipv4Addr::LOCALHOST, 0).into());
+        let seams = Seams::real();
+        let listen = (Ipv4Addr::LOCALHOST, 0).into();
         let secret = Secret::generate(&*seams.entropy);
         let [worker, control] = [("w", Role::Worker), ("c", Role::Control)].map(|(name, role)| {
             let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
@@ -114,7 +115,8 @@ mod tests {
         });
         let TicketListener { address, secret, mut connections } = worker.listen_for_tickets().unwrap();
         tokio::spawn(async move { worker.accept().await });
-        let (dialler, valid) = (TicketDialler::new(&seams).unwrap(), Ticket::new(&secret, b"read".into()));
+        let dialler = TicketDialler::new(&seams).unwrap();
+        let valid = Ticket::new(&secret, b"read".into());
         for forged in [Ticket { claims: b"write".into(), ..valid }, Ticket::new(&[1; 32], b"other".into())] {
             let refused = dialler.dial(address, &forged, || ()).await.err().unwrap();
             assert_eq!(refused.kind(), io::ErrorKind::PermissionDenied);

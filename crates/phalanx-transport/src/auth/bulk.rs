@@ -65,7 +65,8 @@ pub(crate) async fn authenticate_outgoing(
     secret: &[u8; KEY_BYTES],
     exporter: &[u8; EXPORTER_BYTES],
 ) -> Result<(), BulkAuthError> {
-    let (key, mut channel) = (key(secret), BytesChannel(io));
+    let key = key(secret);
+    let mut channel = BytesChannel(io);
     let tag = hmac::sign(&key, &signed(End::Dialler, exporter));
     channel.send(&[name, tag.as_ref()].concat()).await?;
     let answer = channel.receive().await?;

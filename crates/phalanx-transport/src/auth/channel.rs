@@ -151,6 +151,7 @@ impl Channel for BytesChannel<'_> {
         let mut header = [0; HEADER_BYTES];
         self.0.read_exact(&mut header).await?;
         let header = Header::decode(&header);
+
         let bytes_max = match header.kind {
             HANDSHAKE => MESSAGE_BYTES_MAX,
             CLOSE => CLOSE_BYTES_MAX,
@@ -159,11 +160,14 @@ impl Channel for BytesChannel<'_> {
         if header.bytes > bytes_max {
             return Err(ChannelError::Malformed);
         }
+
         let mut body = vec![0; header.bytes];
         self.0.read_exact(&mut body).await?;
         if header.kind == HANDSHAKE {
             return Ok(body);
         }
+
+        // The peer has refused the connection.
         let (code, detail) = body.split_first_chunk().ok_or(ChannelError::Malformed)?;
         let code = u32::from_le_bytes(*code).into();
         let error = DialError::Refused(CloseReason::decode(code, detail));

@@ -106,9 +106,9 @@ impl Authenticator {
         let connecting = match long {
             Some(settings) => incoming.accept_with(settings),
             None => incoming.accept(),
-        }
-        .ok()?;
-        let connection = match timeout_at(deadline, connecting).await {
+        };
+
+        let connection = match timeout_at(deadline, connecting.ok()?).await {
             Ok(Ok(connection)) => connection,
             // TLS did not complete, so this is probably a scanner or a forged source address. Such failures
             // are too easy to cause to be logged above debug level.
@@ -122,6 +122,7 @@ impl Authenticator {
                 return None;
             }
         };
+
         let (handshake, outcome) = self.run(End::Acceptor, &self.credential, &connection, deadline).await;
         let sent_verdict = matches!(outcome, Err(AuthError::Local(HandshakeError::Refused(_))));
         if sent_verdict {
@@ -129,6 +130,7 @@ impl Authenticator {
             // read it.
             let _ = timeout_at(deadline, connection.closed()).await;
         }
+
         match self.finish(End::Acceptor, connection, HandshakeInfo::from_handshake(&handshake), outcome) {
             Ok(link) => Some(link),
             Err(error) => {
@@ -144,7 +146,8 @@ impl Authenticator {
             // This node imitates an older version, which sends no introduction.
             return Introduction::default();
         }
-        let (previous, seen_at) = (self.previous.get().copied(), Some(canonical(remote)));
+        let previous = self.previous.get().copied();
+        let seen_at = Some(canonical(remote));
         Introduction {
             previous,
             seen_at,
@@ -284,6 +287,7 @@ impl Authenticator {
                     }
                 }
             }
+
             send_all(channel, handshake).await?;
             let message = channel.receive().await.map_err(|error| auth_error(error, handshake))?;
             handshake.handle_message(&message);
@@ -348,28 +352,30 @@ impl Authenticator {
         remote: SocketAddr,
     ) -> Option<Link> {
         let deadline = Instant::now() + self.handshake_timeout;
-        match timeout_at(deadline, tcp.secure(io, remote)).await {
-            Ok(Ok((Purpose::Link, secured))) => self
-                .authenticate_tcp(End::Acceptor, &self.credential, secured, &tcp.links, deadline)
-                .await
-                .ok(),
-            Ok(Ok((Purpose::Bulk, secured))) => {
-                if let Some(connector) = &self.bulk_connector {
-                    connector.incoming(secured, deadline).await;
-                }
-                None
-            }
-            Ok(Ok((Purpose::Ticket, secured))) => {
-                let _ = timeout_at(deadline, tcp.tickets.get()?.incoming(secured)).await;
-                None
-            }
+        let (purpose, secured) = match timeout_at(deadline, tcp.secure(io, remote)).await {
+            Ok(Ok(secured)) => secured,
             // Probably a scanner. Such failures are too easy to cause to be logged above debug level.
             Ok(Err(error)) => {
                 tracing::debug!(%remote, %error, "an incoming TCP connection failed during TLS or WebSocket setup");
-                None
+                return None;
             }
             Err(_elapsed) => {
                 tracing::debug!(%remote, "an incoming TCP connection timed out during TLS or WebSocket setup");
+                return None;
+            }
+        };
+
+        match purpose {
+            Purpose::Link => self
+                .authenticate_tcp(End::Acceptor, &self.credential, secured, &tcp.links, deadline)
+                .await
+                .ok(),
+            Purpose::Bulk => {
+                self.bulk_connector.as_ref()?.incoming(secured, deadline).await;
+                None
+            }
+            Purpose::Ticket => {
+                let _ = timeout_at(deadline, tcp.tickets.get()?.incoming(secured)).await;
                 None
             }
         }
@@ -386,20 +392,9 @@ impl Authenticator {
         let mut channel = BytesChannel(&mut *io);
         let (handshake, outcome) =
             self.run_over(end, credential, &mut channel, exporter, route.remote, deadline).await;
-        match outcome {
-            Ok(Proven { boot, role, wire }) => {
-                let peer =
-                    Peer { boot, role, remote: Some(route.remote), dialled: end == End::Dialler, wire };
-                let carrier = links.begin(io, end, route, (self.local.role, role), wire);
-                if let Some(reason) = self.endpoint_closed.get() {
-                    // The endpoint is closing, and the closing task may have missed this link.
-                    carrier.close(reason.clone());
-                    return Err(AuthError::Lost(DialError::Closed));
-                }
-                let link = Link::mux(carrier, peer, HandshakeInfo::from_handshake(&handshake));
-                self.links.add(&self.credential, &link);
-                Ok(link)
-            }
+
+        let Proven { boot, role, wire } = match outcome {
+            Ok(proven) => proven,
             Err(error) => {
                 match &error {
                     AuthError::Local(HandshakeError::Refused(_)) if end == End::Acceptor => {
@@ -421,8 +416,20 @@ impl Authenticator {
                 if end == End::Acceptor {
                     self.report_failure(route.remote, handshake.claimed(), &error);
                 }
-                Err(error)
+                return Err(error);
             }
+        };
+
+        let peer = Peer { boot, role, remote: Some(route.remote), dialled: end == End::Dialler, wire };
+        let carrier = links.begin(io, end, route, (self.local.role, role), wire);
+        if let Some(reason) = self.endpoint_closed.get() {
+            // The endpoint is closing, and the closing task may have missed this link.
+            carrier.close(reason.clone());
+            return Err(AuthError::Lost(DialError::Closed));
         }
+
+        let link = Link::mux(carrier, peer, HandshakeInfo::from_handshake(&handshake));
+        self.links.add(&self.credential, &link);
+        Ok(link)
     }
 }

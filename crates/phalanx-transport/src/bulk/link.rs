@@ -191,7 +191,8 @@ impl BulkSlot {
         if state.connection_count >= CONNECTIONS_MAX {
             return None;
         }
-        (state.current, state.attempt) = (Some(mux.clone()), Attempt::None);
+        state.current = Some(mux.clone());
+        state.attempt = Attempt::None;
         state.connection_count += 1;
         drop(state);
         self.attempt_finished.notify_waiters();
@@ -244,7 +245,11 @@ impl BulkSlot {
     fn path(&self, link: &Arc<QuicCarrier>) -> StreamPath {
         let connector =
             self.connector.as_ref().filter(|connector| self.end == End::Dialler || connector.listens);
-        let Some(connector) = connector.filter(|_| !link.is_closing()) else { return StreamPath::Quic };
+        let Some(connector) = connector else { return StreamPath::Quic };
+        if link.is_closing() {
+            return StreamPath::Quic;
+        }
+
         let path = self.state().choose_path(Instant::now());
         if let StreamPath::Wait { begin: true } = path {
             connector.spawn.spawn(Box::pin(establish(connector.clone(), link)));

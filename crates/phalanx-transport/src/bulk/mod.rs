@@ -97,7 +97,8 @@ impl BulkConnector {
     /// Returns the random identifier that the next bulk connection must present to show that it belongs to
     /// `link`. The identifier stays the same until it is presented, because both ends may start an attempt at once.
     pub(crate) fn expect(&self, link: &Arc<QuicCarrier>) -> Name {
-        let (mut expected, mut state) = (self.expected(), link.bulk().state());
+        let mut expected = self.expected();
+        let mut state = link.bulk().state();
         let unused = state.name.filter(|name| expected.contains_key(name));
         let name = *state.name.insert(unused.unwrap_or_else(|| random_bytes(&*self.entropy)));
         expected.insert(name, Arc::downgrade(link));

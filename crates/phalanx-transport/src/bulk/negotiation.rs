@@ -16,7 +16,8 @@ pub(super) fn establish(
     connector: Arc<BulkConnector>,
     link: &Arc<QuicCarrier>,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let (connection, end) = (link.connection().clone(), link.bulk().end);
+    let connection = link.connection().clone();
+    let end = link.bulk().end;
     // The attempt must not keep the link alive after callers have dropped it.
     let link = Arc::downgrade(link);
     async move {
@@ -40,10 +41,13 @@ pub(crate) fn handle_signal(link: &Arc<QuicCarrier>, streams: (SendStream, RecvS
     if link.bulk().state().has_stalled(Instant::now()) {
         return;
     }
-    let (connection, end) = (link.connection().clone(), link.bulk().end);
+
+    let connection = link.connection().clone();
+    let end = link.bulk().end;
     let is_first = link.bulk().join_attempt();
     let link = Arc::downgrade(link);
     let spawn = connector.spawn.clone();
+
     spawn.spawn(Box::pin(async move {
         let work = async {
             match end {
@@ -57,6 +61,7 @@ pub(crate) fn handle_signal(link: &Arc<QuicCarrier>, streams: (SendStream, RecvS
                 End::Acceptor => None,
             }
         };
+
         run(&connector, &connection, work).await;
         if is_first {
             finish_attempt(&link);

@@ -40,11 +40,13 @@ pub(super) fn serve(
 ) -> impl Future<Output = ()> + Send + 'static {
     let connection = link.connection().clone();
     let guard = DetachGuard { link: Arc::downgrade(link), mux };
+
     async move {
         let DetachGuard { link, mux } = &guard;
         let closed = connection.closed();
         tokio::pin!(closed);
         let idle_max = IDLE_MAX + CLOSE_GRACE;
+
         loop {
             tokio::select! {
                 biased;
@@ -75,6 +77,7 @@ pub(super) fn serve(
                 }
             }
         }
+
         // Streams that the peer sent before it closed the link have arrived and can still be accepted.
         while let Some(Ok((Lane::Bulk, halves))) = mux.next_incoming().now_or_never() {
             let Some(link) = link.upgrade() else { return };

@@ -64,7 +64,8 @@ mod tests {
         let both = Secrets::from(Secret::random()).with_new(Secret::random()).unwrap();
         let secrets = Credential::from(&both).split_by_secret();
         let [current, older] = [0, 1].map(|at: usize| secrets[at].present_public());
-        let (start, mut accepted) = (Instant::now(), AcceptedSecrets::default());
+        let start = Instant::now();
+        let mut accepted = AcceptedSecrets::default();
         let first = |accepted: &AcceptedSecrets, now, n| {
             let mut secrets = secrets.clone();
             accepted.order(now, address(n), &mut secrets);
@@ -82,7 +83,8 @@ mod tests {
 
     #[test]
     fn oldest_entry_is_evicted_when_full() {
-        let (start, mut accepted) = (Instant::now(), AcceptedSecrets::default());
+        let start = Instant::now();
+        let mut accepted = AcceptedSecrets::default();
         for n in 0..PEERS_MAX + 10 {
             accepted.record(start + Duration::from_millis(n as u64), address(n), &[1; 32], false);
         }

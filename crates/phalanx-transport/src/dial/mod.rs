@@ -98,7 +98,8 @@ impl Dialler {
         answered: &SetOnce<()>,
     ) -> Result<Link, DialError> {
         self.check_alive(address)?;
-        let (mut secrets, peer) = (self.authenticator.credential.split_by_secret(), canonical(address));
+        let mut secrets = self.authenticator.credential.split_by_secret();
+        let peer = canonical(address);
         let current = secrets[0].present_public();
         if secrets.len() > 1 {
             self.accepted_secrets().order(Instant::now(), peer, &mut secrets);
@@ -128,9 +129,11 @@ impl Dialler {
         let mut deadline = start + self.timeout;
         let mut order = over.map_or_else(|| self.order(address), |kind| vec![kind]).into_iter();
         let auth_lock = AsyncMutex::new(());
+
         // A busy peer answers on one transport long before it authenticates. Trying the other transports too
         // would only add to its load.
-        let (responded, mut has_responded) = (Notify::new(), false);
+        let responded = Notify::new();
+        let mut has_responded = false;
         // The handshake on a new TCP connection gets a full dial timeout, regardless of earlier attempts.
         let connected = Notify::new();
         let on_connected = || connected.notify_one();
@@ -138,7 +141,10 @@ impl Dialler {
             responded.notify_one();
             let _ = answered.set(()); // Fails only if the value is already set.
         };
-        let (mut attempts, mut next_at, mut failed) = (FuturesUnordered::new(), Instant::now(), None);
+
+        let mut attempts = FuturesUnordered::new();
+        let mut next_at = Instant::now();
+        let mut failed = None;
         loop {
             let has_next = order.len() > 0 && !has_responded;
             if attempts.is_empty() || (Instant::now() >= next_at && has_next) {
@@ -148,6 +154,7 @@ impl Dialler {
                 attempts.push(self.attempt(secret, address, kind, &auth_lock, &on_response, &on_connected));
                 next_at = Instant::now() + head_start(kind);
             }
+
             let has_next = order.len() > 0 && !has_responded;
             tokio::select! {
                 biased;
@@ -176,7 +183,8 @@ impl Dialler {
                         }
                         tracing::debug!(%address, %kind, %error, "cannot connect over this transport");
                         failed.get_or_insert(error);
-                        (has_responded, next_at) = (false, Instant::now());
+                        has_responded = false;
+                        next_at = Instant::now();
                     }
                 },
                 () = sleep_until(deadline) => return Err(failed.unwrap_or(DialError::TimedOut)),

@@ -68,7 +68,8 @@ mod tests {
 
     #[test]
     fn successful_transport_is_preferred_until_expiry() {
-        let (start, mut paths) = (Instant::now(), Paths::default());
+        let start = Instant::now();
+        let mut paths = Paths::default();
         assert_eq!(paths.order(start, address(1)), [Quic, Tls, WebSocket]);
         paths.record_success(start, address(1), WebSocket);
         assert_eq!(paths.order(start, address(1)), [WebSocket, Quic, Tls]);
@@ -88,7 +89,8 @@ mod tests {
 
     #[test]
     fn oldest_entry_is_evicted_when_full() {
-        let (start, mut paths) = (Instant::now(), Paths::default());
+        let start = Instant::now();
+        let mut paths = Paths::default();
         for n in 0..PATHS_MAX + 10 {
             paths.record_success(start + Duration::from_millis(n as u64), address(n), Tls);
         }

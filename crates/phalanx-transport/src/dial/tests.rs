@@ -16,12 +16,14 @@ struct Fixture {
 
 fn fixture(config: EndpointConfig) -> Fixture {
     test_kit::start_watchdog();
-    let (secret, network) = (Secret::generate(&SystemEntropy::new()), FaultyNetwork::new());
+    let secret = Secret::generate(&SystemEntropy::new());
+    let network = FaultyNetwork::new();
     network.block();
     let bind = |name| {
         let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
         let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
-        let (listen, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network: &network, ..Seams::real() });
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let seams = Seams { network: &network, ..Seams::real() };
         Endpoint::bind(config, local, (&secret).into(), listen, &seams, Arc::new(AdmitAll)).unwrap()
     };
     Fixture { a: bind("a"), b: bind("b"), network }
@@ -93,7 +95,8 @@ async fn peer_refusal_and_shutdown_are_reported_over_tcp() {
     for transport in [TransportKind::Tls, TransportKind::WebSocket] {
         let dial = fixture.a.dial_over(address, transport);
         let (link, accepted) = tokio::join!(dial, fixture.b.accept());
-        let (link, accepted) = (link.unwrap(), accepted.unwrap());
+        let link = link.unwrap();
+        let accepted = accepted.unwrap();
         assert_eq!((link.transport(), accepted.transport()), (Some(transport), Some(transport)));
         links.push((link, accepted));
     }

@@ -99,10 +99,7 @@ impl Endpoint {
         if !credential.may_be(local.role) {
             return Err(BindError::RoleNotAllowed { role: local.role });
         }
-        let handshake_timeout = config.handshake_timeout;
-        let endpoint_closed = Arc::new(OnceLock::new());
-        let evidence = Arc::default();
-        let entropy = seams.entropy.clone();
+
         let authenticator = Authenticator {
             local,
             previous: OnceLock::new(),
@@ -110,14 +107,15 @@ impl Endpoint {
             wire,
             credential,
             links: LinkRegistry::default(),
-            entropy,
+            entropy: seams.entropy.clone(),
             admit,
-            handshake_timeout,
-            endpoint_closed,
-            evidence,
+            handshake_timeout: config.handshake_timeout,
+            endpoint_closed: Arc::new(OnceLock::new()),
+            evidence: Arc::default(),
             bulk_connector: None,
             long_datagrams: None,
         };
+
         Self::bind_unchecked(config, authenticator, listen, seams)
     }
 
@@ -151,12 +149,15 @@ impl Endpoint {
         seams: &Seams<'_>,
     ) -> Result<Self, BindError> {
         tokio::runtime::Handle::try_current().map_err(|_| BindError::NoRuntime)?;
+
         let config = config.with_capped_keep_alives();
         let tls = Tls::new(&seams.tls, &*authenticator.entropy)
             .map_err(|error| BindError::Tls(error.to_string()))?;
         let reset_key = authenticator.credential.reset_key(&authenticator.local);
-        let (evidence, role) = (&authenticator.evidence, authenticator.local.role);
+        let evidence = &authenticator.evidence;
+        let role = authenticator.local.role;
         let settings = Settings::new(&config, role, &tls, &authenticator.entropy, reset_key.as_slice());
+
         let failed = |source| BindError::Socket { listen, source };
         let Sockets { udp, local_addr, listener } = Sockets::bind(&config, listen, seams.network)?;
         seams.spawn.spawn(evidence.ping_idle_peers(role, config.worker_keep_alive_interval));
@@ -168,6 +169,7 @@ impl Endpoint {
             Arc::new(SpawnRuntime(seams.spawn.clone())),
         )
         .map_err(failed)?;
+
         let tcp = seams.network.tcp().map(|tcp| {
             let links = TcpLinks::new(&config, seams.spawn.clone());
             let entropy = seams.entropy.clone();
@@ -176,9 +178,11 @@ impl Endpoint {
         authenticator.bulk_connector = tcp
             .as_ref()
             .map(|tcp| Arc::new(BulkConnector::new(tcp, &authenticator, config.listen_tls, seams)));
+
         let [loopback, probing] = settings.long;
         authenticator.long_datagrams = Some(LongDatagrams { socket: adapter.clone(), loopback, probing });
-        let (admission, authenticator) = (Mutex::default(), Arc::new(authenticator));
+
+        let authenticator = Arc::new(authenticator);
         let dialler = Dialler::new(
             quinn.clone(),
             settings.client,
@@ -186,8 +190,6 @@ impl Endpoint {
             tcp.clone(),
             config.dial_timeout,
         );
-        let is_closed = AtomicBool::new(false);
-        let handshake_count = AtomicUsize::new(0);
         Ok(Self(Arc::new(Inner {
             quinn,
             dialler,
@@ -196,9 +198,9 @@ impl Endpoint {
             local_addr,
             authenticator,
             adapter,
-            is_closed,
-            admission,
-            handshake_count,
+            is_closed: AtomicBool::new(false),
+            admission: Mutex::default(),
+            handshake_count: AtomicUsize::new(0),
         })))
     }
 
@@ -257,16 +259,19 @@ impl Endpoint {
         let mut admission = self.0.admission.lock().await;
         let admission = &mut *admission;
         let EndpointConfig { half_open_max, turn_timeout, .. } = self.0.config;
+
         loop {
             if self.is_closing() {
                 admission.clear_waiting();
             }
             admission.fill(half_open_max, &self.0.authenticator, self.0.tcp.as_ref());
             self.0.handshake_count.store(admission.len(), Ordering::Relaxed);
+
             let eviction = admission.next_eviction(half_open_max);
             let expiries =
                 [admission.over_quic.next_expiry(turn_timeout), admission.over_tcp.next_expiry(turn_timeout)];
             let Admission { running, over_quic, over_tcp } = admission;
+
             tokio::select! {
                 biased;
                 outcome = running.next() => {
@@ -274,14 +279,20 @@ impl Endpoint {
                         return outcome;
                     }
                 }
-                source = wait_for_deadline(expiries[0]) => over_quic.pop(source).into_iter().for_each(refuse_busy),
+                source = wait_for_deadline(expiries[0]) => {
+                    if let Some(expired) = over_quic.pop(source) {
+                        refuse_busy(expired);
+                    }
+                }
                 source = wait_for_deadline(expiries[1]) => drop(over_tcp.pop(source)),
                 source = wait_for_deadline(eviction) => running.abort_oldest(source),
                 incoming = self.0.quinn.accept() => match incoming {
                     Some(incoming) => {
                         if let Some(incoming) = self.screen(incoming, running.len()) {
                             let source = incoming.remote_address().into();
-                            over_quic.push(source, incoming).into_iter().for_each(refuse_busy);
+                            if let Some(displaced) = over_quic.push(source, incoming) {
+                                refuse_busy(displaced);
+                            }
                         }
                     }
                     None => {
@@ -407,7 +418,9 @@ impl Endpoint {
         self.0.quinn.close(code.into(), detail);
         if let Some(tcp) = &self.0.tcp {
             tcp.stop();
-            tcp.links.carriers().iter().for_each(|carrier| carrier.close(reason.clone()));
+            for carrier in tcp.links.carriers() {
+                carrier.close(reason.clone());
+            }
         }
         self.0.is_closed.store(true, Ordering::Release);
     }

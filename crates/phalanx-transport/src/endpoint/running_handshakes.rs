@@ -41,7 +41,8 @@ impl RunningHandshakes {
         handshake: impl Future<Output = Option<Link>> + Send + 'static,
     ) {
         self.count += 1;
-        let (number, (abort_handle, registration)) = (self.count, AbortHandle::new_pair());
+        let number = self.count;
+        let (abort_handle, registration) = AbortHandle::new_pair();
         self.sources.entry(source).or_default().insert(number, abort_handle);
         let contained = AssertUnwindSafe(Abortable::new(handshake, registration)).catch_unwind();
         self.handshakes.push(Box::pin(contained.map(move |outcome| {

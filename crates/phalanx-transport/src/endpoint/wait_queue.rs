@@ -60,7 +60,11 @@ impl<T> WaitQueue<T> {
         self.count += 1;
         let waiter = Waiter { number: self.count, since: Instant::now(), dialler };
         self.update(source, |waiters| waiters.push_back(waiter));
-        let (_, largest) = *self.sizes.last().filter(|_| self.len > self.capacity)?;
+        if self.len <= self.capacity {
+            return None;
+        }
+
+        let (_, largest) = *self.sizes.last()?;
         self.update(largest, VecDeque::pop_back).map(|waiter| waiter.dialler)
     }
 
@@ -139,7 +143,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn one_source_gets_all_slots_until_another_needs_them() {
-        let (mut waiting, mut running) = (WaitQueue::new(100), BTreeMap::new());
+        let mut waiting = WaitQueue::new(100);
+        let mut running = BTreeMap::new();
         for number in 0..6 {
             assert_eq!(waiting.push(source(1), number), None);
             tokio::time::advance(Duration::from_millis(1)).await;

@@ -60,7 +60,9 @@ impl IdleTracker {
             if let (None, Some(since)) = (threshold, self.since) {
                 self.adapt(now.duration_since(since), max);
             }
-            (self.received, self.since, self.is_pinged) = (received, Some(now), false);
+            self.received = received;
+            self.since = Some(now);
+            self.is_pinged = false;
             return false;
         }
         let threshold = threshold.unwrap_or(self.threshold(max));
@@ -97,6 +99,7 @@ pub(crate) async fn ping_idle_peers(evidence: Weak<Evidence>, role: Role, max: D
     loop {
         sleep(shortest / CHECKS_PER_THRESHOLD).await;
         let Some(carriers) = evidence.upgrade().map(|evidence| evidence.carriers()) else { return };
+
         let fixed = (role == Role::Control).then(|| threshold(carriers.len()));
         shortest = fixed.unwrap_or(max).clamp(THRESHOLD_MIN, max.max(THRESHOLD_MIN));
         if fixed.is_some_and(|fixed| fixed >= max) {
@@ -106,6 +109,7 @@ pub(crate) async fn ping_idle_peers(evidence: Weak<Evidence>, role: Role, max: D
             sleep(max).await;
             continue;
         }
+
         let now = Instant::now();
         for carrier in carriers {
             let received = carrier.received();
@@ -135,7 +139,8 @@ mod tests {
 
     #[tokio::test]
     async fn threshold_doubles_after_each_unnecessary_ping() {
-        let (mut now, mut received) = (Instant::now(), 0);
+        let mut now = Instant::now();
+        let mut received = 0;
         let mut tracker = IdleTracker { threshold: Some(THRESHOLD_MIN), ..IdleTracker::default() };
         let mut pinged_after = Vec::new();
         for _ in 0..5 {
@@ -166,7 +171,9 @@ mod tests {
     /// final threshold.
     fn simulate_traffic(tracker: &mut IdleTracker, interval: Duration, times: u32) -> (u32, Duration) {
         let begin = Instant::now();
-        let (mut now, mut pings, mut checked_at) = (begin, 0, begin);
+        let mut now = begin;
+        let mut pings = 0;
+        let mut checked_at = begin;
         while now < begin + interval * times {
             now += Duration::from_millis(10);
             if now >= checked_at + tracker.threshold(MAX) / CHECKS_PER_THRESHOLD {

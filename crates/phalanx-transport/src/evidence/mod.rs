@@ -103,7 +103,9 @@ impl Evidence {
             let hinted: Vec<_> = table.links_to(address).filter_map(Weak::upgrade).collect();
             (hinted, table.handle_hint(Instant::now(), address))
         };
-        hinted.iter().for_each(|link| link.record_hint());
+        for link in hinted.iter() {
+            link.record_hint();
+        }
         for (key, link) in probed {
             tracing::debug!(remote = %address, "the peer's host reports that no process listens on its port; pinging the peer");
             tokio::spawn(run_probe(self.clone(), key, link));
@@ -118,8 +120,10 @@ async fn run_probe(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
     let mut probe = None;
     let is_affected =
         |carrier: &Arc<QuicCarrier>| carrier.close_reason().is_none() && carrier.remote() == key.0;
+
     while let Some(carrier) = link.upgrade().filter(is_affected) {
-        let (now, acknowledged) = (Instant::now(), carrier.acknowledged());
+        let now = Instant::now();
+        let acknowledged = carrier.acknowledged();
         let probe = probe.get_or_insert_with(|| Probe::new(now, carrier.round_trip(), acknowledged));
         match probe.poll(now, acknowledged) {
             Step::Ping => carrier.ping(),
@@ -136,6 +140,7 @@ async fn run_probe(evidence: Arc<Evidence>, key: Key, link: Weak<QuicCarrier>) {
             }
         }
     }
+
     evidence.table().handle_verdict(Instant::now(), key);
 }
 

@@ -20,7 +20,11 @@ impl Evidence {
         if self.table().admit_ping_request(Instant::now()) {
             // The caller holds the socket's lock, which a connection takes while it holds its own.
             let evidence = self.clone();
-            tokio::spawn(async move { evidence.carriers().iter().for_each(|carrier| carrier.ping()) });
+            tokio::spawn(async move {
+                for carrier in evidence.carriers() {
+                    carrier.ping();
+                }
+            });
         }
     }
 }

@@ -74,7 +74,9 @@ mod tests {
     /// Returns the result, the number of pings and the elapsed time.
     async fn run(round_trip: Duration, answers: Option<u8>) -> (Step, u8, Duration) {
         let start = Instant::now();
-        let (mut now, mut pings, mut acknowledged) = (start, 0, 7);
+        let mut now = start;
+        let mut pings = 0;
+        let mut acknowledged = 7;
         let mut probe = Probe::new(now, round_trip, acknowledged);
         loop {
             match probe.poll(now, acknowledged) {

@@ -69,7 +69,9 @@ impl Suspicion {
 
 impl<L, D> Default for Table<L, D> {
     fn default() -> Self {
-        let (links, dials, gone) = (BTreeMap::new(), SortedMap::new(), SortedMap::new());
+        let links = BTreeMap::new();
+        let dials = SortedMap::new();
+        let gone = SortedMap::new();
         Self { links, dials, gone, serial_last: 0, probes: 0, sweep_at: SWEEP_MIN, ping_requested_at: None }
     }
 }
@@ -209,7 +211,9 @@ mod tests {
         fn hints_probe_only_matching_links_outside_cooldown(steps in proptest::collection::vec(step(), 0..200)) {
             let mut now = Instant::now();
             let mut table: Table<usize, ()> = Table::default();
-            let (mut addresses, mut probed, mut ended) = (Vec::new(), Vec::new(), Vec::new());
+            let mut addresses = Vec::new();
+            let mut probed = Vec::new();
+            let mut ended = Vec::new();
             for step in steps {
                 match step {
                     Step::Link(n) => {

@@ -25,7 +25,8 @@ fn bind_as(role: Role, name: &str, secret: &Secret, network: &dyn Network) -> En
     let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
     let local = LocalNode { cluster: "media".into(), boot, role };
     let seams = Seams { network, ..Seams::real() };
-    let (config, listen) = (EndpointConfig::default(), "127.0.0.1:0".parse().unwrap());
+    let config = EndpointConfig::default();
+    let listen = "127.0.0.1:0".parse().unwrap();
     Endpoint::bind(config, local, secret.into(), listen, &seams, Arc::new(AdmitAll)).unwrap()
 }
 
@@ -40,8 +41,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (network, secret) = (FaultyNetwork::new(), Secret::generate(&SystemEntropy::new()));
-        let (node, peer) = (bind("a", &secret, &network), bind("b", &secret, &TokioNetwork));
+        let network = FaultyNetwork::new();
+        let secret = Secret::generate(&SystemEntropy::new());
+        let node = bind("a", &secret, &network);
+        let peer = bind("b", &secret, &TokioNetwork);
         let (link, accepted) = tokio::join!(node.dial(peer.local_addr()), peer.accept());
         Self { network, link: link.unwrap(), peer, _node: node, accepted: accepted.unwrap() }
     }
@@ -88,7 +91,8 @@ async fn hints_are_handled_again_after_cooldown() {
 async fn only_workers_act_on_ping_requests() {
     let secret = Secret::generate(&SystemEntropy::new());
     for role in [Role::Worker, Role::Control] {
-        let (node, peer) = (bind_as(role, "a", &secret, &TokioNetwork), bind("b", &secret, &TokioNetwork));
+        let node = bind_as(role, "a", &secret, &TokioNetwork);
+        let peer = bind("b", &secret, &TokioNetwork);
         // A new socket drops datagrams until the runtime has seen it writable, so let the peer send first.
         let other = bind("c", &secret, &TokioNetwork);
         let (link, accepted) = tokio::join!(peer.dial(other.local_addr()), other.accept());
@@ -159,7 +163,8 @@ async fn dial_fails_fast_on_closed_port_but_survives_forged_hints() {
     assert!(matches!(error, DialError::Unreachable { address, .. } if address == dead), "{error}");
     assert_eq!(node.evidence().table().lengths(), (0, 0), "the failed dial leaves no table entry");
 
-    let (network, peer) = (FaultyNetwork::new(), bind("b", &secret, &TokioNetwork));
+    let network = FaultyNetwork::new();
+    let peer = bind("b", &secret, &TokioNetwork);
     let forged = bind("c", &secret, &network);
     let burst = async {
         for _ in 0..100 {

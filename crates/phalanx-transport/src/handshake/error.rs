@@ -195,7 +195,8 @@ mod tests {
 
     #[test]
     fn peer_decodes_the_matching_error() {
-        let (ours, theirs) = (hello("media", "a", Role::Worker), hello("video", "b", Role::Control));
+        let ours = hello("media", "a", Role::Worker);
+        let theirs = hello("video", "b", Role::Control);
         let range = WireRange { min: 3, max: 4 };
         for (seen, decoded) in [
             (HandshakeError::Malformed { expected: Step::Hello }, HandshakeError::CalledInvalid),
@@ -236,7 +237,8 @@ mod tests {
 
         #[test]
         fn highest_common_version_is_chosen(a in 0_u16..6, b in 0_u16..6, c in 0_u16..6, d in 0_u16..6) {
-            let (ours, theirs) = (WireRange { min: a, max: b }, WireRange { min: c, max: d });
+            let ours = WireRange { min: a, max: b };
+            let theirs = WireRange { min: c, max: d };
             let supports = |range: WireRange, v| (range.min..=range.max).contains(&v);
             let expected = (0..6).rev().find(|v| supports(ours, *v) && supports(theirs, *v));
             prop_assert_eq!(ours.common(theirs), expected);

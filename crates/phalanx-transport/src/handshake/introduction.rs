@@ -76,7 +76,8 @@ impl Introduction {
     /// Parses the entries that follow the fixed fields of a hello, and extracts the certificate without
     /// verifying it. If a tag is repeated, the first entry wins.
     pub(super) fn read(mut entries: &[u8]) -> (Self, Option<SignedCertificate>) {
-        let (mut read, mut certificate) = (Self::default(), None);
+        let mut read = Self::default();
+        let mut certificate = None;
         while let Some((tag, content, rest)) = split_entry(entries) {
             match tag {
                 CERTIFICATE if !read.knows_passports => {

@@ -110,6 +110,7 @@ impl Message {
             Some((tag, body)) if bytes.len() <= MESSAGE_BYTES_MAX => (*tag, body),
             _ => return Err(malformed),
         };
+
         let found = match tag {
             HELLO => Step::Hello,
             PROOF => Step::Proof,
@@ -119,12 +120,13 @@ impl Message {
         if found != expected {
             return Err(HandshakeError::OutOfOrder { expected, found });
         }
-        match found {
+
+        let message = match found {
             Step::Hello => Hello::decode(body).map(Self::Hello),
             Step::Proof => body.try_into().ok().map(Self::Proof),
             Step::Verdict => decode_exact(body).map(Self::Verdict),
-        }
-        .ok_or(malformed)
+        };
+        message.ok_or(malformed)
     }
 }
 

@@ -157,12 +157,15 @@ impl Handshake {
     ) -> Self {
         let credential = credential.snapshot();
         if let Some(certificate) = credential.certificate(local.role) {
-            (local.introduction.knows_passports, local.certificate) = (true, Some(certificate));
+            local.introduction.knows_passports = true;
+            local.certificate = Some(certificate);
         }
+
         let mut transmits = VecDeque::new();
         if end == End::Dialler {
             transmits.push_back(local.encode());
         }
+
         Self {
             end,
             local,
@@ -197,9 +200,11 @@ impl Handshake {
                 return;
             }
         };
+
         if let Err(error) = self.send_proof(&transcript) {
             return self.fail(error);
         }
+
         match admission {
             Ok(()) => {
                 self.transmits.push_back(Verdict::Admitted.encode());
@@ -304,24 +309,29 @@ impl Handshake {
         let Some(wire) = ours.wire.common(theirs.wire) else {
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
         };
+
         if ours.cluster != theirs.cluster {
-            let (ours, theirs) = (ours.cluster.clone(), theirs.cluster.clone());
+            let ours = ours.cluster.clone();
+            let theirs = theirs.cluster.clone();
             return Err(HandshakeError::WrongCluster { ours, theirs });
         }
         if ours.boot() == theirs.boot() {
             return Err(HandshakeError::Myself);
         }
+
         match (ours.role, theirs.role) {
             (Role::Control, _) | (_, Role::Control) => {}
             (Role::Worker | Role::Operator, Role::Worker | Role::Operator) => {
                 return Err(HandshakeError::NoControl);
             }
         }
+
         if ours.certificate.is_some() && !theirs.introduction.knows_passports {
             // Report a version mismatch, because a peer without certificate support would check the signature
             // against the secret and report a wrong secret.
             return Err(HandshakeError::Version { ours: ours.wire, theirs: theirs.wire });
         }
+
         Ok(wire)
     }
 
@@ -332,6 +342,7 @@ impl Handshake {
         };
         let signed = signed_bytes(theirs, &self.exporter, &transcript);
         let presented = self.presented.take();
+
         // From here on, use only the secret that the peer used.
         self.credential = self.credential.used_by(&self.local.cluster, presented.as_ref(), &signed, proof);
         if let Some(presented) = presented {
@@ -340,11 +351,12 @@ impl Handshake {
             // A peer that signs with the other role's key has a credential of this cluster, but for the wrong
             // role.
             let other = if peer.role == Role::Worker { Role::Control } else { Role::Worker };
-            return Err(match self.credential.verify(other, &signed, proof) {
-                true => HandshakeError::RoleNotProven { claimed: peer.role },
-                false => HandshakeError::WrongSecret,
-            });
+            if self.credential.verify(other, &signed, proof) {
+                return Err(HandshakeError::RoleNotProven { claimed: peer.role });
+            }
+            return Err(HandshakeError::WrongSecret);
         }
+
         self.state = match self.end {
             End::Dialler => State::AwaitVerdict { peer },
             End::Acceptor => {
@@ -385,7 +397,8 @@ impl Handshake {
     }
 
     fn send_proof(&mut self, transcript: &Transcript) -> Result<(), HandshakeError> {
-        let (role, signed) = (self.local.role, signed_bytes(self.end, &self.exporter, transcript));
+        let role = self.local.role;
+        let signed = signed_bytes(self.end, &self.exporter, transcript);
         let proof =
             self.credential.sign(role, &signed).ok_or(HandshakeError::RoleNotProven { claimed: role })?;
         self.transmits.push_back(encode_proof(&proof));

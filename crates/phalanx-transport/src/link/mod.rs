@@ -448,20 +448,26 @@ impl Link {
     ///
     /// Cancellation safe.
     pub async fn answers(&self, limit: Duration) -> bool {
-        let (mut until, mut interval) = (Instant::now() + limit, POLL_INTERVAL_MIN);
-        let (before, hints) = (self.response_count(), self.hints());
+        let mut until = Instant::now() + limit;
+        let mut interval = POLL_INTERVAL_MIN;
+        let before = self.response_count();
+        let hints = self.hints();
         let mut is_hinted = false;
+
         self.ping();
         while !self.is_closed() {
             if self.response_count() > before || matches!(self.0.carrier, Carrier::Memory(_)) {
                 return true;
             }
+
             if !is_hinted && self.hints() > hints {
                 // Any host can forge the ICMP message, so ping the peer once more.
-                (is_hinted, interval) = (true, POLL_INTERVAL_MIN);
+                is_hinted = true;
+                interval = POLL_INTERVAL_MIN;
                 until = until.min(Instant::now() + HINT_GRACE + 2 * self.round_trip());
                 self.ping();
             }
+
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;

@@ -189,8 +189,11 @@ impl RecvHalf {
                         StreamError::Finished
                     }
                 })?;
+
                 let Some(count) = count else { return Ok(false) };
-                chunks.into_iter().take(count).for_each(|chunk| decoder.push(chunk));
+                for chunk in chunks.into_iter().take(count) {
+                    decoder.push(chunk);
+                }
                 Ok(true)
             }
             Self::Bulk(recv, link) => {
@@ -243,6 +246,7 @@ impl FrameReceiver {
             if let Some(ended) = &self.ended {
                 return ended.clone().map(|()| None);
             }
+
             match self.decoder.next_frame(caps) {
                 Ok(Some(frame)) => return Ok(Some(frame)),
                 Ok(None) => {}
@@ -252,6 +256,7 @@ impl FrameReceiver {
                     continue;
                 }
             }
+
             match self.half.read(&mut self.decoder).await {
                 Ok(true) => {}
                 Ok(false) if self.decoder.is_between_frames() => self.ended = Some(Ok(())),

@@ -90,7 +90,8 @@ impl MuxCarrier {
         if let Some(lost) = self.shared.lost() {
             return Err(DatagramError::Link(lost));
         }
-        let (bytes, bytes_max) = (datagram.len(), DATAGRAM_BYTES_MAX);
+        let bytes = datagram.len();
+        let bytes_max = DATAGRAM_BYTES_MAX;
         if bytes > bytes_max {
             return Err(DatagramError::TooLarge { bytes, bytes_max });
         }
@@ -253,9 +254,11 @@ impl MuxRecv {
             },
         })
         .await?;
+
         if must_notify {
             shared.notify_driver(&self.pipe);
         }
+
         match outcome {
             Ok(bytes) => {
                 shared.lane_read(self.pipe.lane, bytes);

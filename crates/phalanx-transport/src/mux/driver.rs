@@ -103,10 +103,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.shared.waker.register(cx.waker());
         self.handle_mailbox();
+
         let timer_fired = self.poll_timer(cx);
         let has_written = self.poll_write(cx);
         let has_read = !self.core.is_closed() && self.poll_read(cx);
         self.handle_events();
+
         let is_idle = !has_written && !has_read;
         if self.core.is_closed() {
             let close_deadline = *self.close_deadline.get_or_insert_with(|| Instant::now() + CLOSE_TIMEOUT);
@@ -119,6 +121,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 return if is_sent { Poll::Ready(()) } else { self.poll_close_deadline(cx, close_deadline) };
             }
         }
+
         if !is_idle {
             cx.waker().wake_by_ref();
         }
@@ -158,16 +161,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 self.pipes.insert(id, pipe);
             }
         }
+
         for pipe in mailbox.changed {
             self.apply_changes(&pipe);
         }
         for (lane, bytes) in self.shared.take_lane_read() {
             self.core.handle_lane_read(lane, bytes);
         }
+
         let mut datagrams = mailbox.datagrams;
         while let Some(datagram) = datagrams.pop() {
             self.core.handle_datagram(datagram);
         }
+
         if mailbox.flush {
             let pipes: Vec<_> = self.pipes.values().cloned().collect();
             for pipe in pipes {
@@ -177,6 +183,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             }
             self.core.handle_flush();
         }
+
         if mailbox.ping {
             self.core.request_ping();
         }
@@ -216,11 +223,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                     self.shared.push_arrival(pipe);
                 }
                 Event::Data { stream, bytes } => {
-                    if let Some(pipe) = self.pipes.get(&stream) {
-                        match pipe.push(bytes) {
-                            0 => {}
-                            unread => self.shared.lane_read(pipe.lane, unread),
-                        }
+                    let Some(pipe) = self.pipes.get(&stream) else { continue };
+                    let unread = pipe.push(bytes);
+                    if unread > 0 {
+                        self.shared.lane_read(pipe.lane, unread);
                     }
                 }
                 Event::Finished { stream } => {
@@ -252,6 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 }
             }
         }
+
         self.shared.set_answered(self.core.answered());
         if let Some(round_trip) = self.core.round_trip() {
             self.shared.set_round_trip(round_trip);
@@ -279,6 +286,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.outgoing.is_empty() {
             self.fill();
         }
+
         let io = Pin::new(&mut self.io);
         if self.outgoing.is_empty() {
             if self.must_flush {
@@ -290,6 +298,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
             }
             return false;
         }
+
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let count = self.outgoing.slices(&mut slices);
         match io.poll_write_vectored(cx, &slices[..count]) {
@@ -311,6 +320,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         if self.incoming.capacity() < self.read_bytes / 4 {
             self.incoming.reserve(self.read_bytes);
         }
+
         let capacity = self.incoming.capacity();
         // `read_buf` is cancellation safe: dropping the pending future loses no data.
         match pin!(self.io.read_buf(&mut self.incoming)).poll(cx) {
@@ -321,6 +331,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                 } else if read < READ_BYTES_MIN / 4 {
                     self.read_bytes = READ_BYTES_MIN;
                 }
+
                 let bytes = self.incoming.split().freeze();
                 self.core.handle_bytes(Instant::now(), bytes);
                 self.handle_events();
@@ -345,7 +356,9 @@ impl<S> Driver<S> {
     /// still in the mailbox. A task that starts waiting later sees the loss itself.
     fn mark_lost(&self, lost: LinkLost) {
         self.shared.set_lost(lost);
-        self.pipes.values().chain(&self.shared.take_mailbox().opened).for_each(|pipe| pipe.wake_all());
+        for pipe in self.pipes.values().chain(&self.shared.take_mailbox().opened) {
+            pipe.wake_all();
+        }
     }
 }
 

@@ -19,12 +19,15 @@ pub fn multiplexed(first: &[u8], second: &[u8]) -> Vec<String> {
     let now = Instant::now();
     let config = CoreConfig { streams_max, idle_timeout, keep_alive_interval, bulk_scale: BulkScale::NONE };
     let mut core = Core::new(now, End::Acceptor, config);
+
     // Open a stream that the peer can respond on.
     if let Some(stream) = core.handle_open(Lane::Request) {
         core.handle_written(stream, 100);
         while core.poll_transmit(now).is_some() {}
     }
-    let (mut events, mut last) = (Vec::new(), None);
+
+    let mut events = Vec::new();
+    let mut last = None;
     for piece in [first, second] {
         core.handle_bytes(now, Bytes::copy_from_slice(piece));
         while let Some(event) = core.poll_event() {
@@ -48,6 +51,7 @@ pub fn multiplexed(first: &[u8], second: &[u8]) -> Vec<String> {
         // Transmit nothing between the two inputs. Sending frames can close streams, so the events would
         // depend on the split.
     }
+
     events.extend(last.map(|(stream, bytes)| format!("{stream}: {bytes:?}")));
     events
 }

@@ -67,7 +67,9 @@ impl Outgoing {
 
     pub(super) fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
-        while let Some(front) = self.chunks.front_mut().filter(|_| written > 0) {
+        while written > 0
+            && let Some(front) = self.chunks.front_mut()
+        {
             let piece = front.len().min(written);
             front.advance(piece);
             written -= piece;

@@ -134,6 +134,7 @@ impl Pipe {
         let bytes_max = pipe_bytes_max(self.lane);
         let mut state = self.state();
         let outbound = &mut state.outbound;
+
         if outbound.is_stopped {
             return Poll::Ready(Err(WriteRefused::Stopped));
         }
@@ -144,6 +145,7 @@ impl Pipe {
             outbound.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
+
         while let Some(mut chunk) = chunks.pop_front() {
             let free_bytes = bytes_max - outbound.bytes;
             if chunk.len() > free_bytes {
@@ -158,6 +160,7 @@ impl Pipe {
             outbound.bytes_new += chunk.len();
             outbound.chunks.push_back(chunk);
         }
+
         Poll::Ready(Ok(state.mark_notified()))
     }
 
@@ -176,7 +179,8 @@ impl Pipe {
         if state.outbound.end.is_some() {
             return None;
         }
-        (state.outbound.end, state.outbound.is_end_new) = (Some(end), true);
+        state.outbound.end = Some(end);
+        state.outbound.is_end_new = true;
         wake(&mut state.outbound.writer);
         Some(state.mark_notified())
     }
@@ -190,6 +194,7 @@ impl Pipe {
     ) -> Poll<(Result<usize, InboundEnd>, MustNotify)> {
         let mut state = self.state();
         let inbound = &mut state.inbound;
+
         let mut bytes = 0;
         for _ in 0..READ_CHUNKS_MAX {
             let Some(chunk) = inbound.pop() else { break };
@@ -203,6 +208,7 @@ impl Pipe {
                 inbound.read_new >= stream_window(self.lane) / GRANT_DIVISOR && inbound.end.is_none();
             return Poll::Ready((Ok(bytes), is_due && state.mark_notified()));
         }
+
         if let Some(end) = inbound.end {
             return Poll::Ready((Err(end), false));
         }
@@ -231,16 +237,18 @@ impl Pipe {
         let mut state = self.state();
         state.is_notified = false;
         let State { outbound, inbound, .. } = &mut *state;
-        let end = outbound.end.filter(|_| std::mem::take(&mut outbound.is_end_new));
+
+        let has_new_end = outbound.end.is_some() && std::mem::take(&mut outbound.is_end_new);
+        let end = if has_new_end { outbound.end } else { None };
         let reset = match end {
             Some(OutboundEnd::Reset(code)) => Some(code),
-            Some(OutboundEnd::Finished) | None => {
-                outbound.deferred_reset.take_if(|_| !outbound.is_unaccepted)
-            }
+            _ if outbound.is_unaccepted => None,
+            Some(OutboundEnd::Finished) | None => outbound.deferred_reset.take(),
         };
         if reset.is_some() {
             outbound.clear();
         }
+
         Changes {
             written: std::mem::take(&mut outbound.bytes_new),
             is_finished: end == Some(OutboundEnd::Finished),
@@ -255,7 +263,9 @@ impl Pipe {
     pub(super) fn take_written(&self, mut bytes: usize, mut sink: impl FnMut(Bytes)) {
         let mut state = self.state();
         let outbound = &mut state.outbound;
-        while let Some(front) = outbound.chunks.front_mut().filter(|_| bytes > 0) {
+        while bytes > 0
+            && let Some(front) = outbound.chunks.front_mut()
+        {
             let piece = front.split_to(front.len().min(bytes));
             if front.is_empty() {
                 outbound.chunks.pop_front();
@@ -323,7 +333,8 @@ impl State {
 impl Outbound {
     fn clear(&mut self) {
         self.chunks.clear();
-        (self.bytes, self.bytes_new) = (0, 0);
+        self.bytes = 0;
+        self.bytes_new = 0;
     }
 }
 

@@ -158,7 +158,8 @@ impl Shared {
     /// Records that `bytes` bytes of `lane` were read, and wakes the driver when credit is due.
     pub(super) fn lane_read(&self, lane: Lane, bytes: usize) {
         // Fits in `u32`, because it is bounded by the lane's window.
-        let (bytes, due) = (bytes as u32, lane_window(lane) / GRANT_DIVISOR);
+        let bytes = bytes as u32;
+        let due = lane_window(lane) / GRANT_DIVISOR;
         let before = self.lane_read[rank(lane)].fetch_add(bytes, Ordering::Relaxed);
         if before < due && before + bytes >= due {
             self.waker.wake();

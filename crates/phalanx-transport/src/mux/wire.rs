@@ -126,25 +126,31 @@ impl Decoder {
             if self.header_filled < HEADER_BYTES {
                 return Ok(None);
             }
+
             let header = Header::decode(&self.header);
             header.check()?;
-            (self.header_filled, self.current) = (0, Some(header));
+            self.header_filled = 0;
+            self.current = Some(header);
             return self.next(bytes);
         };
+
+        // Data is passed on as it arrives. Other frames are collected first.
         if header.kind == DATA {
             let piece = bytes.len().min(header.bytes);
             if piece == 0 {
                 return Ok(None);
             }
             header.bytes -= piece;
-            self.current = Some(header).filter(|header| header.bytes > 0);
+            self.current = (header.bytes > 0).then_some(header);
             return Ok(Some(Input::Data { stream: header.stream, bytes: bytes.split_to(piece) }));
         }
+
         let piece = bytes.len().min(header.bytes - self.body.len());
         self.body.extend_from_slice(&bytes.split_to(piece));
         if self.body.len() < header.bytes {
             return Ok(None);
         }
+
         self.current = None;
         let input = parse(header, &self.body);
         self.body.clear();
@@ -163,6 +169,7 @@ fn parse(Header { kind, stream, bytes }: Header, mut body: &[u8]) -> Result<Inpu
     if kind == OPEN {
         return Ok(Input::Open { stream, lane: byte()? });
     }
+
     let mut number = || body.try_get_u32_le().map_err(|_| short);
     Ok(match kind {
         FINISH => Input::Finish { stream },
@@ -347,7 +354,8 @@ mod tests {
             cuts.extend([0, wire.len()]);
             cuts.sort_unstable();
             let mut decoder = Decoder::default();
-            let (mut data, mut others) = (0, Vec::new());
+            let mut data = 0;
+            let mut others = Vec::new();
             for pair in cuts.windows(2) {
                 for input in read(&wire[pair[0]..pair[1]], &mut decoder).unwrap() {
                     match input {

@@ -23,6 +23,7 @@ pub(super) fn enlarge(state: &UdpSocketState, socket: &UdpSocket) {
             tracing::debug!(%error, "cannot set the socket buffer size");
         }
     }
+
     let [receives, sends] = granted(state, socket);
     if let Some(settings) = sysctl_settings(receives, sends)
         && !HAS_WARNED.swap(true, Ordering::Relaxed)

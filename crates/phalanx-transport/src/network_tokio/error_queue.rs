@@ -44,7 +44,10 @@ pub(super) fn read(socket: &impl AsFd) -> io::Result<Option<SocketAddr>> {
         }
         _ => false,
     });
-    Ok(message.address.filter(|_| is_refusal).and_then(|address| destination(&address)))
+    if !is_refusal {
+        return Ok(None);
+    }
+    Ok(message.address.and_then(|address| destination(&address)))
 }
 
 /// Returns whether `error` can be caused by an ICMP message. With the socket's error queue enabled, such an

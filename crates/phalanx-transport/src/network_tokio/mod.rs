@@ -162,7 +162,9 @@ impl UdpSocket for TokioSocket {
         let batch_size = buffers.len().min(received.len()).min(BATCH_SIZE);
         loop {
             ready!(self.io.poll_recv_ready(cx))?;
-            let (mut meta, mut count) = ([RecvMeta::default(); BATCH_SIZE], 0);
+
+            let mut meta = [RecvMeta::default(); BATCH_SIZE];
+            let mut count = 0;
             let outcome = self.io.try_io(Interest::READABLE, || {
                 count = self.state.recv(
                     (&self.io).into(),
@@ -177,6 +179,7 @@ impl UdpSocket for TokioSocket {
                     Ok(())
                 }
             });
+
             match outcome {
                 _ if count > 0 => {
                     for (to, from) in received.iter_mut().zip(&meta).take(count) {

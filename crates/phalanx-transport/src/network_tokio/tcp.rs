@@ -67,6 +67,7 @@ pub(crate) fn find(
         let Some(ProxyUrl { host, port, user }) = proxy_url.map_err(io::Error::other)? else {
             return Ok(None);
         };
+
         let label = format!("{host}:{port}");
         let sockets = match host {
             Host::Ip(ip) => vec![(ip, port).into()],
@@ -76,6 +77,7 @@ pub(crate) fn find(
                 lookup_host((name.as_str(), port)).await.map_err(lookup_error)?.collect()
             }
         };
+
         let proxy = HttpProxy::new(label, sockets);
         Ok(Some(match user {
             Some((user, password)) => proxy.with_user(&user, &password),

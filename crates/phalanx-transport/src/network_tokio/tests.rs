@@ -55,12 +55,14 @@ async fn closed_port_is_reported_for_ipv4() {
 #[ignore = "needs: IPv6"]
 async fn closed_port_is_reported_for_ipv6() {
     for (listen, ip) in [("[::1]:0", "[::1]"), ("[::]:0", "[::1]")] {
-        let (socket, gone) = (bind(listen), closed_port(ip));
+        let socket = bind(listen);
+        let gone = closed_port(ip);
         send(&socket, gone, b"anybody there?").await;
         assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(gone), "{listen}");
     }
     // A dual-stack socket reports an IPv4 peer by its IPv4-mapped address.
-    let (socket, gone) = (bind("[::]:0"), closed_port("127.0.0.1"));
+    let socket = bind("[::]:0");
+    let gone = closed_port("127.0.0.1");
     let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().unwrap(), gone.port());
     send(&socket, mapped, b"anybody there?").await;
     assert_eq!(timeout(TIMEOUT, socket.unreachable()).await, Ok(mapped));
@@ -70,8 +72,11 @@ async fn closed_port_is_reported_for_ipv6() {
 /// for a different peer, its datagram must still be delivered.
 #[tokio::test]
 async fn icmp_errors_do_not_affect_other_peers() {
-    let (socket, peer, gone) = (bind("127.0.0.1:0"), bind("127.0.0.1:0"), closed_port("127.0.0.1"));
-    let (local, remote) = (socket.local_addr().unwrap(), peer.local_addr().unwrap());
+    let socket = bind("127.0.0.1:0");
+    let peer = bind("127.0.0.1:0");
+    let gone = closed_port("127.0.0.1");
+    let local = socket.local_addr().unwrap();
+    let remote = peer.local_addr().unwrap();
     for n in 0..200_u8 {
         // On loopback, the ICMP error has arrived by the time the call returns.
         send(&socket, gone, b"anybody there?").await;

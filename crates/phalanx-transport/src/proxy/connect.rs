@@ -61,24 +61,30 @@ async fn send_connect(
 ) -> Result<(), ProxyError> {
     let name = || proxy.name.clone();
     let lost = |source| ProxyError::Lost { proxy: name(), source };
+
     let mut request = Zeroizing::new(format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n"));
     if let Some(authorization) = &proxy.authorization {
-        ["Proxy-Authorization: Basic ", authorization, "\r\n"]
-            .iter()
-            .for_each(|piece| request.push_str(piece));
+        // Append the pieces one by one, because `format!` would leave a copy of the password in memory.
+        for piece in ["Proxy-Authorization: Basic ", authorization, "\r\n"] {
+            request.push_str(piece);
+        }
     }
     request.push_str("\r\n");
     io.write_all(request.as_bytes()).await.map_err(lost)?;
     io.flush().await.map_err(lost)?;
+
     let head = read_head(io).await.map_err(lost)?.ok_or_else(|| ProxyError::InvalidResponse(name()))?;
     let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
     let mut response = httparse::Response::new(&mut headers);
     let is_complete = response.parse(&head).is_ok_and(|status| status.is_complete());
-    let Some(status) = response.code.filter(|_| is_complete) else {
-        return Err(ProxyError::InvalidResponse(name()));
+    let status = match response.code {
+        Some(status) if is_complete => status,
+        _ => return Err(ProxyError::InvalidResponse(name())),
     };
+
     let reason = response.reason.unwrap_or_default().chars().filter(|c| !c.is_control());
-    let (reason, target) = (reason.take(REASON_CHARS_MAX).collect(), target.to_owned());
+    let reason = reason.take(REASON_CHARS_MAX).collect();
+    let target = target.to_owned();
     match status {
         200..=299 => Ok(()),
         407 if proxy.authorization.is_some() => Err(ProxyError::WrongUser(name())),

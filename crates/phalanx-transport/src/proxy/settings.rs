@@ -65,7 +65,7 @@ impl Settings {
             None => address.ip().is_loopback(),
         };
         let is_exempt = self.exceptions.iter().any(|exception| exception.covers(name, address));
-        self.proxy.as_ref().filter(|_| !is_local && !is_exempt)
+        if is_local || is_exempt { None } else { self.proxy.as_ref() }
     }
 }
 
@@ -81,6 +81,7 @@ impl ProxyUrl {
                 ));
             }
         };
+
         let rest = rest.split_once('/').map_or(rest, |(authority, _)| authority);
         let (user, host_port) = match rest.rsplit_once('@') {
             None => (None, rest),
@@ -89,11 +90,14 @@ impl ProxyUrl {
                 (Some((percent_decode(user), Zeroizing::new(percent_decode(password)))), host_port)
             }
         };
+
+        // An IPv6 address has colons of its own, within brackets.
         let after_host = host_port.rfind(']').map_or(0, |bracket| bracket + 1);
         let (host, port) = match host_port[after_host..].split_once(':') {
             None => (host_port, Some(DEFAULT_PORT)),
             Some((rest, port)) => (&host_port[..after_host + rest.len()], port.parse().ok()),
         };
+
         let invalid = || "HTTPS_PROXY has an invalid host or port; use http://HOST:PORT".to_owned();
         Ok(Self { host: host.parse().map_err(|_| invalid())?, port: port.ok_or_else(invalid)?, user })
     }
@@ -101,9 +105,10 @@ impl ProxyUrl {
 
 /// Decodes percent-encoding, such as `%20` for a space.
 fn percent_decode(text: &str) -> String {
-    let (mut bytes, mut rest) = (Vec::with_capacity(text.len()), text.as_bytes());
+    let mut bytes = Vec::with_capacity(text.len());
+    let mut rest = text.as_bytes();
     while let Some((first, others)) = rest.split_first() {
-        let digits = others.first_chunk::<2>().filter(|_| *first == b'%');
+        let digits = if *first == b'%' { others.first_chunk::<2>() } else { None };
         let digits = digits.and_then(|digits| std::str::from_utf8(digits).ok());
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         rest = if byte.is_some() { &others[2..] } else { others };

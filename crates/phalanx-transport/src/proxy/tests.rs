@@ -98,11 +98,13 @@ fn nodes(network: &RestrictedNetwork) -> (Endpoint, Endpoint) {
     let bind = |name, network: &dyn Network| {
         let boot = Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
         let local = LocalNode { cluster: "media".into(), boot, role: Role::Control };
-        let (listen_addr, seams) = ("127.0.0.1:0".parse().unwrap(), Seams { network, ..Seams::real() });
+        let listen_addr = "127.0.0.1:0".parse().unwrap();
+        let seams = Seams { network, ..Seams::real() };
         let config = EndpointConfig::default();
         Endpoint::bind(config, local, (&secret).into(), listen_addr, &seams, Arc::new(AdmitAll)).unwrap()
     };
-    let (a, b) = (bind("a", network), bind("b", &TokioNetwork));
+    let a = bind("a", network);
+    let b = bind("b", &TokioNetwork);
     a.host_names().note(b.local_addr().ip(), &"stack_control.test.".parse().unwrap());
     (a, b)
 }

@@ -81,7 +81,9 @@ impl QuicCarrier {
         endpoint_closed: Arc<OnceLock<CloseReason>>,
         bulk: BulkSlot,
     ) -> Self {
-        let (closing, outgoing, arrivals) = (OnceLock::new(), OutgoingStreams::default(), Mutex::default());
+        let closing = OnceLock::new();
+        let outgoing = OutgoingStreams::default();
+        let arrivals = Mutex::default();
         let idle_tracker = SyncMutex::new(IdleTracker::default());
         Self {
             connection,
@@ -142,6 +144,7 @@ impl QuicCarrier {
             if let Some(halves) = self.bulk.pop_arrival() {
                 return Ok(Arrival::Bulk(halves));
             }
+
             tokio::select! {
                 biased;
                 Some(classified) = arrivals.0.next(), if !arrivals.0.is_empty() => match classified {
@@ -249,13 +252,16 @@ impl QuicCarrier {
                 self.0.close(CloseReason::Dropped);
             }
         }
+
         if self.connection.close_reason().is_some() {
             return false;
         }
+
         let closing = self
             .closing
             .get_or_init(|| LocalClose { lost: LinkLost::ClosedHere(reason.clone()), peer_reason: reason });
         let _close = CloseOnDrop(self);
+
         let flush_bulk = async {
             match self.bulk.current().filter(|mux| mux.close_reason().is_none()) {
                 Some(mux) => mux.close_flushed(closing.peer_reason.clone(), limit).await,

@@ -65,13 +65,15 @@ impl Settings {
         entropy: &Arc<dyn Entropy>,
         reset_key: &[u8],
     ) -> Self {
-        let (server, client) = (server(config, tls, &**entropy), client(config, role, tls, entropy));
+        let server = server(config, tls, &**entropy);
+        let client = client(config, role, tls, entropy);
         let config_pair = |initial_bytes| {
             let long = |mut transport: TransportConfig| {
                 transport.initial_mtu(initial_bytes);
                 Arc::new(transport)
             };
-            let (mut server, mut client) = (server.clone(), client.clone());
+            let mut server = server.clone();
+            let mut client = client.clone();
             server.transport_config(long(acceptor_transport(config, &long_discovery())));
             client.transport_config(long(dialler_transport(config, role, &long_discovery())));
             ConfigPair { client, server: Arc::new(server) }

@@ -39,6 +39,7 @@ impl AsyncRead for ReadAhead {
         wanted: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let Self { io, buffer, filled, taken } = &mut *self;
+
         if buffer.is_empty() {
             let before = wanted.filled().len();
             ready!(Pin::new(io).poll_read(cx, wanted))?;
@@ -48,17 +49,22 @@ impl AsyncRead for ReadAhead {
             }
             return Poll::Ready(Ok(()));
         }
+
         if taken == filled {
             let mut ahead = ReadBuf::new(buffer);
             ready!(Pin::new(io).poll_read(cx, &mut ahead))?;
-            (*filled, *taken) = (ahead.filled().len(), 0);
+            *filled = ahead.filled().len();
+            *taken = 0;
         }
+
         let piece = (*filled - *taken).min(wanted.remaining());
         wanted.put_slice(&buffer[*taken..*taken + piece]);
         *taken += piece;
+
         if taken == filled && *filled < BUSY_BYTES_MIN {
             *buffer = Vec::new();
-            (*filled, *taken) = (0, 0);
+            *filled = 0;
+            *taken = 0;
         }
         Poll::Ready(Ok(()))
     }
@@ -116,7 +122,8 @@ mod tests {
                     }
                 };
                 let take = async move {
-                    let (mut near, mut got) = (ReadAhead::new(Box::new(near)), Vec::new());
+                    let mut near = ReadAhead::new(Box::new(near));
+                    let mut got = Vec::new();
                     let mut buffer = vec![0; read.max(BUSY_BYTES_MIN * (read % 2))];
                     loop {
                         match near.read(&mut buffer).await.unwrap() {

@@ -101,7 +101,8 @@ impl TcpSide {
         let address = listener.local_addr().unwrap_or(address);
         let mut server = ServerConfig::clone(&self.server);
         server.alpn_protocols = vec![ALPN_TICKET.to_vec()];
-        let (secret, (sender, connections)) = (random_bytes(&*self.entropy), mpsc::channel(1));
+        let secret = random_bytes(&*self.entropy);
+        let (sender, connections) = mpsc::channel(1);
         let acceptor = TicketAcceptor { server: Arc::new(server), secret, connections: sender };
         self.tickets.set(acceptor).map_err(|_| io::ErrorKind::AddrInUse)?;
         *self.listener() = Some(listener);
@@ -146,7 +147,9 @@ impl TcpSide {
         let server = self.tickets.get().map_or(&self.server, |tickets| &tickets.server);
         let stream = TlsAcceptor::from(server.clone()).accept(ReadAhead::new(io)).await?;
         let (_, session) = stream.get_ref();
-        let (exporter, protocol) = (export(&**session), session.alpn_protocol().map(<[u8]>::to_vec));
+        let exporter = export(&**session);
+        let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
+
         match protocol.as_deref() {
             Some(protocol @ (ALPN | ALPN_BULK | ALPN_TICKET)) => {
                 let purpose = match protocol {
@@ -190,7 +193,8 @@ impl TcpSide {
 
     /// Opens a TLS connection to a link's peer for use as the bulk connection.
     pub(crate) async fn connect_bulk(&self, remote: SocketAddr) -> Result<Secured, DialError> {
-        let (route, io) = (Route { remote, transport: TransportKind::Tls }, self.connect_tcp(remote).await?);
+        let route = Route { remote, transport: TransportKind::Tls };
+        let io = self.connect_tcp(remote).await?;
         self.secure_as(route, io, server_name(None, remote), &self.client_bulk).await
     }
 
@@ -208,6 +212,7 @@ impl TcpSide {
             None if address.is_ipv6() => format!("[{}]", address.ip()),
             None => address.ip().to_string(),
         };
+
         let deadline = Instant::now() + PROXY_AND_DIRECT_TIMEOUT;
         let io = match self.tunnel(name.as_deref(), &host, address, on_connected).await {
             Ok(Some(io)) => io,
@@ -222,9 +227,11 @@ impl TcpSide {
             }
         };
         on_connected();
+
         let server_name = server_name(name.as_deref(), address);
         let secured = self.secure_as(route, io, server_name, &self.client_websocket).await?;
         let Secured { mut io, exporter, route } = secured;
+
         // Omit the default HTTPS port, as browsers do.
         let host = if address.port() == HTTPS_PORT { host } else { format!("{host}:{}", address.port()) };
         websocket::request(&mut io, &host, &*self.entropy).await.map_err(|error| lost(&error))?;

@@ -25,7 +25,7 @@ impl Sockets {
         network: &dyn Network,
     ) -> Result<Self, BindError> {
         let failed = |source| BindError::Socket { listen, source };
-        let tcp = network.tcp().filter(|_| config.listen_tls || config.listen_websocket);
+        let tcp = if config.listen_tls || config.listen_websocket { network.tcp() } else { None };
         let mut tries = 0;
         loop {
             let udp = network.bind(listen).map_err(failed)?;

@@ -103,7 +103,8 @@ impl Certificate {
         key: [u8; KEY_BYTES],
         permissions: Permissions,
     ) -> Self {
-        let (role, permissions) = (Role::Operator, Some(permissions));
+        let role = Role::Operator;
+        let permissions = Some(permissions);
         Self { kind, name, role, key, rights: permissions, issued_unix_ms: 0, until_unix_ms: 0 }
     }
 
@@ -116,7 +117,8 @@ impl Certificate {
     /// Sets the issue and expiry times, in milliseconds since the Unix epoch.
     #[must_use]
     pub fn issued(mut self, issued_unix_ms: u64, until_unix_ms: u64) -> Self {
-        (self.issued_unix_ms, self.until_unix_ms) = (issued_unix_ms, until_unix_ms);
+        self.issued_unix_ms = issued_unix_ms;
+        self.until_unix_ms = until_unix_ms;
         self
     }
 
@@ -271,7 +273,8 @@ mod tests {
     #[test]
     fn only_certificates_signed_by_the_cluster_are_accepted() {
         let secret = Secret::generate(&SystemEntropy::new());
-        let (control, worker) = (Credential::from(&secret), Credential::from(secret.worker_credential()));
+        let control = Credential::from(&secret);
+        let worker = Credential::from(secret.worker_credential());
         let signed = control.issue("media", &certificate()).unwrap();
         assert!(signed.as_bytes().len() <= 200);
         for credential in [&control, &worker] {

@@ -109,8 +109,8 @@ mod tests {
 
     #[test]
     fn the_id_depends_on_name_and_secret_only() {
-        let (secret, other) =
-            (Secret::generate(&SystemEntropy::new()), Secret::generate(&SystemEntropy::new()));
+        let secret = Secret::generate(&SystemEntropy::new());
+        let other = Secret::generate(&SystemEntropy::new());
         let id = ClusterId::derive("media", &Credential::from(&secret)).unwrap();
         assert_eq!(ClusterId::derive("media", &Credential::from(secret.worker_credential())), Ok(id));
         assert_ne!(ClusterId::derive("video", &Credential::from(&secret)), Ok(id));

@@ -245,9 +245,12 @@ impl ClusterId {
 
 impl From<&Secret> for Credential {
     fn from(secret: &Secret) -> Self {
-        let (control_seed, worker_seed) = (secret.control_seed(), secret.worker_seed());
-        let (control, worker) = (pair(&control_seed), pair(&worker_seed));
-        let (control_public, worker_public) = (public_key(&control), public_key(&worker));
+        let control_seed = secret.control_seed();
+        let worker_seed = secret.worker_seed();
+        let control = pair(&control_seed);
+        let worker = pair(&worker_seed);
+        let control_public = public_key(&control);
+        let worker_public = public_key(&worker);
         Self::new(Keys {
             control: Some(control),
             worker: Some(worker),
@@ -405,7 +408,8 @@ impl Credential {
     /// `None` if the older secret is no longer valid.
     #[must_use]
     pub fn vouch(&self, by: &[u8; KEY_BYTES]) -> Option<Vec<u8>> {
-        let (all, current) = (self.all(), self.present_public());
+        let all = self.all();
+        let current = self.present_public();
         let older = all.iter().find(|keys| keys.control_public == *by)?;
         Some(older.sign(Role::Control, &next_secret_bytes(&current))?.to_vec())
     }
@@ -525,7 +529,8 @@ mod tests {
         let secrets = [(); 2].map(|()| Credential::from(Secret::generate(&SystemEntropy::new())));
         let credential = Credential::from(Secret::generate(&SystemEntropy::new()));
         credential.replace(&secrets[0]);
-        let (clone, snapshot) = (credential.clone(), credential.clone().snapshot());
+        let clone = credential.clone();
+        let snapshot = credential.clone().snapshot();
         credential.replace(&secrets[1]);
         credential.replace(&clone);
         let sign = |signer: &Credential| signer.sign(Role::Control, b"m").unwrap();
@@ -551,7 +556,8 @@ mod tests {
     #[test]
     fn a_worker_credential_signs_as_worker_only_and_verifies_both() {
         let secret = Secret::generate(&SystemEntropy::new());
-        let (full, worker) = (Credential::from(&secret), Credential::from(secret.worker_credential()));
+        let full = Credential::from(&secret);
+        let worker = Credential::from(secret.worker_credential());
         assert!(full.may_be(Role::Control) && full.may_be(Role::Worker));
         assert!(!worker.may_be(Role::Control) && worker.may_be(Role::Worker));
         assert_eq!(worker.sign(Role::Control, b"m"), None);

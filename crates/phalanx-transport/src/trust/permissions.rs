@@ -166,7 +166,7 @@ impl Permissions {
     /// Returns the job classes that the role is limited to, or `None` if it covers all.
     #[must_use]
     pub fn classes(&self) -> Option<&BTreeSet<String>> {
-        self.classes.as_ref().filter(|_| !self.is_logs_role())
+        if self.is_logs_role() { None } else { self.classes.as_ref() }
     }
 
     fn is_logs_role(&self) -> bool {

@@ -185,7 +185,8 @@ impl FromStr for WorkerCredential {
     type Err = SecretTextError;
     fn from_str(text: &str) -> Result<Self, SecretTextError> {
         let bytes = text::decode::<{ 2 * KEY_BYTES }>(Self::PREFIX, text)?;
-        let (mut seed, mut control_public) = (Zeroizing::new([0; KEY_BYTES]), [0; KEY_BYTES]);
+        let mut seed = Zeroizing::new([0; KEY_BYTES]);
+        let mut control_public = [0; KEY_BYTES];
         seed.copy_from_slice(&bytes[..KEY_BYTES]);
         control_public.copy_from_slice(&bytes[KEY_BYTES..]);
         Ok(Self { seed, control_public })

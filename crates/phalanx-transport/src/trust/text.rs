@@ -48,7 +48,9 @@ fn checksum(prefix: &str, bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     context.update(prefix.as_bytes());
     context.update(bytes);
     let mut start = [0; CHECKSUM_BYTES];
-    start.iter_mut().zip(context.finish().as_ref()).for_each(|(to, from)| *to = *from);
+    for (to, from) in start.iter_mut().zip(context.finish().as_ref()) {
+        *to = *from;
+    }
     start
 }
 
@@ -70,7 +72,8 @@ pub(super) fn content_lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 /// Encodes `bytes` as base32, without a prefix or checksum.
 pub(crate) fn base32(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(encoded_len(bytes.len()));
-    let (mut buffer, mut bits) = (0_u32, 0);
+    let mut buffer = 0_u32;
+    let mut bits = 0;
     for byte in bytes {
         buffer = (buffer << 8) | u32::from(*byte);
         bits += 8;
@@ -100,7 +103,8 @@ pub(crate) fn decode<const N: usize>(
     text: &str,
 ) -> Result<Zeroizing<[u8; N]>, SecretTextError> {
     let rest = after_prefix(prefix, text)?;
-    let (expected, found) = (encoded_len(N + CHECKSUM_BYTES), rest.chars().count());
+    let expected = encoded_len(N + CHECKSUM_BYTES);
+    let found = rest.chars().count();
     if found != expected {
         return Err(SecretTextError::Length { expected, found });
     }
@@ -118,7 +122,8 @@ pub(crate) fn decode_any(
     bytes_max: usize,
 ) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
     let rest = after_prefix(prefix, text)?;
-    let (expected, found) = (encoded_len(bytes_max + CHECKSUM_BYTES), rest.chars().count());
+    let expected = encoded_len(bytes_max + CHECKSUM_BYTES);
+    let found = rest.chars().count();
     if found > expected {
         return Err(SecretTextError::Length { expected, found });
     }
@@ -136,7 +141,8 @@ fn after_prefix<'a>(prefix: &'static str, text: &'a str) -> Result<&'a str, Secr
 /// Decodes base32, verifies the checksum, and returns the bytes without it.
 fn decode_checked(prefix: &str, letters: &str) -> Result<Zeroizing<Vec<u8>>, SecretTextError> {
     let mut payload = Zeroizing::new(Vec::with_capacity(letters.len() * 5 / 8));
-    let (mut buffer, mut bits) = (0_u32, 0);
+    let mut buffer = 0_u32;
+    let mut bits = 0;
     for (at, letter) in letters.chars().enumerate() {
         buffer = (buffer << 5) | digit(letter).ok_or(SecretTextError::Letter { at })?;
         bits += 5;
@@ -146,12 +152,14 @@ fn decode_checked(prefix: &str, letters: &str) -> Result<Zeroizing<Vec<u8>>, Sec
             buffer &= (1 << bits) - 1;
         }
     }
+
     let Some((body, check)) = payload.split_last_chunk::<CHECKSUM_BYTES>() else {
         return Err(SecretTextError::Checksum);
     };
     if buffer != 0 || bits >= 5 || *check != checksum(prefix, body) {
         return Err(SecretTextError::Checksum);
     }
+
     let length = body.len();
     payload.truncate(length);
     Ok(payload)

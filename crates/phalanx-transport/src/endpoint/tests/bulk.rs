@@ -82,14 +82,16 @@ impl Tcp for ControlledNetwork {
     }
 
     fn connect(&self, from: IpAddr, address: SocketAddr) -> Connecting {
-        let (tcp_control, connecting) = (self.0.clone(), TokioNetwork.tcp().unwrap().connect(from, address));
+        let tcp_control = self.0.clone();
+        let connecting = TokioNetwork.tcp().unwrap().connect(from, address);
         Box::pin(async move {
             match tcp_control.mode {
                 TcpMode::Allowed => {}
                 TcpMode::Refused => return Err(io::ErrorKind::ConnectionRefused.into()),
                 TcpMode::Unanswered => std::future::pending().await,
             }
-            let (io, cut) = (connecting.await?, Arc::new(CutSwitch::default()));
+            let io = connecting.await?;
+            let cut = Arc::new(CutSwitch::default());
             tcp_control.connected.fetch_add(1, Ordering::Relaxed);
             tcp_control.cut.lock().unwrap().push(cut.clone());
             Ok(Box::new(CuttableStream { io, cut }) as Box<dyn ByteStream>)
@@ -148,11 +150,13 @@ fn bind_worker(name: &str, secret: &Secret, tcp_control: &Arc<TcpControl>) -> En
 }
 
 async fn fixture_with(mode: TcpMode, config: EndpointConfig) -> Fixture {
-    let (secret, tcp_control) = (secret(), TcpControl::new(mode));
+    let secret = secret();
+    let tcp_control = TcpControl::new(mode);
     let control = bind_with(config, local("media", "c", Role::Control), &secret, Arc::new(AdmitAll));
     let worker = bind_worker("w", &secret, &tcp_control);
     let (dialled, accepted) = tokio::join!(worker.dial(control.local_addr()), control.accept());
-    let (at_worker, at_control) = (dialled.unwrap(), accepted.unwrap());
+    let at_worker = dialled.unwrap();
+    let at_control = accepted.unwrap();
     // Only bulk connections arrive from now on, and `accept` must not return them.
     let accepting = control.clone();
     tokio::spawn(async move {
@@ -200,7 +204,8 @@ fn carrier(endpoint: &Endpoint) -> Arc<QuicCarrier> {
 async fn bulk_streams_from_either_end_share_one_tcp_connection() {
     for control_first in [true, false] {
         let fixture = fixture(TcpMode::Allowed).await;
-        let (c, w) = (&fixture.at_control, &fixture.at_worker);
+        let c = &fixture.at_control;
+        let w = &fixture.at_worker;
         assert_eq!(fixture.tcp_control.connected(), 0, "an idle link has no bulk connection");
         for control_opens in [control_first, !control_first, control_first] {
             let (from, to) = if control_opens { (c, w) } else { (w, c) };
@@ -222,7 +227,8 @@ async fn bulk_streams_from_either_end_share_one_tcp_connection() {
 async fn prepared_connection_carries_the_peers_stream() {
     for waits in [true, false] {
         let fixture = fixture(TcpMode::Allowed).await;
-        let (c, w) = (&fixture.at_control, &fixture.at_worker);
+        let c = &fixture.at_control;
+        let w = &fixture.at_worker;
         let accepting = c.clone();
         tokio::spawn(async move { accepting.accept().await.map(drop) });
         w.prepare_bulk();
@@ -248,7 +254,8 @@ async fn bulk_falls_back_to_quic_and_remembers_that_tcp_failed() {
     {
         for control_opens in [true, false] {
             let fixture = fixture_with(mode, config).await;
-            let (c, w) = (&fixture.at_control, &fixture.at_worker);
+            let c = &fixture.at_control;
+            let w = &fixture.at_worker;
             let (from, to) = if control_opens { (c, w) } else { (w, c) };
             let accepting = from.clone();
             tokio::spawn(async move { accepting.accept().await.map(drop) });
@@ -267,7 +274,8 @@ async fn bulk_falls_back_to_quic_and_remembers_that_tcp_failed() {
 #[tokio::test]
 async fn lost_bulk_connection_fails_only_its_streams() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (c, w) = (&fixture.at_control, &fixture.at_worker);
+    let c = &fixture.at_control;
+    let w = &fixture.at_worker;
     let (mut opened, mut accepted_end, _) = exchange_bulk(w, c).await;
     fixture.tcp_control.cut_all();
     assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::AnnexLost));
@@ -281,7 +289,8 @@ async fn lost_bulk_connection_fails_only_its_streams() {
 #[tokio::test]
 async fn both_ends_fall_back_to_quic_after_one_direction_stalls() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (c, w) = (&fixture.at_control, &fixture.at_worker);
+    let c = &fixture.at_control;
+    let w = &fixture.at_worker;
     let (mut opened, mut accepted_end, _) = exchange_bulk(w, c).await;
     fixture.tcp_control.cut.lock().unwrap()[0].discards_writes.store(true, Ordering::Release);
     assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::AnnexLost));
@@ -298,7 +307,8 @@ async fn both_ends_fall_back_to_quic_after_one_direction_stalls() {
 #[tokio::test]
 async fn losing_a_bulk_connection_pings_the_peer() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (c, w) = (&fixture.at_control, &fixture.at_worker);
+    let c = &fixture.at_control;
+    let w = &fixture.at_worker;
     let _streams = exchange_bulk(w, c).await;
     let link = carrier(&fixture.worker);
     let pings = || link.connection().stats().frame_tx.datagram;
@@ -328,15 +338,17 @@ async fn losing_a_bulk_connection_pings_the_peer() {
 #[tokio::test]
 async fn third_party_cannot_attach_to_a_link() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (attacker, victim) =
-        (bind_worker("t", &fixture.secret, &fixture.tcp_control), carrier(&fixture.control));
+    let attacker = bind_worker("t", &fixture.secret, &fixture.tcp_control);
+    let victim = carrier(&fixture.control);
     let other = bind(local("media", "d", Role::Control), &fixture.secret);
     let (dialled, accepted) = tokio::join!(attacker.dial(other.local_addr()), other.accept());
     let _held = (dialled.unwrap(), accepted.unwrap());
     let name = fixture.control.0.authenticator.bulk_connector.as_ref().unwrap().expect(&victim);
-    let (own, tcp) = (carrier(&attacker), attacker.0.tcp.as_ref().unwrap());
+    let own = carrier(&attacker);
+    let tcp = attacker.0.tcp.as_ref().unwrap();
     let mut secured = tcp.connect_bulk(fixture.control.local_addr()).await.unwrap();
-    let (key, exporter) = (own.bulk_key(&name).unwrap(), secured.exporter.unwrap());
+    let key = own.bulk_key(&name).unwrap();
+    let exporter = secured.exporter.unwrap();
     let result = crate::auth::bulk::authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
     assert!(result.is_err(), "{result:?}");
     assert!(victim.bulk().current().is_none());
@@ -348,7 +360,8 @@ async fn third_party_cannot_attach_to_a_link() {
 #[tokio::test]
 async fn bulk_connections_per_link_are_limited() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (local_carrier, remote_carrier) = (carrier(&fixture.control), carrier(&fixture.worker));
+    let local_carrier = carrier(&fixture.control);
+    let remote_carrier = carrier(&fixture.worker);
     let connector = |endpoint: &Endpoint| endpoint.0.authenticator.bulk_connector.clone().unwrap();
     for _ in 0..10 {
         let name = connector(&fixture.control).expect(&local_carrier);
@@ -364,8 +377,8 @@ async fn bulk_connection_closes_with_its_link() {
     let fixture = fixture(TcpMode::Allowed).await;
     let (mut opened, mut accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
     fixture.at_control.close(reason.clone());
-    let (closed_here, closed_by_peer) =
-        (LinkLost::ClosedHere(reason.clone()), LinkLost::ClosedByPeer(reason));
+    let closed_here = LinkLost::ClosedHere(reason.clone());
+    let closed_by_peer = LinkLost::ClosedByPeer(reason);
     assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::Link(closed_here.clone())));
     assert_eq!(accepted_end.0.send(1, "more").await, Err(StreamError::Link(closed_here)));
     assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::Link(closed_by_peer.clone())));
@@ -388,7 +401,8 @@ async fn bulk_connection_closes_with_its_link() {
 #[tokio::test]
 async fn flushing_close_loses_no_data_on_the_bulk_connection() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let (c, w) = (&fixture.at_control, &fixture.at_worker);
+    let c = &fixture.at_control;
+    let w = &fixture.at_worker;
     exchange_bulk(w, c).await;
     let send = async {
         for n in 0..40_u8 {

@@ -35,7 +35,8 @@ impl Fixture {
         let b = bind(local("media", "b", Role::Control), &secret);
         let dialled = a.dial_over(b.local_addr(), TransportKind::Quic);
         let (dialled, accepted) = tokio::join!(dialled, b.accept());
-        let (link, at_peer) = (dialled.unwrap(), accepted.unwrap());
+        let link = dialled.unwrap();
+        let at_peer = accepted.unwrap();
         let (mut sender, _) = link.open(Lane::Control).await.unwrap();
         sender.send(1, "first").await.unwrap();
         let (_, _, mut receiver) = at_peer.accept().await.unwrap();

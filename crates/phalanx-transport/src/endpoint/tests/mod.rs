@@ -137,7 +137,8 @@ async fn refusal(
     let acceptor = bind_with(EndpointConfig::default(), acceptor_node, acceptor_credential, admit.clone());
     let error = dial_refused(&dialler, &acceptor).await;
     accept_until_logged(&acceptor, &log).await;
-    let (lines, reported) = (log.lines(), admit.reported.lock().unwrap().clone());
+    let lines = log.lines();
+    let reported = admit.reported.lock().unwrap().clone();
     assert_eq!((lines.len(), reported.len()), (1, 1), "{lines:?} {reported:?}");
     let request_count = admit.requests.lock().unwrap().len();
     assert_eq!(
@@ -155,7 +156,8 @@ async fn each_endpoint_can_dial_and_accept() {
     let b = bind(local("media", "b", Role::Control), &secret);
     for (dialler, acceptor) in [(&a, &b), (&b, &a)] {
         let (dialled, accepted) = tokio::join!(dialler.dial(acceptor.local_addr()), acceptor.accept());
-        let (dialled, accepted) = (dialled.unwrap(), accepted.unwrap());
+        let dialled = dialled.unwrap();
+        let accepted = accepted.unwrap();
         assert_eq!(dialled.peer().boot, acceptor.local_node().boot);
         assert_eq!(accepted.peer().boot, dialler.local_node().boot);
         assert_eq!((dialled.peer().dialled, accepted.peer().dialled), (true, false));
@@ -219,7 +221,8 @@ impl Admit for PanicOnce {
 
 #[tokio::test]
 async fn handshake_panic_affects_only_one_dialler() {
-    let (secret, admit) = (secret(), Arc::new(PanicOnce::default()));
+    let secret = secret();
+    let admit = Arc::new(PanicOnce::default());
     let acceptor = bind_with(EndpointConfig::default(), local("media", "a", Role::Control), &secret, admit);
     let dialler = bind(local("media", "b", Role::Control), &secret);
     dial_refused(&dialler, &acceptor).await;
@@ -296,7 +299,8 @@ async fn dial_reports_timeout_unreachable_and_closed() {
 async fn overloaded_acceptor_refuses_as_busy_or_validates_address() {
     let secret = secret();
     let dialler = bind(local("media", "d", Role::Control), &secret);
-    let (half_open_max, turn_timeout) = (0, Duration::from_millis(50));
+    let half_open_max = 0;
+    let turn_timeout = Duration::from_millis(50);
     let full = EndpointConfig { half_open_max, turn_timeout, ..EndpointConfig::default() };
     let acceptor = bind_with(full, local("media", "a", Role::Control), &secret, Arc::new(AdmitAll));
     tokio::select! {
@@ -383,10 +387,8 @@ async fn oversized_or_malformed_handshake_messages_are_rejected() {
 async fn streams_wait_for_authentication() {
     static CAPS: FrameCaps = FrameCaps::new().with(1, 9);
     let secret = secret();
-    let (a, b) = (
-        bind(local("media", "a", Role::Control), &secret),
-        bind(local("media", "b", Role::Control), &secret),
-    );
+    let a = bind(local("media", "a", Role::Control), &secret);
+    let b = bind(local("media", "b", Role::Control), &secret);
     let dial = async {
         let link = a.dial(b.local_addr()).await.unwrap();
         let (mut sender, _receiver) = link.open(Lane::Control).await.unwrap();
@@ -408,12 +410,11 @@ async fn streams_wait_for_authentication() {
 #[tokio::test]
 async fn streams_without_a_valid_lane_do_not_block_others() {
     let secret = secret();
-    let (a, b) = (
-        bind(local("media", "a", Role::Control), &secret),
-        bind(local("media", "b", Role::Control), &secret),
-    );
+    let a = bind(local("media", "a", Role::Control), &secret);
+    let b = bind(local("media", "b", Role::Control), &secret);
     let (a, b) = tokio::join!(a.dial(b.local_addr()), b.accept());
-    let (a, b) = (a.unwrap(), b.unwrap());
+    let a = a.unwrap();
+    let b = b.unwrap();
     let raw = a.connection();
     let (mut unknown, _kept) = raw.open_bi().await.unwrap();
     unknown.write_all(&[0x77]).await.unwrap();
@@ -429,13 +430,12 @@ async fn streams_without_a_valid_lane_do_not_block_others() {
 #[tokio::test]
 async fn links_outlive_their_endpoints() {
     let secret = secret();
-    let (a, b) = (
-        bind(local("media", "a", Role::Control), &secret),
-        bind(local("media", "b", Role::Control), &secret),
-    );
+    let a = bind(local("media", "a", Role::Control), &secret);
+    let b = bind(local("media", "b", Role::Control), &secret);
     let (to_b, to_a) = tokio::join!(a.dial(b.local_addr()), b.accept());
     drop((a, b));
-    let (to_b, to_a) = (to_b.unwrap(), to_a.unwrap());
+    let to_b = to_b.unwrap();
+    let to_a = to_a.unwrap();
     let _stream = to_b.open(Lane::Event).await.unwrap();
     assert_eq!(to_a.accept().await.unwrap().0, Lane::Event);
 }
@@ -445,7 +445,8 @@ async fn links_outlive_their_endpoints() {
 fn futures_are_send() {
     fn check<T: Send>(_: impl Fn() -> T) {}
     let (endpoint, link): (Option<Endpoint>, Option<Link>) = (None, None);
-    let (endpoint, link) = (endpoint.as_ref(), link.as_ref());
+    let endpoint = endpoint.as_ref();
+    let link = link.as_ref();
     check(|| endpoint.unwrap().dial(loopback()));
     check(|| endpoint.unwrap().accept());
     check(|| link.unwrap().open(Lane::Bulk));

@@ -12,7 +12,8 @@ struct Fixture {
 }
 
 async fn fixture() -> Fixture {
-    let (network, secret) = (FaultyNetwork::new(), secret());
+    let network = FaultyNetwork::new();
+    let secret = secret();
     let authenticator = authenticator(local("media", "a", Role::Control), &secret, Arc::new(AdmitAll));
     let seams = Seams { network: &network, ..Seams::real() };
     let a = Endpoint::bind_unchecked(EndpointConfig::default(), authenticator, loopback(), &seams).unwrap();
@@ -59,7 +60,8 @@ async fn closing_endpoint_flushes_all_links_and_releases_port() {
     for name in ["b", "c", "d"] {
         let peer = bind(local("media", name, Role::Control), &secret);
         let (dialled, accepted) = tokio::join!(a.dial(peer.local_addr()), peer.accept());
-        let (link, at_peer) = (dialled.unwrap(), accepted.unwrap());
+        let link = dialled.unwrap();
+        let at_peer = accepted.unwrap();
         let (mut sender, receiver) = link.open(Lane::Event).await.unwrap();
         sender.send(1, vec![3; 500_000]).await.unwrap();
         let (_, _reply, incoming) = at_peer.accept().await.unwrap();
@@ -101,7 +103,8 @@ impl Admit for CloseDialler {
 #[tokio::test]
 async fn dial_completing_after_close_leaves_no_link() {
     for transport in [TransportKind::Quic, TransportKind::Tls, TransportKind::WebSocket] {
-        let (secret, admit) = (secret(), Arc::new(CloseDialler::default()));
+        let secret = secret();
+        let admit = Arc::new(CloseDialler::default());
         let a = bind(local("media", "a", Role::Control), &secret);
         let b = local("media", "b", Role::Control);
         let b = bind_with(EndpointConfig::default(), b, &secret, admit.clone());

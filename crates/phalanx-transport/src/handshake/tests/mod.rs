@@ -58,7 +58,8 @@ impl Ends {
     /// Delivers messages in both directions until none is left. Returns the events of the dialler and of the
     /// acceptor.
     fn run(mut self, admission: Result<(), Refusal>) -> (Vec<HandshakeEvent>, Vec<HandshakeEvent>) {
-        let (mut at_dialler, mut at_acceptor) = (Vec::new(), Vec::new());
+        let mut at_dialler = Vec::new();
+        let mut at_acceptor = Vec::new();
         loop {
             let mut moved = false;
             while let Some(message) = self.dialler.poll_transmit() {
@@ -103,7 +104,8 @@ fn both_ends_authenticate() {
         (Role::Worker, Role::Control),
         (Role::Operator, Role::Control),
     ] {
-        let (dialler, acceptor) = (node("media", "d", d), node("media", "a", a));
+        let dialler = node("media", "d", d);
+        let acceptor = node("media", "a", a);
         let credential = |role| match role {
             Role::Control | Role::Operator => Credential::from(&secret),
             Role::Worker => Credential::from(secret.worker_credential()),
@@ -127,7 +129,8 @@ fn a_refusal_reaches_the_dialler_after_both_proofs() {
 #[test]
 fn stale_refusal_from_a_worker_is_rejected() {
     let secret = secret();
-    let (control, worker) = (node("media", "d", Role::Control), node("media", "a", Role::Worker));
+    let control = node("media", "d", Role::Control);
+    let worker = node("media", "a", Role::Worker);
     let ends = Ends::between(&control, &secret, &worker, secret.worker_credential());
     let (at_dialler, _) = ends.run(Err(Refusal::Stale { known: Generation::from_u64(u64::MAX) }));
     assert_eq!(failed(&at_dialler), &HandshakeError::Malformed { expected: Step::Verdict });
@@ -135,7 +138,8 @@ fn stale_refusal_from_a_worker_is_rejected() {
 
 #[test]
 fn acceptor_detects_wrong_secret_without_signing() {
-    let (dialler, acceptor) = (node("media", "d", Role::Control), node("media", "a", Role::Control));
+    let dialler = node("media", "d", Role::Control);
+    let acceptor = node("media", "a", Role::Control);
     let mut ends = Ends::between(&dialler, secret(), &acceptor, secret());
     ends.acceptor.handle_message(&ends.dialler.poll_transmit().unwrap());
     ends.dialler.handle_message(&ends.acceptor.poll_transmit().unwrap());

@@ -70,10 +70,12 @@ fn nodes_connect_unless_two_rotation_steps_apart() {
         (Role::Control, Role::Worker),
         (Role::Operator, Role::Control),
     ] {
-        let (dialler, acceptor) = (node("media", "d", from), node("media", "a", to));
+        let dialler = node("media", "d", from);
+        let acceptor = node("media", "a", to);
         let linked = [0, 1, 2].map(|here| {
             [0, 1, 2].map(|there| {
-                let (ours, theirs) = (rotation.credential(here, from), rotation.credential(there, to));
+                let ours = rotation.credential(here, from);
+                let theirs = rotation.credential(there, to);
                 dial((&dialler, &ours), (&acceptor, &theirs))
             })
         });
@@ -90,7 +92,8 @@ fn nodes_connect_unless_two_rotation_steps_apart() {
 #[test]
 fn login_is_valid_until_its_signing_secret_is_retired() {
     let rotation = Rotation::new();
-    let (name, key) = (NodeId::new("night").unwrap(), CertificateKey::generate(&SystemEntropy::new()));
+    let name = NodeId::new("night").unwrap();
+    let key = CertificateKey::generate(&SystemEntropy::new());
     let certificate = Certificate::of_operator(
         CertificateKind::Passport,
         name,
@@ -101,7 +104,8 @@ fn login_is_valid_until_its_signing_secret_is_retired() {
     let signed = old.issue("media", &certificate).unwrap();
     let login = Login::new("media", old.present_public(), signed, key, Vec::new()).unwrap();
     let admitted = [0, 1, 2].map(|step| {
-        let (operator, control) = (node("media", "night", Role::Operator), node("media", "a", Role::Control));
+        let operator = node("media", "night", Role::Operator);
+        let control = node("media", "a", Role::Control);
         let mut ends = Ends::between(&operator, &login, &control, rotation.credential(step, Role::Control));
         ends.acceptor.local.introduction.knows_passports = true;
         let (at_dialler, _) = ends.run(Ok(()));
@@ -114,7 +118,8 @@ fn login_is_valid_until_its_signing_secret_is_retired() {
 fn role_claim_with_older_credential_is_reported_as_role_error() {
     let rotation = Rotation::new();
     let worker = rotation.steps[0].present().worker_credential();
-    let (dialler, acceptor) = (node("media", "d", Role::Control), node("media", "a", Role::Control));
+    let dialler = node("media", "d", Role::Control);
+    let acceptor = node("media", "a", Role::Control);
     let both = rotation.credential(1, Role::Control);
     let (_, at_acceptor) =
         Ends::between(&dialler, Credential::impostor(&worker), &acceptor, both).run(Ok(()));

@@ -172,12 +172,13 @@ impl MemoryCarrier {
         let gone = || LinkLost::ClosedHere(CloseReason::Dropped);
         // The semaphore and the channel are never closed, because `shared` holds both ends of each.
         let permit = self.0.unless_lost(credit.acquire_owned()).await?.map_err(|_| gone())?;
-        let (inbound, outbound) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
+        let inbound = Arc::new(Pipe::default());
+        let outbound = Arc::new(Pipe::default());
         let arrival = Arrival { lane, inbound: outbound.clone(), outbound: inbound.clone(), permit };
         // The channel has capacity, because it has one slot per permit.
         self.peer_inbox().arrivals.try_send(arrival).map_err(|_| gone())?;
-        let (send, recv) =
-            (MemorySend::new(outbound, &self.0, None), MemoryRecv::new(inbound, &self.0, None));
+        let send = MemorySend::new(outbound, &self.0, None);
+        let recv = MemoryRecv::new(inbound, &self.0, None);
         Ok((send, recv))
     }
 
@@ -200,13 +201,15 @@ impl MemoryCarrier {
         if let Some(lost) = self.0.lost() {
             return Err(DatagramError::Link(lost));
         }
-        let (bytes, bytes_max) = (datagram.len(), DATAGRAM_BYTES_MAX);
-        if bytes > bytes_max {
-            return Err(DatagramError::TooLarge { bytes, bytes_max });
+
+        let bytes = datagram.len();
+        if bytes > DATAGRAM_BYTES_MAX {
+            return Err(DatagramError::TooLarge { bytes, bytes_max: DATAGRAM_BYTES_MAX });
         }
         if bytes == 0 {
             return Ok(());
         }
+
         let inbox = self.peer_inbox();
         let mut datagrams = lock(&inbox.datagrams);
         datagrams.bytes += bytes;
@@ -216,6 +219,7 @@ impl MemoryCarrier {
             datagrams.bytes -= oldest.len();
         }
         drop(datagrams);
+
         inbox.datagram_ready.notify_one();
         Ok(())
     }

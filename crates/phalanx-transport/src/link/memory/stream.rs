@@ -76,6 +76,7 @@ impl MemorySend {
         if state.bytes >= STREAM_BYTES_MAX {
             return Ok(false);
         }
+
         while let Some(mut chunk) = chunks.pop_front() {
             let free_bytes = STREAM_BYTES_MAX - state.bytes;
             if chunk.len() > free_bytes {
@@ -89,6 +90,7 @@ impl MemorySend {
             state.bytes += chunk.len();
             state.chunks.push_back(chunk);
         }
+
         drop(state);
         self.pipe.readable.notify_one();
         Ok(true)

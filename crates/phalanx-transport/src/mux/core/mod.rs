@@ -108,6 +108,7 @@ impl Core {
             End::Dialler => (1, 2),
             End::Acceptor => (2, 1),
         };
+
         Self {
             config,
             streams: SortedMap::new(),
@@ -247,6 +248,7 @@ impl Core {
         if self.is_closed {
             return self.close_frame.take();
         }
+
         if let Some(transmit) = self.liveness.poll_transmit(now) {
             return Some(transmit);
         }
@@ -256,6 +258,7 @@ impl Core {
         if let Some((lane, bytes)) = self.lanes.take_grant(GRANT_DIVISOR) {
             return Some(Transmit::lane_credit(lane.code(), bytes));
         }
+
         if let Some(transmit) = self.data_frame(Lane::Control) {
             return Some(transmit);
         }
@@ -266,6 +269,7 @@ impl Core {
         if let Some(transmit) = self.data_frame(Lane::Bulk) {
             return Some(transmit);
         }
+
         self.flush_frame(now)
     }
 
@@ -379,6 +383,7 @@ fn next_control_frame(id: u64, stream: &mut Stream) -> Option<Transmit> {
     if let Some(code) = stream.stop.take() {
         return Some(Transmit::number(STOP, id, code));
     }
+
     match stream.sending {
         SendState::Resetting(code) => {
             stream.sending = SendState::Closed;
@@ -390,6 +395,7 @@ fn next_control_frame(id: u64, stream: &mut Stream) -> Option<Transmit> {
         }
         SendState::Open | SendState::Finishing | SendState::Closed => {}
     }
+
     if !stream.has_grant() {
         return None;
     }
@@ -474,6 +480,7 @@ impl Core {
         if self.open_theirs >= self.config.streams_max.theirs {
             return Err(Violation::TooManyStreams);
         }
+
         self.next_theirs += 2;
         self.open_theirs += 1;
         let lane = Lane::from_code(code);
@@ -485,9 +492,12 @@ impl Core {
             stream.stop = Some(UNKNOWN_LANE);
             stream.sending = SendState::Resetting(UNKNOWN_LANE);
         }
+
         self.streams.insert(id, stream);
         self.update_stream(id);
-        self.events.extend(lane.map(|lane| Event::Opened { stream: id, lane }));
+        if let Some(lane) = lane {
+            self.events.push_back(Event::Opened { stream: id, lane });
+        }
         Ok(())
     }
 

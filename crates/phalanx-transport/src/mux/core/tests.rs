@@ -12,7 +12,8 @@ use proptest::prelude::*;
 const STREAMS_MAX: u16 = 4;
 
 fn config() -> CoreConfig {
-    let (idle_timeout, keep_alive_interval) = (Duration::from_secs(10), Duration::from_secs(1));
+    let idle_timeout = Duration::from_secs(10);
+    let keep_alive_interval = Duration::from_secs(1);
     CoreConfig {
         streams_max: StreamsMax { ours: STREAMS_MAX, theirs: STREAMS_MAX },
         idle_timeout,
@@ -57,7 +58,9 @@ struct Node {
 
 impl Node {
     fn new(end: End) -> Self {
-        let (core, halves, wire) = (core(end), BTreeMap::new(), Vec::new());
+        let core = core(end);
+        let halves = BTreeMap::new();
+        let wire = Vec::new();
         Self { core, end, halves, wire, datagrams: 0, is_flushed: false }
     }
 
@@ -140,7 +143,8 @@ impl Node {
 
     fn read(&mut self, which: prop::sample::Index) {
         let Some((id, half)) = self.pick(which) else { return };
-        let (lane, bytes) = (half.lane.unwrap(), std::mem::take(&mut half.unread) as u32);
+        let lane = half.lane.unwrap();
+        let bytes = std::mem::take(&mut half.unread) as u32;
         self.core.handle_read(id, bytes);
         self.core.handle_lane_read(lane, bytes);
     }
@@ -175,7 +179,8 @@ impl Node {
             Action::Stop(which) => {
                 if let Some((id, half)) = self.pick(which) {
                     half.stopped_reading = true;
-                    let (lane, unread) = (half.lane.unwrap(), std::mem::take(&mut half.unread));
+                    let lane = half.lane.unwrap();
+                    let unread = std::mem::take(&mut half.unread);
                     self.core.handle_lane_read(lane, unread as u32);
                     self.core.handle_stop(id, 0);
                 }
@@ -227,7 +232,8 @@ fn deliver(from: &mut Node, to: &mut Node) {
     from.transmit(usize::MAX);
     to.receive(from, usize::MAX);
     for (id, half) in &mut to.halves {
-        let (lane, bytes) = (half.lane.unwrap(), std::mem::take(&mut half.unread) as u32);
+        let lane = half.lane.unwrap();
+        let bytes = std::mem::take(&mut half.unread) as u32;
         to.core.handle_read(*id, bytes);
         to.core.handle_lane_read(lane, bytes);
     }
@@ -254,7 +260,8 @@ proptest! {
     /// violation.
     #[test]
     fn streams_arrive_complete_and_in_order(steps in steps()) {
-        let (mut a, mut b) = (Node::new(End::Dialler), Node::new(End::Acceptor));
+        let mut a = Node::new(End::Dialler);
+        let mut b = Node::new(End::Acceptor);
         for (at_a, action, bytes) in &steps {
             let (actor, other) = if *at_a { (&mut a, &mut b) } else { (&mut b, &mut a) };
             actor.act(action);
@@ -437,7 +444,8 @@ fn unread_bulk_bytes(sender: BulkScale, receiver: BulkScale, streams: usize) -> 
 fn receiver_scales_bulk_windows_with_the_round_trip() {
     let scale = |wire, milliseconds| BulkScale::of_link(wire, Duration::from_millis(milliseconds));
     for (milliseconds, mebibytes) in [(0, 2), (16, 2), (17, 4), (100, 8), (5_000, 8)] {
-        let (sender, receiver) = (scale(8, 1), scale(8, milliseconds));
+        let sender = scale(8, 1);
+        let receiver = scale(8, milliseconds);
         assert_eq!(unread_bulk_bytes(sender, receiver, 1), mebibytes << 20, "{milliseconds} ms");
         assert_eq!(unread_bulk_bytes(sender, receiver, 5), (4 * mebibytes) << 20, "{milliseconds} ms");
     }

@@ -42,13 +42,16 @@ impl Decoder {
     /// Decodes the next bytes of the connection in place, moving the data payload to the start of `bytes`.
     /// Returns the payload's length.
     pub(super) fn decode(&mut self, bytes: &mut [u8]) -> usize {
-        let (mut taken, mut kept) = (0, 0);
+        let mut taken = 0;
+        let mut kept = 0;
+
         while taken < bytes.len() && self.ended.is_none() {
             match &mut self.next {
                 Next::Header { bytes: header, filled } => {
                     header[usize::from(*filled)] = bytes[taken];
                     *filled += 1;
                     taken += 1;
+
                     let filled = usize::from(*filled);
                     if filled >= 2 && filled == Header::bytes([header[0], header[1]]) {
                         let header = Header::read(&header[..filled]);
@@ -58,6 +61,7 @@ impl Decoder {
                 Next::Content { kind, left, mask } => {
                     let count = usize::try_from(*left).unwrap_or(usize::MAX).min(bytes.len() - taken);
                     *left -= count as u64;
+
                     if kind.is_data() {
                         if kept < taken {
                             bytes.copy_within(taken..taken + count, kept);
@@ -69,11 +73,13 @@ impl Decoder {
                         mask.apply(content);
                         self.control.extend_from_slice(content);
                     }
+
                     taken += count;
                     self.finish_frame_if_complete();
                 }
             }
         }
+
         kept
     }
 
@@ -231,7 +237,9 @@ mod tests {
             must_mask: bool,
             piece in 1..10_000_usize,
         ) {
-            let (mut wire, mut expected, mut last_ping) = (BytesMut::new(), Vec::new(), None);
+            let mut wire = BytesMut::new();
+            let mut expected = Vec::new();
+            let mut last_ping = None;
             let mut in_message = false;
             for Frame { kind, mut content, mask } in frames {
                 let is_final = kind != 1;
@@ -262,7 +270,8 @@ mod tests {
 
         #[test]
         fn decoding_does_not_depend_on_how_input_is_split(wire: Vec<u8>, must_mask: bool, piece in 1..9_usize) {
-            let (mut unsplit, mut split) = (Decoder::new(must_mask), Decoder::new(must_mask));
+            let mut unsplit = Decoder::new(must_mask);
+            let mut split = Decoder::new(must_mask);
             prop_assert_eq!(data(&mut unsplit, &wire, wire.len()), data(&mut split, &wire, piece));
             prop_assert_eq!(unsplit.ended(), split.ended());
         }

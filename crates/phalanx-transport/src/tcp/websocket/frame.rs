@@ -76,7 +76,9 @@ impl Mask {
         for word in words {
             *word = (u32::from_ne_bytes(*word) ^ u32::from_ne_bytes(self.0)).to_ne_bytes();
         }
-        rest.iter_mut().zip(self.0).for_each(|(byte, mask)| *byte ^= mask);
+        for (byte, mask) in rest.iter_mut().zip(self.0) {
+            *byte ^= mask;
+        }
         let used = rest.len();
         self.0.rotate_left(used);
     }
@@ -108,6 +110,7 @@ impl Header {
         let short = |_| forbidden("a header is too short");
         let first = bytes.try_get_u8().map_err(short)?;
         let second = bytes.try_get_u8().map_err(short)?;
+
         let length = match second & !MASKED {
             126 => u64::from(bytes.try_get_u16().map_err(short)?),
             127 => bytes.try_get_u64().map_err(short)?,
@@ -117,6 +120,7 @@ impl Header {
             0 => None,
             _ => Some(Mask(bytes.try_get_u32().map_err(short)?.to_be_bytes())),
         };
+
         let kind = match first & 0x0f {
             CONTINUATION => Kind::Continuation,
             BINARY => Kind::Binary,
@@ -126,6 +130,7 @@ impl Header {
             TEXT => return Err(Violation { code: 1003, reason: "send binary frames, not text" }),
             _ => return Err(forbidden("unknown frame opcode")),
         };
+
         let is_final = first & FINAL != 0;
         if first & EXTENSIONS != 0 {
             return Err(forbidden("a frame uses an extension that was not negotiated"));
@@ -136,6 +141,7 @@ impl Header {
         if !kind.is_data() && (!is_final || length > CONTROL_BYTES_MAX as u64) {
             return Err(forbidden("a ping, pong or close frame is too long or fragmented"));
         }
+
         Ok(Self { kind, is_final, length, mask })
     }
 
@@ -185,7 +191,8 @@ mod tests {
         #[test]
         fn mask_continues_across_calls(mask: [u8; 4], bytes: Vec<u8>, cut: prop::sample::Index) {
             let expected: Vec<u8> = bytes.iter().enumerate().map(|(index, byte)| byte ^ mask[index % 4]).collect();
-            let (mut masked, mut mask) = (bytes.clone(), Mask(mask));
+            let mut masked = bytes.clone();
+            let mut mask = Mask(mask);
             let (begin, end) = masked.split_at_mut(cut.index(bytes.len() + 1));
             mask.apply(begin);
             mask.apply(end);

@@ -168,20 +168,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketStream<S> {
                 return Poll::Ready(this.end(cx, ended));
             }
             this.send_replies(cx)?;
+
             // Read directly into the caller's buffer, then strip everything but the payload in place.
             ready!(Pin::new(&mut this.inner).poll_read(cx, into))?;
             let read = &mut into.filled_mut()[begin..];
             let is_eof = read.is_empty();
             let kept = this.decoder.decode(read);
             into.set_filled(begin + kept);
+
             if is_eof {
-                let is_reported = this.is_violated;
-                return Poll::Ready(if is_reported {
-                    Ok(())
-                } else {
-                    Err(io::ErrorKind::UnexpectedEof.into())
-                });
+                if this.is_violated {
+                    // The violation has already been returned as an error.
+                    return Poll::Ready(Ok(()));
+                }
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
+
             this.must_answer |= this.decoder.has_ping();
             if kept > 0 {
                 this.send_replies(cx)?;

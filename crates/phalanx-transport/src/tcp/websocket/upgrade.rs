@@ -90,6 +90,7 @@ impl UpgradeRequest {
             Err(httparse::Error::TooManyHeaders) => return Err(UpgradeError::TooLong),
             Ok(httparse::Status::Partial) | Err(_) => return Err(UpgradeError::NotHttp(head.to_vec())),
         };
+
         let has_token =
             |name, token: &str| list(request.headers, name).any(|item| item.eq_ignore_ascii_case(token));
         // A client must wait for the response before it sends more (RFC 6455, section 4.1).
@@ -97,13 +98,17 @@ impl UpgradeRequest {
             && length == head.len()
             && has_token("upgrade", "websocket")
             && has_token("connection", "upgrade");
-        let text = |name| value(request.headers, name).and_then(|value| std::str::from_utf8(value).ok());
-        let (Some(path), Some(key), true) = (request.path, text("sec-websocket-key"), is_upgrade) else {
+        if !is_upgrade {
             return Err(UpgradeError::NotWebSocket);
-        };
+        }
+
+        let text = |name| value(request.headers, name).and_then(|value| std::str::from_utf8(value).ok());
+        let path = request.path.ok_or(UpgradeError::NotWebSocket)?;
+        let key = text("sec-websocket-key").ok_or(UpgradeError::NotWebSocket)?;
         if text("sec-websocket-version") != Some("13") {
             return Err(UpgradeError::Version);
         }
+
         Ok(Self {
             path: path.to_owned(),
             host: text("host").map(str::to_owned),

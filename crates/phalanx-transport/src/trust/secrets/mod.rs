@@ -164,9 +164,12 @@ impl<T: FromStr<Err = SecretTextError>> Lines<T> {
             1 => SecretsError::Text(error),
             _ => SecretsError::Line { line, error },
         };
-        let (mut secrets, mut first) = (Vec::new(), None);
+
+        let mut secrets = Vec::new();
+        let mut first = None;
         for (line, text) in &lines {
-            let (line, prefix) = (*line, text.get(..CLUSTER_LINE_PREFIX.len()));
+            let line = *line;
+            let prefix = text.get(..CLUSTER_LINE_PREFIX.len());
             if prefix.is_some_and(|start| start.eq_ignore_ascii_case(CLUSTER_LINE_PREFIX)) {
                 let read = text.parse::<FirstKey>().map_err(|error| line_error(line, error))?;
                 if matches!(read, FirstKey::Public(_)) && !for_workers {
@@ -177,6 +180,7 @@ impl<T: FromStr<Err = SecretTextError>> Lines<T> {
                 }
                 continue;
             }
+
             let secret: T = text.parse().map_err(|error| line_error(line, error))?;
             let is_duplicate = secrets.iter().any(|other| expose(other) == expose(&secret));
             if is_duplicate || secrets.len() == 2 {
@@ -184,6 +188,7 @@ impl<T: FromStr<Err = SecretTextError>> Lines<T> {
             }
             secrets.push(secret);
         }
+
         let mut secrets = secrets.into_iter();
         let current = secrets.next().ok_or(SecretsError::None)?;
         Ok(Self { current, older: secrets.next(), first })
@@ -238,7 +243,8 @@ impl Secrets {
         if self.0.older.is_some() {
             return Err(SecretsError::StillChanging);
         }
-        let (older, first) = (Some(self.0.current.clone()), self.0.first.clone());
+        let older = Some(self.0.current.clone());
+        let first = self.0.first.clone();
         Ok(Self(Lines { current: secret, older, first }))
     }
 

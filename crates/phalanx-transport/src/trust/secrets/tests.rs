@@ -90,7 +90,9 @@ fn parsing_tolerates_whitespace_quotes_and_case() {
 #[test]
 fn errors_name_the_line_without_quoting_it() {
     let [old, both, new] = rotation();
-    let (old, both, third) = (old.expose(), both.expose(), Secret::random().expose());
+    let old = old.expose();
+    let both = both.expose();
+    let third = Secret::random().expose();
     let (current, line) = new.expose().split_once('\n').map(|(a, b)| (a.to_owned(), b.to_owned())).unwrap();
     let read = |text: &str| text.parse::<Secrets>().unwrap_err();
     let prefix = SecretTextError::Prefix { expected: Secret::PREFIX };
