@@ -275,15 +275,20 @@ impl Attempts {
             Outcome::NotExecuted(reason) => (reason, false),
             Outcome::Unknown(reason) => (reason, true),
         };
+
         self.in_doubt |= doubtful && !planted!("forgotten-doubt");
         if now.saturating_duration_since(self.began_at) >= SETTLED_AFTER {
-            (self.disrupted_since, self.backoff) = (None, BACKOFF_MIN);
+            self.disrupted_since = None;
+            self.backoff = BACKOFF_MIN;
         }
-        (self.ended_at, self.began_at) = (now, now);
+        self.ended_at = now;
+        self.began_at = now;
         let shared_backoff = BACKOFF_PER_WAITING_CALL * std::mem::take(&mut self.other_waiting);
+
         if has_ended || is_disruption(&reason) {
             self.disrupted_since.get_or_insert(now);
         }
+
         if reason == Reason::OtherGeneration
             && !self.bound
             && !self.used_new_id
@@ -293,6 +298,7 @@ impl Attempts {
             self.in_doubt = false;
             return Next::RetryWithNewId;
         }
+
         if let Some(until) = self.retry_until(&reason).filter(|until| now < *until) {
             // Make the last attempt exactly when the retry timeout expires.
             let mut backoff = self.backoff.max(shared_backoff.min(DEFAULT_RETRY_TIMEOUT)).min(until - now);
@@ -305,6 +311,7 @@ impl Attempts {
                 return Next::Retry { backoff };
             }
         }
+
         let in_doubt = self.in_doubt;
         Next::Finish(if in_doubt { Outcome::Unknown(reason) } else { Outcome::NotExecuted(reason) })
     }
@@ -348,7 +355,8 @@ mod tests {
 
     #[test]
     fn retry_timeout_restarts_with_each_disruption() {
-        let (now, seconds) = (Instant::now(), Duration::from_secs);
+        let now = Instant::now();
+        let seconds = Duration::from_secs;
         let options = CallOptions { deadline: seconds(60), patience: seconds(5), idempotent: false };
         let mut attempts = Attempts::new(now, &options, true);
         let lost = || Outcome::Unknown(Reason::LinkLost);
@@ -367,7 +375,8 @@ mod tests {
 
     #[test]
     fn new_round_keeps_retry_timeout() {
-        let (now, seconds) = (Instant::now(), Duration::from_secs);
+        let now = Instant::now();
+        let seconds = Duration::from_secs;
         let options = CallOptions { deadline: seconds(10), patience: seconds(30), idempotent: true };
         let mut attempts = Attempts::new(now, &options, true);
         let refused = |reason| Outcome::NotExecuted(reason);
@@ -397,7 +406,8 @@ mod tests {
 
     #[test]
     fn task_end_query_waits_longer_when_host_is_down() {
-        let (now, retry_timeout) = (Instant::now(), Duration::from_secs(3));
+        let now = Instant::now();
+        let retry_timeout = Duration::from_secs(3);
         let options = CallOptions { patience: retry_timeout, ..CallOptions::default() };
         for (is_alive, waits) in [(true, retry_timeout), (false, retry_timeout * HOST_DOWN_TIMEOUT_FACTOR)] {
             let mut attempts = Attempts::for_end(now, &options, true);
@@ -416,7 +426,8 @@ mod tests {
     fn last_attempt_is_at_retry_timeout() {
         let start = Instant::now();
         let options = CallOptions { patience: Duration::from_secs(1), ..CallOptions::default() };
-        let (mut attempts, mut now) = (Attempts::new(start, &options, false), start);
+        let mut attempts = Attempts::new(start, &options, false);
+        let mut now = start;
         while let Next::Retry { backoff } = attempts.handle(now, refused(Reason::NotHosted)) {
             now += backoff;
         }
@@ -425,11 +436,14 @@ mod tests {
 
     #[test]
     fn only_default_retry_timeout_restarts_while_failover_progresses() {
-        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let start = Instant::now();
+        let seconds = Duration::from_secs;
         let wait = |limit: Option<u64>, first: Outcome, stalls_after| {
             let options =
                 limit.map(seconds).into_iter().fold(CallOptions::default(), CallOptions::with_retry_timeout);
-            let (mut attempts, mut now, mut outcome) = (Attempts::new(start, &options, false), start, first);
+            let mut attempts = Attempts::new(start, &options, false);
+            let mut now = start;
+            let mut outcome = first;
             loop {
                 attempts.note_progress(now.min(start + seconds(stalls_after)));
                 match attempts.handle(now, std::mem::replace(&mut outcome, refused(Reason::NotFound))) {
@@ -464,7 +478,8 @@ mod tests {
         let now = Instant::now();
         let mut attempts = Attempts::new(now, &CallOptions::default(), false);
         let request = |body| Verb::Request { class: crate::codec::class_id::<crate::Operations>(), body };
-        let (old, new) = (request("old".into()), request("new".into()));
+        let old = request("old".into());
+        let new = request("new".into());
         attempts.forms = vec![(old.clone(), Extensions::default()), (new.clone(), Extensions::default())];
         attempts.handle(now, Outcome::Unknown(Reason::LinkLost));
         // A gateway that reports an unknown outcome may have started the task under its own call ID.

@@ -123,7 +123,8 @@ mod tests {
         fn behaves_like_an_ordered_map(
             steps in prop::collection::vec((any::<bool>(), 0u64..200, any::<bool>()), 0..400)
         ) {
-            let (mut map, mut model) = (CallMap::default(), BTreeMap::new());
+            let mut map = CallMap::default();
+            let mut model = BTreeMap::new();
             for (step, (caller, sequence, enters)) in steps.into_iter().enumerate() {
                 let id = id(caller, sequence);
                 if enters {

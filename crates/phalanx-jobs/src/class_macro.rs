@@ -202,7 +202,9 @@ pub const fn check_class_name(name: &str) {
         !name.is_empty() && name.len() <= CLASS_NAME_BYTES_MAX,
         "a job class name must be 1 to 64 bytes long"
     );
-    let (name, reserved, mut at) = (name.as_bytes(), BUILTIN_PREFIX.as_bytes(), 0);
+    let name = name.as_bytes();
+    let reserved = BUILTIN_PREFIX.as_bytes();
+    let mut at = 0;
     while at < reserved.len() && at < name.len() && name[at] == reserved[at] {
         at += 1;
     }

@@ -72,7 +72,9 @@ mod tests {
             steps in prop::collection::vec((any::<bool>(), 0u64..60, 0u64..40), 1..100)
         ) {
             let start = Instant::now();
-            let (mut now, mut earliest, mut table) = (start, EarliestDeadline::default(), CallMap::default());
+            let mut now = start;
+            let mut earliest = EarliestDeadline::default();
+            let mut table = CallMap::default();
             for (number, (leaves, deadline_ms, wait_ms)) in steps.into_iter().enumerate() {
                 let deadline = now + Duration::from_millis(deadline_ms);
                 table.insert(id(number), deadline);

@@ -78,7 +78,9 @@ mod tests {
 
     #[test]
     fn exit_status_has_expected_state_and_text() {
-        let (four, killed, success) = (ProgramExit::Code(4), ProgramExit::Signal(9), ProgramExit::Code(0));
+        let four = ProgramExit::Code(4);
+        let killed = ProgramExit::Signal(9);
+        let success = ProgramExit::Code(0);
         let panicked = EndSummary::Aborted(Reason::Panicked("over".to_owned()));
         for (end, exit, why, state, text) in [
             (EndSummary::Done, Some(four), None, TaskState::Failed, "exited with code 4"),

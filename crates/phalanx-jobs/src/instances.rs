@@ -92,7 +92,7 @@ impl InstanceTable {
         let state = self.instances.get_mut(&key)?;
         let was_running = state.tasks.front() == Some(task);
         state.tasks.retain(|other| other != task);
-        let next = state.tasks.front().cloned().filter(|_| was_running);
+        let next = if was_running { state.tasks.front().cloned() } else { None };
         if state.tasks.is_empty() {
             self.ends += 1;
             state.ended = Some(self.ends);

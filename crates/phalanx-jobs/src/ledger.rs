@@ -151,7 +151,9 @@ impl Pool {
     /// Returns whether `held` would still fit after taking `shares`.
     fn leaves(&self, shares: &[(usize, u64)], held: u64) -> bool {
         let mut used = self.used.clone();
-        shares.iter().for_each(|(slot, amount)| used[*slot] += amount);
+        for (slot, amount) in shares.iter() {
+            used[*slot] += amount;
+        }
         self.allocate(&used, held).is_some()
     }
 }
@@ -262,7 +264,8 @@ impl Ledger {
         let (FORMAT, stored) = postcard::from_bytes::<(u8, Vec<EncodedShare<'_>>)>(encoded).ok()? else {
             return None;
         };
-        let (mut state, mut shares) = (self.state(), SortedMap::<String, Shares>::new());
+        let mut state = self.state();
+        let mut shares = SortedMap::<String, Shares>::new();
         for (name, device, amount) in stored {
             let Some(pool) = state.pools.get_mut(name) else { continue };
             let slot = pool.devices.iter().position(|id| Some(id.as_str()) == device);
@@ -377,7 +380,8 @@ impl State {
 
 impl Reservation {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let (state, mut stored) = (self.ledger.state(), Vec::<EncodedShare<'_>>::new());
+        let state = self.ledger.state();
+        let mut stored = Vec::<EncodedShare<'_>>::new();
         for (name, shares) in &self.shares {
             let device = |slot: usize| Some(state.pools.get(name)?.devices.get(slot)?.as_str());
             stored.extend(shares.iter().map(|&(slot, amount)| (name.as_str(), device(slot), amount)));
@@ -401,7 +405,8 @@ impl Reservation {
     /// Returns the environment variables that name the reserved devices, such as `CUDA_VISIBLE_DEVICES`.
     #[must_use]
     pub fn environment(&self) -> Vec<(String, String)> {
-        let (state, mut variables) = (self.ledger.state(), Vec::new());
+        let state = self.ledger.state();
+        let mut variables = Vec::new();
         for (name, shares) in &self.shares {
             let Some(pool) = state.pools.get(name).filter(|pool| !pool.devices.is_empty()) else { continue };
             let ids: Vec<&str> = shares.iter().map(|(slot, _)| pool.devices[*slot].as_str()).collect();
@@ -481,14 +486,16 @@ mod tests {
 
     #[test]
     fn a_hold_keeps_freed_resources_from_items_only() {
-        let (ledger, one, two) =
-            (Ledger::new(resources("cores=3")), resources("cores=1"), resources("cores=2"));
+        let ledger = Ledger::new(resources("cores=3"));
+        let one = resources("cores=1");
+        let two = resources("cores=2");
         let mut items: Vec<_> = std::iter::from_fn(|| ledger.reserve(&one)).collect();
         assert!(ledger.hold(&two) && !ledger.hold(&one));
         items.truncate(1);
         assert!(ledger.reserve(&one).is_none());
         items.clear();
-        let (item, task) = (ledger.reserve(&one), ledger.reserve_for_task(&two, None));
+        let item = ledger.reserve(&one);
+        let task = ledger.reserve_for_task(&two, None);
         assert!(item.is_some() && task.is_some());
         ledger.end_hold();
         assert!(!ledger.hold(&two), "items are not the obstacle");
@@ -507,9 +514,11 @@ mod tests {
             steps in prop::collection::vec((0..5_u64, 0..9_u64, any::<bool>(), 0..12_usize), 0..60),
         ) {
             let total = resources("cores=2,gpu=3");
-            let (ledger, mut taken) = (Ledger::new(total.clone()), Vec::<(Reservation, u64, u64)>::new());
+            let ledger = Ledger::new(total.clone());
+            let mut taken = Vec::<(Reservation, u64, u64)>::new();
             for (cores, gpu, is_task, dropped) in steps {
-                let (cores, gpu) = (cores * 250, gpu * 250);
+                let cores = cores * 250;
+                let gpu = gpu * 250;
                 let needs = Resources::new().with_thousandths("cores", cores).with_thousandths("gpu", gpu);
                 let before = ledger.free();
                 let reservation = ledger.take(&mut ledger.state(), &needs, is_task);

@@ -293,7 +293,9 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
     fn request(&self, cx: RequestContext, body: Bytes, answers: Sender<FromUser>) -> Work {
         let handler = self.handler.clone();
         Box::pin(async move {
-            let (call, life) = (cx.call.clone(), cx.shared.clone());
+            let call = cx.call.clone();
+            let life = cx.shared.clone();
+
             // Create the handler's future lazily so that it reuses the space of its arguments. The enclosing
             // future is moved several times per request, so its size matters.
             let handling = lazy(|_| match codec::decode(&body) {
@@ -303,6 +305,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
             let mut handling = pin!(AssertUnwindSafe(handling.flatten()).catch_unwind());
             let ended =
                 life.unless_cancelled(|cx| life.run(|| poll_handler(handling.as_mut(), cx, &life.refusal)));
+
             let outcome = match ended.await {
                 None => return,
                 Some(HandlerResult::Returned(Ok(Ok(reply)))) => {
@@ -314,6 +317,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 Some(HandlerResult::Refused) => Err(life.refusal.reason()),
                 Some(HandlerResult::Returned(Err(reason)) | HandlerResult::Panicked(reason)) => Err(reason),
             };
+
             let outcome = outcome.unwrap_or_else(Outcome::Aborted);
             life.end(&outcome);
             let answer = FromUser::Answer(call, outcome);
@@ -331,7 +335,9 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 Ok(task) => task,
                 Err(reason) => return TaskEnd::Aborted(reason),
             };
-            let (refusal, life) = (Arc::<Refusal>::default(), parts.life.clone());
+
+            let refusal = Arc::<Refusal>::default();
+            let life = parts.life.clone();
             let cx: TaskContext<C> = TaskContext {
                 task: parts.task,
                 instance: parts.instance,
@@ -346,6 +352,7 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                 data: parts.data,
                 class: PhantomData,
             };
+
             let mut running = pin!(AssertUnwindSafe(async { handler.task(cx, task).await }).catch_unwind());
             let end = match life.run_all(poll_fn(|cx| poll_handler(running.as_mut(), cx, &refusal))).await {
                 HandlerResult::Returned(Ok(output)) => codec::encode_from_worker(&output).map(TaskEnd::Done),
@@ -394,13 +401,15 @@ impl<C: JobClass, H: JobHandler<C>> AnyJob for Job<C, H> {
                     return Vec::new();
                 }
             };
+
             let erase = |Kept { id, on_disconnect, instance, task }: Kept<C>| {
                 let encoded = codec::encode(&task);
                 let body = encoded.inspect_err(
                     |reason| tracing::error!(class = C::NAME, task = %id, %reason, "cannot encode the input of a kept task; the task is lost"),
                 );
                 let class = codec::class_id::<C>();
-                let (user, age) = (handler.kept_user(&id), handler.kept_age(&id));
+                let user = handler.kept_user(&id);
+                let age = handler.kept_age(&id);
                 let reservation = catch_unwind(AssertUnwindSafe(|| handler.kept_reservation(&id))).unwrap_or_default();
                 Some(AnyKept { age, user, id, class, on_disconnect, instance, body: body.ok()?, reservation })
             };

@@ -121,14 +121,16 @@ impl BegunTable {
     /// Records that a call has started and that its outcome goes to `reply_to`. Call this only after
     /// [`BegunTable::lookup`] returned [`Begun::No`].
     pub fn begin(&mut self, id: CallId, reply_to: LinkNumber) {
-        let (known, generation) =
-            (self.callers.entry(id.caller.node.clone()).or_default(), id.caller.generation);
+        let known = self.callers.entry(id.caller.node.clone()).or_default();
+        let generation = id.caller.generation;
         if !known.iter().rev().any(|caller| caller.generation == generation) {
             // The caller has restarted, so delayed calls of its earlier processes must not run. An adopted call is
             // old itself, and does not show which process is the current one.
             let earlier =
                 known.iter_mut().filter(|caller| caller.generation < generation && reply_to != NO_LINK);
-            earlier.for_each(|caller| caller.floor = Some(u64::MAX));
+            for caller in earlier {
+                caller.floor = Some(u64::MAX);
+            }
             known.push(Caller { generation, floor: None });
             known.drain(..known.len().saturating_sub(GENERATIONS_MAX));
         }
@@ -166,18 +168,21 @@ impl BegunTable {
             Outcome::Done(body) | Outcome::Failed(body) => body.len(),
             _ => 0,
         };
+
         // The newest outcome is always kept, even if it exceeds the byte limit.
         while self.ended.len() >= ENDED_CALLS_MAX
             || (self.ended_bytes + bytes > ENDED_BYTES_MAX && !self.ended.is_empty())
         {
             self.forget_oldest();
         }
+
         let state = self.calls.get_mut(id)?;
         let State::Running { reply_to } = *state else { return None };
         self.running -= 1;
         self.ended.push_back(EndedCall { id: id.clone(), bytes, deadline });
         self.ended_bytes += bytes;
         *state = State::Ended(outcome);
+
         match state {
             State::Ended(outcome) => Some((reply_to, outcome)),
             State::Running { .. } => None,
@@ -276,7 +281,9 @@ mod tests {
     #[test]
     #[expect(clippy::disallowed_methods, reason = "any instant will do")]
     fn outcome_expires_only_after_its_deadline_and_its_call_never_runs_again() {
-        let (mut table, start, done) = (BegunTable::default(), Instant::now(), Outcome::Done("x".into()));
+        let mut table = BegunTable::default();
+        let start = Instant::now();
+        let done = Outcome::Done("x".into());
         let deadlines = [None, Some(start + EXPIRY_DELAY)].into_iter().chain([Some(start); 1_000]);
         for (sequence, deadline) in (0..).zip(deadlines) {
             table.begin(id("a", 1, sequence), LinkNumber(1));
@@ -286,8 +293,8 @@ mod tests {
         assert_eq!(table.calls.len(), 1_002);
         table.expire(start + EXPIRY_DELAY);
         assert_eq!([table.calls.len(), table.ended_bytes], [ENDED_CALLS_MIN + 2; 2]);
-        let (states, kept) =
-            ([0, 1, 2, 1_001, 1_002].map(|at| table.lookup(&id("a", 1, at))), Begun::Ended(done));
+        let states = [0, 1, 2, 1_001, 1_002].map(|at| table.lookup(&id("a", 1, at)));
+        let kept = Begun::Ended(done);
         assert_eq!(states, [kept.clone(), kept.clone(), Begun::Forgotten, kept, Begun::No]);
     }
 

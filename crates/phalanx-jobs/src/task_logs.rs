@@ -184,7 +184,8 @@ mod tests {
         fn total_size_is_bounded(steps in prop::collection::vec((0u64..12, 0usize..1_200, 0u8..12), 1..60)) {
             let bytes_max = 40_000;
             let mut logs = TaskLogs::new(bytes_max);
-            let (mut ended, mut next) = (VecDeque::new(), 1_000);
+            let mut ended = VecDeque::new();
+            let mut next = 1_000;
             let mut names: Vec<u64> = (0..12).collect();
             for (at, length, action) in steps {
                 let at = usize::try_from(at).unwrap();

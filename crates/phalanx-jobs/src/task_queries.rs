@@ -220,7 +220,8 @@ pub struct TaskNote {
 
 /// Truncates a program and its arguments to [`PROGRAM_BYTES_MAX`].
 pub(crate) fn truncate_command_line(args: impl IntoIterator<Item = String>) -> Vec<String> {
-    let (mut kept, mut left) = (Vec::new(), PROGRAM_BYTES_MAX);
+    let mut kept = Vec::new();
+    let mut left = PROGRAM_BYTES_MAX;
     for arg in args {
         // Count a separator, so that empty arguments also count toward the limit.
         let bytes = arg.len() + 1;

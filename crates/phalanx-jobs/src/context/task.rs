@@ -375,17 +375,14 @@ impl<C: JobClass> TaskContext<C> {
                 }
                 ToTask::Command(call, body, scope, open) => match codec::decode(&body) {
                     Ok(command) => {
-                        let to_driver = self.to_driver.clone();
-                        return Some(Signal::Command(
-                            command,
-                            CommandReply {
-                                call: Some(call),
-                                to_driver,
-                                scope,
-                                open: Some(open),
-                                class: PhantomData,
-                            },
-                        ));
+                        let reply = CommandReply {
+                            call: Some(call),
+                            to_driver: self.to_driver.clone(),
+                            scope,
+                            open: Some(open),
+                            class: PhantomData,
+                        };
+                        return Some(Signal::Command(command, reply));
                     }
                     Err(reason) => {
                         drop(open);

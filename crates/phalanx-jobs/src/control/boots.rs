@@ -80,10 +80,14 @@ impl Boots {
     /// even if only to report the task as lost. A task that survived a worker restart is tracked only for the
     /// current process.
     pub(super) fn follows(&self, generation: Generation, task: &TaskId) -> bool {
-        let continues = self.current.as_ref().is_some_and(|current| current.contains(task));
-        let closing = self.closing.iter().filter(|_| !continues && !planted!("closing-state-lost"));
-        let mut all = self.current.iter().chain(closing);
-        all.any(|logs| logs.generation() == generation && logs.contains(task))
+        if let Some(current) = &self.current
+            && current.contains(task)
+        {
+            return current.generation() == generation;
+        }
+
+        !planted!("closing-state-lost")
+            && self.closing.iter().any(|logs| logs.generation() == generation && logs.contains(task))
     }
 
     /// Switches to the event logs of a restarted worker's new process. The tasks of the old process are
@@ -190,8 +194,8 @@ impl Boots {
     /// `serves_current` is set.
     pub(super) fn dispatch_held_back(&mut self, now: Instant, serves_current: bool, fx: &mut Effects) {
         let serves_current = serves_current || self.has_exited();
-        let current = self.current.iter_mut().filter(|_| serves_current);
-        for logs in current.chain(&mut self.closing) {
+        let current = if serves_current { self.current.as_mut() } else { None };
+        for logs in current.into_iter().chain(&mut self.closing) {
             logs.dispatch_held_back(now, fx);
         }
     }
@@ -235,7 +239,9 @@ impl Boots {
     /// states of the worker's earlier processes leave free.
     fn update_state_budget(&mut self) {
         let taken = self.closing.iter().map(BootLogs::states_bytes).sum();
-        self.current.iter_mut().for_each(|current| current.reserve_for_earlier_boots(taken));
+        if let Some(current) = &mut self.current {
+            current.reserve_for_earlier_boots(taken);
+        }
     }
 }
 
@@ -277,8 +283,11 @@ impl Boots {
             self.absence.as_mut().is_some_and(Absence::shorten) && has_majority && fx.history.is_some();
         self.handle_timeout(now, has_majority, fx);
 
-        let current = self.current.iter().filter(|_| will_expire && self.absence.is_some());
-        self.backlog() + current.flat_map(|current| current.awaited(|_| true)).count()
+        let expiring = match &self.current {
+            Some(current) if will_expire && self.absence.is_some() => current.awaited(|_| true).count(),
+            _ => 0,
+        };
+        self.backlog() + expiring
     }
 
     /// Prepares for the removal of these logs. A worker that returns later may repeat ends whose acknowledgements it has
@@ -400,9 +409,12 @@ impl Boots {
 
     /// Returns the number of tasks of absent or earlier processes whose handlers have yet to finish.
     pub(super) fn backlog(&self) -> usize {
-        let current = self.current.iter().filter(|_| self.has_exited());
-        let closing = self.closing.iter().map(|logs| logs.backlog().max(1));
-        current.map(BootLogs::backlog).chain(closing).sum()
+        let exited = match &self.current {
+            Some(current) if self.has_exited() => current.backlog(),
+            _ => 0,
+        };
+        let closing: usize = self.closing.iter().map(|logs| logs.backlog().max(1)).sum();
+        exited + closing
     }
 
     /// Returns whether handlers still expect something from these logs.

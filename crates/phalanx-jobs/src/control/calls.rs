@@ -73,19 +73,22 @@ impl Proxy {
                         return fx.event(ControlEvent::Reply(call.id, Outcome::NotExecuted(reason)));
                     }
                 };
+
                 if let (Verb::Start { class, instance, .. }, Some(logs)) =
                     (&call.verb, self.boots.current_mut())
                 {
                     let name = TaskName::in_list(extensions);
                     logs.open(TaskId(call.id.clone()), class.clone(), instance.clone(), name);
                 }
+
                 self.in_flight.insert(call.id.clone(), call.deadline);
                 let remaining_ms = crate::wire::remaining_ms(call.deadline.saturating_duration_since(now));
                 let ProxyCall { id, generation, verb, .. } = call;
                 let call = Call { id, fence, generation, remaining_ms, verb };
-                let frame = match trace.filter(|_| wire >= TRACES_SINCE) {
-                    Some(trace) => call.to_traced_frame(&trace),
-                    None => Message::from(call).to_frame(),
+
+                let frame = match trace {
+                    Some(trace) if wire >= TRACES_SINCE => call.to_traced_frame(&trace),
+                    _ => Message::from(call).to_frame(),
                 };
                 return fx.transmit(link.link, frame.append(suffix));
             }

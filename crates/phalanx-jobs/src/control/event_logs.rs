@@ -214,8 +214,10 @@ impl BootLogs {
         };
         log.reported = Reported::Started;
         log.notices.has_started = true;
-        let (class, instance) = (log.class.clone(), log.instance.clone());
-        let (worker, task) = (self.worker.clone(), task.clone());
+        let class = log.class.clone();
+        let instance = log.instance.clone();
+        let worker = self.worker.clone();
+        let task = task.clone();
         fx.event(ControlEvent::TaskStarted { worker, task, class, instance });
         true
     }
@@ -272,7 +274,8 @@ impl BootLogs {
     /// The first list holds the states that have not been passed to a handler yet. The second holds the IDs
     /// of the tasks whose state is currently held by a handler.
     pub(crate) fn states_to_offer(&self) -> (Vec<TaskState>, Vec<TaskId>) {
-        let (mut waiting, mut with_handler) = (Vec::new(), Vec::new());
+        let mut waiting = Vec::new();
+        let mut with_handler = Vec::new();
         for (task, log) in self.tasks.iter().filter(|(_, log)| !log.kept_by_worker) {
             match &log.restore {
                 Some(Some(state)) => waiting.push(TaskState { task: task.clone(), state: state.clone() }),
@@ -486,8 +489,10 @@ impl TaskEventLog {
             return;
         }
         self.reported = Reported::Ended;
-        let (class, instance) = (self.class.clone(), self.instance.clone());
-        let (worker, task) = (worker.clone(), task.clone());
+        let class = self.class.clone();
+        let instance = self.instance.clone();
+        let worker = worker.clone();
+        let task = task.clone();
         fx.event(ControlEvent::TaskEnded { worker, task, class, instance, end });
     }
 
@@ -513,6 +518,7 @@ impl BootLogs {
     /// Queues an incoming entry for [`BootLogs::dispatch`]. Returns whether the entry was a duplicate.
     pub(crate) fn receive(&mut self, mut event: EventEntry) -> Result<bool, Violation> {
         let Some(log) = self.tasks.get_mut(&event.task) else { return Ok(true) };
+
         // A gap may have grown since its start was received. The handler must see each sequence number only
         // once.
         let first = event.sequence.max(log.cursor.received().saturating_add(1));
@@ -521,6 +527,7 @@ impl BootLogs {
             Received::Missing => return Err(Violation::OutOfOrder(Kind::Event)),
             Received::Next => {}
         }
+
         // The worker's in-flight window bounds both queued and dispatched entries.
         if self.waiting >= ENTRIES_MAX || self.waiting_bytes >= EVENTS_BYTES_MAX {
             return Err(Violation::Flood);
@@ -529,6 +536,7 @@ impl BootLogs {
         if planted!("gap-not-told") && matches!(event.body, EventBody::Gap { .. }) {
             return Ok(false);
         }
+
         self.waiting += 1;
         self.waiting_bytes += event.body.bytes();
         log.waiting.push_back((first, event.body));
@@ -642,6 +650,7 @@ impl BootLogs {
         let log = self.tasks.get_mut(task).filter(|log| log.dispatched_through == Some(through))?;
         log.dispatched_through = None;
         self.dispatched.end(task);
+
         // The state that `started` has left is stored at the position 0.
         if through > log.cursor.handled() || log.cursor.handled() == 0 {
             self.states_bytes -= log.state_bytes();
@@ -651,6 +660,7 @@ impl BootLogs {
             log.kept_by_worker = checkpoint.is_some();
             self.states_bytes += log.state_bytes();
         }
+
         let closes = log.ended && log.waiting.is_empty();
         let handled = PendingAck { task: task.clone(), through, checkpoint, closes };
         if closes {
@@ -664,6 +674,7 @@ impl BootLogs {
         } else if !log.confirmed && self.expected == 0 {
             self.remove(task);
         }
+
         Some(handled)
     }
 
@@ -695,7 +706,8 @@ impl BootLogs {
     /// Drops the queued entries, which the worker sends again in its next session. They are kept until then, in case
     /// the worker never returns.
     pub(super) fn rewind(&mut self) {
-        (self.waiting, self.waiting_bytes) = (0, 0);
+        self.waiting = 0;
+        self.waiting_bytes = 0;
         self.held_back.clear();
         self.discarded.clear();
         for log in self.tasks.values_mut() {
@@ -716,7 +728,8 @@ impl BootLogs {
         }
         self.rewind();
         self.stage = Stage::Open;
-        (self.closed, self.has_warned) = (0, false);
+        self.closed = 0;
+        self.has_warned = false;
         if self.tasks.len() > TASKS_MAX {
             self.warn_limit_exceeded(LimitExceeded::Tasks);
             self.retain(|log| log.dispatched_through.is_some());
@@ -754,15 +767,18 @@ impl BootLogs {
         if class.name.len() > CLASS_NAME_BYTES_MAX {
             return Err(Violation::TooLarge(Kind::TaskSnapshot));
         }
+
         if let Some(ended) = self.ended.iter().find(|ended| ended.task == task) {
             let again = ended.clone();
             self.forget_unconfirmed();
             return Ok(Some(again));
         }
+
         let is_new = !self.tasks.contains_key(&task);
         let log = self.tasks.entry(task.clone()).or_insert_with(|| TaskEventLog::new(class, instance));
         log.confirmed = true;
         log.notices.is_resumed = true;
+
         let acked = if planted!("lost-cursor") && is_new { acked + 1 } else { acked };
         let mut exceeds = false;
         if log.cursor.resume(acked) || is_new {
@@ -770,20 +786,25 @@ impl BootLogs {
             log.kept_by_worker = checkpoint.is_some() || acked == 0;
             // A state is useless without a handler here, and the worker keeps it for the next owner.
             let state = match checkpoint {
-                Some(state) => Some(state).filter(|_| self.handled.has(&log.class)),
+                Some(state) => self.handled.has(&log.class).then_some(state),
                 None => self.offered.remove(&task),
             };
+
             let budget = self.states_bytes_max.saturating_sub(self.states_bytes);
             exceeds = state.as_ref().is_some_and(|state| state.len() > budget);
-            (log.restore, log.checkpoint) = (Some(state.filter(|_| !exceeds)), None);
+            log.restore = Some(if exceeds { None } else { state });
+            log.checkpoint = None;
             self.states_bytes += log.state_bytes();
         }
-        let (through, checkpoint) = (log.cursor.handled(), log.checkpoint.clone());
+
+        let through = log.cursor.handled();
+        let checkpoint = log.checkpoint.clone();
         if through > acked {
             // The worker missed the last acknowledgement. It is resent with this checkpoint, which the worker
             // then stores.
             log.kept_by_worker = checkpoint.is_some();
         }
+
         if exceeds {
             self.warn_limit_exceeded(LimitExceeded::States);
         }

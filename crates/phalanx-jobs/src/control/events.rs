@@ -24,7 +24,8 @@ impl Proxy {
         fx: &mut Effects,
     ) -> Result<(), Violation> {
         let Some(logs) = self.boots.current_mut() else { return Ok(()) };
-        let (fence, task) = (snapshot.fence, snapshot.task.clone());
+        let fence = snapshot.fence;
+        let task = snapshot.task.clone();
         let handled = logs.resume(snapshot)?;
         logs.report_started(&task, fx);
         logs.dismiss_if_lost(&task, fx);
@@ -63,7 +64,8 @@ impl Proxy {
 
         self.ack_too_early(&event, fx);
         let Some(logs) = self.boots.current_mut() else { return Ok(()) };
-        let (task, end) = (event.task.clone(), event.body.end().map(EndSummary::from));
+        let task = event.task.clone();
+        let end = event.body.end().map(EndSummary::from);
         let sequence = event.sequence;
         match logs.receive(event)? {
             true => fx.event(ControlEvent::Redelivered(1)),
@@ -125,7 +127,9 @@ impl Proxy {
     /// Injected bug: acknowledges an event on arrival, before its handler has run.
     fn ack_too_early(&self, event: &EventEntry, fx: &mut Effects) {
         if let (true, Some(link)) = (planted!("ack-before-handler"), &self.link) {
-            let (fence, through, task) = (event.fence, event.sequence, event.task.clone());
+            let fence = event.fence;
+            let through = event.sequence;
+            let task = event.task.clone();
             fx.send(link.link, Ack { fence, task, through, checkpoint: None });
         }
     }

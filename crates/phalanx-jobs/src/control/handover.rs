@@ -104,8 +104,11 @@ impl Proxy {
             return;
         }
         let valid_ms = u64::try_from(remaining.as_millis()).unwrap_or(0);
-        let (worker, generation, fence) = (self.worker.clone(), logs.generation(), *fence);
-        let (receiver, cursors) = (handover.to().clone(), logs.cursors());
+        let worker = self.worker.clone();
+        let generation = logs.generation();
+        let fence = *fence;
+        let receiver = handover.to().clone();
+        let cursors = logs.cursors();
         let token = HandoverToken { worker: worker.clone(), generation, fence, receiver, cursors }.encode();
         let (states, states_of) = logs.states_to_offer();
         let number = self.sender.offer_number();
@@ -154,7 +157,8 @@ impl Proxy {
     /// Fails the handover. This node remains the owner and retries after a backoff.
     fn fail_handover(&mut self, now: Instant, blocker: Blocker, fx: &mut Effects) {
         if let Claim::HandingOver(_, handover) = &self.claim {
-            let (to, why) = (handover.to(), &blocker.reason);
+            let to = handover.to();
+            let why = &blocker.reason;
             tracing::info!(worker = %self.worker, %to, %why, "handover failed and will be retried");
         }
         self.sender.handle_failed(now, blocker);

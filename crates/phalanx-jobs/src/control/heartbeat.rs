@@ -6,13 +6,16 @@ use super::event_logs::BootLogs;
 use super::proxy::Proxy;
 use super::{ControlEvent, Effects, LinkEnd};
 use crate::ownership::{Acting, Owners};
-use crate::session::{Session, SessionTimeout};
+use crate::session::SessionTimeout;
 use crate::wire::Beat;
 
 impl Proxy {
     /// Returns the time of the next heartbeat check. The check may run slightly late.
     pub(crate) fn poll_session(&self) -> Option<Instant> {
-        self.session.as_ref().filter(|_| self.claim.expects_heartbeats()).and_then(Session::poll_timeout)
+        if !self.claim.expects_heartbeats() {
+            return None;
+        }
+        self.session.as_ref()?.poll_timeout()
     }
 
     /// Sends a heartbeat if one is due, and closes the link of a worker that has timed out.
@@ -28,8 +31,8 @@ impl Proxy {
                 (SessionTimeout::Beat, Some(_))
                     if !self.boots.current().is_some_and(BootLogs::is_resumed) => {}
                 (SessionTimeout::Beat, Some(fence)) => {
-                    let acting = self.acting.as_ref().filter(|_| !self.knows_standbys);
-                    let standbys = acting.map(Acting::to_dial);
+                    let standbys =
+                        if self.knows_standbys { None } else { self.acting.as_ref().map(Acting::to_dial) };
                     self.knows_standbys = true;
                     fx.send(link, Beat { fence, roster: owners.roster(), standbys });
                 }

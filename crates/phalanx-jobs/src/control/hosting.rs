@@ -25,7 +25,8 @@ impl Proxy {
     /// worker.
     #[must_use]
     pub fn serving(&self) -> Option<(LinkNumber, Fence, Generation)> {
-        let (link, fence) = (self.link.as_ref()?, self.fence()?);
+        let link = self.link.as_ref()?;
+        let fence = self.fence()?;
         Some((link.link, fence, link.boot.generation))
     }
 

@@ -219,7 +219,8 @@ mod tests {
         fn counts_match_model_and_window_is_bounded(turns in actions()) {
             let names: Vec<NodeId> = (0..12).map(|number| NodeId::new(&format!("w{number}")).unwrap()).collect();
             let mut now = Instant::now();
-            let (mut losses, mut mass) = (Losses::default(), MassFailure::default());
+            let mut losses = Losses::default();
+            let mut mass = MassFailure::default();
             let mut presences = [Presence::Away; 12];
             let mut worst = None;
             for (passed, worker, action) in turns {

@@ -51,7 +51,9 @@ impl Proxy {
     /// An earlier grant only means that the other node has yet to notice its own loss.
     pub(super) fn handle_rehosted(&mut self, generation: Generation, fence: Fence) {
         let own = self.boots.current().map(|logs| (logs.generation(), self.last_fence));
-        if let Some(loss) = self.loss.as_mut().filter(|_| own < Some((generation, fence))) {
+        if own < Some((generation, fence))
+            && let Some(loss) = &mut self.loss
+        {
             loss.is_missed = false;
         }
     }

@@ -75,7 +75,8 @@ impl HandoverSender {
     /// Clears the handover backoff and the last handover failure, after the worker has accepted this node as
     /// its owner again.
     pub(super) fn handle_attached(&mut self) {
-        (self.backoff_until, self.failure) = (None, None);
+        self.backoff_until = None;
+        self.failure = None;
     }
 
     /// Returns why the last attempt to hand the worker over to the control node that should host it failed.

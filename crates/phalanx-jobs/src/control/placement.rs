@@ -33,8 +33,10 @@ impl Proxy {
             }
         }
         if self.acting != acting {
-            (self.acting, self.knows_standbys) = (acting, false);
+            self.acting = acting;
+            self.knows_standbys = false;
         }
+
         let mine = self.acting.as_ref().is_some_and(|acting| {
             let fails_over = self.fence().is_none() && self.failover_for.as_ref() == Some(&acting.node);
             owners.is_me(&acting.node) || fails_over
@@ -53,6 +55,7 @@ impl Proxy {
             Step::Give => {}
             Step::Keep => self.cancel_handover(now, fx),
         }
+
         self.watch_own_worker(now, owners);
     }
 
@@ -105,28 +108,34 @@ impl Proxy {
         if attached.classes.len() > CLASSES_MAX || has_long_name {
             return Err(Violation::TooLarge(Kind::Attached));
         }
+
         let states = self.receiver.offer(now).map(|offer| offer.states.clone());
         self.receiver.drop_offer();
         if let Some(logs) = self.boots.current_mut() {
             logs.expect_states(states.unwrap_or_default());
             logs.begin(attached.tasks)?;
         }
+
         self.boots.end_absence();
         if let Some(session) = &mut self.session {
             session.grant(now, attached.fence);
         }
         self.last_fence = attached.fence;
         self.claim = Claim::Active(attached.fence);
-        (self.refused_for, self.failover_for, self.linger_until) = (None, None, None);
+        self.refused_for = None;
+        self.failover_for = None;
+        self.linger_until = None;
         self.sender.handle_attached();
         if let Some(link) = &self.link {
             fx.event(ControlEvent::OpenEventLane(link.link));
         }
+
         let Attached { tasks, labels, classes, .. } = attached;
         self.reported = WorkerReport { tasks, labels, classes, usage: Usage::default() };
         fx.changes.record(&self.worker);
         self.set_status(attached.status, fx);
         self.allow_events(now, attached.fence, owners, fx);
+
         // Placement may have changed while the claim was in flight.
         self.apply_placement(now, owners, fx);
         Ok(())
@@ -140,19 +149,23 @@ impl Proxy {
             return;
         }
         self.last_fence = self.last_fence.max(fence);
+
         let failover_target = self.failover_for.take();
         if failover_target.is_some()
             && failover_target.as_ref() == self.acting.as_ref().map(|acting| &acting.node)
         {
             // The worker no longer needs a fallback host.
-            return self.claim = Claim::Redirected;
+            self.claim = Claim::Redirected;
+            return;
         }
+
         let offered = self.receiver.offer(now).is_some_and(|offer| offer.fence == fence);
         let retry = if offered { OFFER_RETRY } else { CLAIM_RETRY };
         if !offered {
             self.receiver.drop_offer();
             self.request_handover(&present, owners, fx);
         }
+
         self.refused_for = Some(present);
         self.claim = Claim::Attaching { retry_at: Some(now + retry) };
     }

@@ -162,6 +162,7 @@ impl Proxy {
         {
             return fx.event(ControlEvent::CloseLink(link.link, "a later run of this worker is known"));
         }
+
         if self.link.is_some() {
             self.lose(now, LinkEnd::Lost, fx);
         }
@@ -170,15 +171,20 @@ impl Proxy {
             self.receiver.drop_offer();
             self.boots.begin(now, link.boot.generation, fx);
         }
+
         self.boots.handle_link();
         self.has_left = false;
         self.role = link.role;
-        let (boot, session_link) = (link.boot.clone(), SessionLink::new(link.link, link.role));
+
+        let boot = link.boot.clone();
+        let session_link = SessionLink::new(link.link, link.role);
         self.session = Some(Session::new(now, Side::Control, boot, &self.worker, session_link, config));
         self.link = Some(link);
         self.loss = None;
         self.claim = Claim::None;
-        (self.refused_for, self.failover_for) = (None, None);
+        self.refused_for = None;
+        self.failover_for = None;
+
         self.apply_placement(now, owners, fx);
         if !matches!(self.claim, Claim::Attaching { .. }) {
             // This node is not claiming the worker, so it will not get the list of tasks that survived a
@@ -215,15 +221,19 @@ impl Proxy {
     }
 
     pub(super) fn lose(&mut self, now: Instant, end: LinkEnd, fx: &mut Effects) {
-        let (hosted, left) = (self.fence().is_some(), end == LinkEnd::Left);
+        let hosted = self.fence().is_some();
+        let left = end == LinkEnd::Left;
+
         self.session = None;
         assert!(!planted!("panic-on-loss") || self.in_flight.is_empty(), "calls are still in flight");
         self.in_flight.lose_all(end, fx);
+
         if let Some(fence) = self.fence() {
             let kept_tasks = (self.status == NodeStatus::Stopped).then_some(self.reported.tasks);
             self.boots.begin_absence(now, Absence::new(now, fence, end, kept_tasks), fx);
         }
         self.boots.request_survivors(now, fx);
+
         if self.claim != Claim::Redirected {
             self.claim = Claim::None;
         }
@@ -234,6 +244,7 @@ impl Proxy {
             is_missed: hosted && !stops,
             is_reconnecting: hosted && end == LinkEnd::Renewed,
         });
+
         if hosted {
             self.set_status(if left { NodeStatus::Stopped } else { NodeStatus::NotConnected }, fx);
         }
@@ -257,6 +268,7 @@ impl Proxy {
             Admitted::Message(message) => message,
             Admitted::Stale(_) => return Ok(()),
         };
+
         match message {
             // Accept this even if the claim was abandoned, because the worker grants a previously refused
             // claim when its owner goes away. Placement then decides whether to keep the worker.
@@ -318,7 +330,8 @@ impl Proxy {
             Claim::HandingOver(_, handover) => Some(handover.poll_timeout().unwrap_or(handover.until())),
             Claim::None | Claim::Redirected | Claim::Active(_) => self.sender.backoff_until(),
         };
-        let (lost, returns) = (self.loss.map(Loss::kept_until), self.loss.and_then(Loss::reconnect_deadline));
+        let lost = self.loss.map(Loss::kept_until);
+        let returns = self.loss.and_then(Loss::reconnect_deadline);
         let times = [
             step,
             lost,
@@ -340,18 +353,22 @@ impl Proxy {
             self.claim = Claim::None;
             self.apply_placement(now, owners, fx);
         }
+
         self.sender.handle_timeout(now);
         self.boots.handle_timeout(now, owners.may_give(), fx);
         if let Some(loss) = &mut self.loss {
             loss.is_reconnecting = loss.reconnect_deadline().is_some_and(|until| now < until);
         }
+
         self.claim_own_worker(now, owners, fx);
         // A caller with a later deadline retries at the next owner, with the same call ID.
         if self.linger_until.take_if(|until| *until <= now).is_some() {
             self.in_flight.lose_all(LinkEnd::Lost, fx);
         }
+
         self.handle_handover_timeout(now, fx);
         self.handle_session_timeout(now, owners, fx);
+
         self.loss.is_some_and(|loss| loss.kept_until() <= now)
     }
 

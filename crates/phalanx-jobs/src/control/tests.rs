@@ -33,7 +33,8 @@ fn event(task: &TaskId, sequence: u64, body: EventBody) -> EventEntry {
 }
 
 fn snapshot(task: &TaskId, acked: u64) -> TaskSnapshot {
-    let (task, class) = (task.clone(), class());
+    let task = task.clone();
+    let class = class();
     TaskSnapshot { fence: Fence(1), task, class, acked, checkpoint: None, instance: None }
 }
 
@@ -61,7 +62,8 @@ fn snapshot_count_is_bounded_and_enforced() {
 
 #[test]
 fn event_flood_and_skipped_number_are_violations() {
-    let (mut logs, mut fx) = (new_logs(), Effects::default());
+    let mut logs = new_logs();
+    let mut fx = Effects::default();
     logs.open(task(1), class(), None, None);
     let emitted = || EventBody::Emitted(Bytes::new());
     for sequence in 1..=2 * EVENTS_IN_FLIGHT_MAX as u64 {
@@ -83,7 +85,8 @@ fn event_flood_and_skipped_number_are_violations() {
 
 #[test]
 fn gap_through_maximum_number_is_accepted() {
-    let (mut logs, mut fx) = (new_logs(), Effects::default());
+    let mut logs = new_logs();
+    let mut fx = Effects::default();
     logs.open(task(1), class(), None, None);
     assert_eq!(logs.receive(event(&task(1), 1, EventBody::Gap { through: u64::MAX })), Ok(false));
     let after = event(&task(1), u64::MAX, EventBody::Emitted(Bytes::new()));
@@ -93,7 +96,8 @@ fn gap_through_maximum_number_is_accepted() {
 
 #[test]
 fn one_batch_is_dispatched_at_a_time_and_stale_results_are_ignored() {
-    let (mut logs, mut fx) = (new_logs(), Effects::default());
+    let mut logs = new_logs();
+    let mut fx = Effects::default();
     logs.open(task(1), class(), None, None);
     for sequence in 1..=3 {
         logs.receive(event(&task(1), sequence, EventBody::Emitted(Bytes::new()))).unwrap();
@@ -110,7 +114,8 @@ fn one_batch_is_dispatched_at_a_time_and_stale_results_are_ignored() {
 
 #[test]
 fn ended_tasks_are_remembered_while_their_ack_may_be_lost() {
-    let (mut logs, mut fx) = (new_logs(), Effects::default());
+    let mut logs = new_logs();
+    let mut fx = Effects::default();
     let last = 3 * EVENTS_IN_FLIGHT_MAX as u64;
     for number in 1..=last {
         logs.open(task(number), class(), None, None);
@@ -172,7 +177,8 @@ fn late_link_of_earlier_boot_is_closed() {
 
 #[test]
 fn restart_loses_only_tasks_that_do_not_continue() {
-    let (mut logs, mut fx) = (new_logs(), Effects::default());
+    let mut logs = new_logs();
+    let mut fx = Effects::default();
     for number in [1, 2] {
         logs.open(task(number), class(), None, None);
         logs.receive(event(&task(number), 1, EventBody::Emitted(Bytes::new()))).unwrap();
@@ -285,7 +291,8 @@ fn stuck_handlers_neither_block_later_boots_nor_accumulate() {
 
 #[test]
 fn interrupted_list_of_tasks_loses_only_those_that_the_worker_lacks() {
-    let (worker, generation) = (NodeId::new("w").unwrap(), Generation::from_u64(2));
+    let worker = NodeId::new("w").unwrap();
+    let generation = Generation::from_u64(2);
     let (mut boots, mut fx) = new_boots();
     boots.begin(now(), Generation::from_u64(1), &mut fx);
     (1..=3).for_each(|number| boots.current_mut().unwrap().open(task(number), class(), None, None));

@@ -92,7 +92,8 @@ mod tests {
 
     #[test]
     fn calls_are_counted_by_class_and_outcome() {
-        let (mut tally, now) = (CallTally::default(), Instant::now());
+        let mut tally = CallTally::default();
+        let now = Instant::now();
         let request = |name: &'static str| {
             let class = ClassId { name: name.into(), version: 1 };
             Verb::Request { class, body: Bytes::new() }

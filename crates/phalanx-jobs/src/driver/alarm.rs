@@ -51,7 +51,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn fires_at_earliest_time_and_can_be_rearmed() {
-        let (start, seconds) = (now(), Duration::from_secs);
+        let start = now();
+        let seconds = Duration::from_secs;
         let mut alarm = Alarm::default();
         assert!(alarm.wait().now_or_never().is_none(), "an unset alarm does not fire");
         alarm.set(Some(start + seconds(9)));

@@ -231,7 +231,8 @@ struct CancelOnDrop<'a> {
 impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         let Some((worker, id)) = self.call.take() else { return };
-        let (worker, id) = (worker.clone(), id.clone());
+        let worker = worker.clone();
+        let id = id.clone();
         if *self.owner == self.service.0.boot.node {
             self.service.0.local.cancel(worker, id);
         } else {
@@ -287,7 +288,8 @@ impl ControlService {
 
         attempts.trace.begin(self.0.tracer.as_ref(), worker, verb);
         // The control node that was tried last, and the worker's last known location in the directory.
-        let (mut tried, mut known) = (None, None);
+        let mut tried = None;
+        let mut known = None;
         // When the worker was last known to be connected.
         let mut last_seen = attempts.last();
         loop {
@@ -441,6 +443,7 @@ impl ControlService {
             let (verb, extensions) = attempts.form(verb);
             (ProxyCall { id: id.clone(), generation, deadline, verb }, extensions)
         };
+
         let (reply, response) = oneshot::channel();
         if *owner == self.0.boot.node {
             match reserve_slot(self.0.local.shard(worker), until).await {
@@ -454,8 +457,10 @@ impl ControlService {
         } else {
             match reserve_slot(&self.0.peers, until).await {
                 Ok(permit) => {
-                    let ((call, extensions), trace) = (call(), attempts.trace.get());
-                    let (control, forward) = (owner.clone(), forward(worker, call));
+                    let (call, extensions) = call();
+                    let trace = attempts.trace.get();
+                    let control = owner.clone();
+                    let forward = forward(worker, call);
                     permit.send(if trace.is_none() && extensions.is_empty() {
                         peers::Input::Forward { control, forward, deadline, reply }
                     } else {
@@ -466,6 +471,7 @@ impl ControlService {
                 Err(outcome) => return outcome,
             }
         }
+
         let mut cancel = CancelOnDrop { service: self, owner, call: Some((worker, id)) };
         let outcome = response.await.unwrap_or(Outcome::Unknown(Reason::ShuttingDown));
         cancel.call = None;

@@ -302,7 +302,9 @@ impl ControlService {
             response.await.ok()
         });
         let mut counts = ControlCounts::default();
-        join_all(requests).await.into_iter().flatten().for_each(|shard| counts.add(shard));
+        for shard in join_all(requests).await.into_iter().flatten() {
+            counts.add(shard);
+        }
         counts.lookups = self.locations_asked();
         self.0.callers.report(&mut counts);
         counts
@@ -332,7 +334,8 @@ impl ControlService {
     /// - while this node is leaving, because its workers belong to the next owner.
     #[must_use]
     pub fn may_replace(&self) -> bool {
-        let (owners, has_mass_failure) = (self.owners(), *self.0.mass_failure.borrow());
+        let owners = self.owners();
+        let has_mass_failure = *self.0.mass_failure.borrow();
         !has_mass_failure && owners.may_give() && !owners.is_leaving()
     }
 

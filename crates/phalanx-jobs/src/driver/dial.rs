@@ -83,7 +83,9 @@ impl OwnerSearch {
                 // Look up the owner by name. It need not be first, because a control node that hosts the
                 // worker in place of an unreachable one lists the unreachable one first.
                 let named = standbys.iter().find(|standby| standby.node == owner.node);
-                named.into_iter().for_each(|owner| self.dial.keep_owner(owner));
+                if let Some(owner) = named {
+                    self.dial.keep_owner(owner);
+                }
                 self.finder.handle_owned(standbys);
             }
             WorkerEvent::Standbys(standbys) => self.finder.handle_standbys(standbys),

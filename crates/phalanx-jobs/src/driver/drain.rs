@@ -117,6 +117,7 @@ impl ControlService {
         let mut deadline_alarm = Alarm::default();
         deadline_alarm.set(deadline);
         let mut logged_at = now();
+
         loop {
             tokio::select! {
                 biased;
@@ -124,6 +125,7 @@ impl ControlService {
                 () = deadline_alarm.wait() => return false,
                 _ = poll.tick() => {}
             }
+
             let next = self.drain_progress().await;
             if now().saturating_duration_since(logged_at) >= LOG_INTERVAL {
                 logged_at = now();
@@ -131,6 +133,7 @@ impl ControlService {
                 let why = next.blocked.first().map(ToString::to_string);
                 tracing::info!(total, moved, left, ?why, "handing workers over");
             }
+
             progress.send_if_modified(|seen| {
                 let changed = *seen != next;
                 *seen = next;

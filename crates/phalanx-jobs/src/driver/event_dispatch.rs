@@ -198,7 +198,9 @@ impl HandlerStates {
         let key = (worker.clone(), task.clone());
         let before = self.states.remove(&key);
         let number = self.latest_batches.begin(&worker, generation, &task);
-        let (checkpoint, state, timer) = (None, None, None);
+        let checkpoint = None;
+        let state = None;
+        let timer = None;
         let mut handled =
             HandledBatch { worker, generation, task, through, checkpoint, state, number, timer };
         let Some(handler) = self.handlers.class(&class) else {
@@ -306,7 +308,10 @@ impl HandlerStates {
         }
         self.running.remove(number);
         let is_last = self.latest_batches.end(worker, task, *number);
-        if let Some(state) = state.take().filter(|_| is_last && follows) {
+        if let Some(state) = state.take()
+            && is_last
+            && follows
+        {
             self.states.insert((worker.clone(), task.clone()), state);
         }
     }
@@ -399,7 +404,9 @@ mod tests {
 
     #[test]
     fn result_from_forgotten_proxy_is_discarded() {
-        let (mut latest, worker, task) = (LatestBatches::default(), node("w"), task(1));
+        let mut latest = LatestBatches::default();
+        let worker = node("w");
+        let task = task(1);
         let generation = Generation::from_u64(1);
         let first = latest.begin(&worker, generation, &task);
         latest.forget(&worker, |_, _| false);

@@ -109,7 +109,8 @@ mod tests {
         }
         assert_eq!(statuses.find(&quiet, &task(0)), Some(status("first")));
         assert_eq!(statuses.find(&loud, &task(0)), None, "entries are separate per worker");
-        let (long, count) = ("x".repeat(1_000), 2 * BYTES_MAX as u64 / 1_000);
+        let long = "x".repeat(1_000);
+        let count = 2 * BYTES_MAX as u64 / 1_000;
         for sequence in 1..=count {
             statuses.insert(&loud, task(sequence), status(&long));
         }

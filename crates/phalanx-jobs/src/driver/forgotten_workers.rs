@@ -61,7 +61,8 @@ mod tests {
 
     #[test]
     fn only_recent_entries_match_and_list_is_bounded() {
-        let (now, second) = (Instant::now(), Duration::from_secs(1));
+        let now = Instant::now();
+        let second = Duration::from_secs(1);
         let [ours, other] = ["a", "b"].map(|name| NodeId::new(name).unwrap());
         let forgotten = ForgottenWorkers::default();
         assert!(forgotten.wait(&ours, now).now_or_never().is_none());

@@ -81,16 +81,19 @@ impl Gateway {
         bound: Option<Generation>,
         attempts: &Attempts,
     ) -> CallResult {
-        let (id, options) = (self.new_id(), attempts.options(now()));
+        let id = self.new_id();
+        let options = attempts.options(now());
         let failed = |outcome| CallResult { id: id.clone(), generation: bound, outcome };
         let frame = match self.encode(id.sequence, worker, verb, bound, &options, attempts) {
             Ok(frame) => frame,
             Err(reason) => return failed(Outcome::NotExecuted(reason)),
         };
+
         let (reply, response) = oneshot::channel();
         if self.0.inbox.send(Input::Call(id.sequence, frame, reply)).await.is_err() {
             return failed(Outcome::NotExecuted(Reason::LinkLost));
         }
+
         let mut cancel = CancelOnDrop { gateway: self, number: Some(id.sequence) };
         // Cap the deadline at one day, as the server does, to avoid clock overflow.
         let until = now() + options.deadline.min(Duration::from_secs(24 * 60 * 60)) + DEADLINE_GRACE;
@@ -98,6 +101,7 @@ impl Gateway {
         if received.is_ok() {
             cancel.number = None;
         }
+
         match received {
             Ok(Ok(GatewayOutcome { id, generation, outcome, .. })) => CallResult { id, generation, outcome },
             Ok(Err(_)) => failed(Outcome::Unknown(Reason::LinkLost)),
@@ -127,8 +131,11 @@ impl Gateway {
             idempotent: options.idempotent,
             verb,
         };
-        let trace = attempts.trace.get().filter(|_| wire >= TRACES_SINCE);
-        Ok(trace.map_or_else(|| call.to_frame(), |trace| call.to_traced_frame(&trace)).append(suffix))
+        let frame = match attempts.trace.get() {
+            Some(trace) if wire >= TRACES_SINCE => call.to_traced_frame(&trace),
+            _ => call.to_frame(),
+        };
+        Ok(frame.append(suffix))
     }
 
     pub(super) async fn send<E: std::fmt::Display>(
@@ -224,11 +231,13 @@ impl ClientDriver {
         if first.is_none() {
             return false;
         }
+
         // Tokio runs a woken task next, ahead of the other callers that are ready. Let them queue their calls,
         // which then share one write.
         if self.inbox.is_empty() {
             yield_now().await;
         }
+
         for _ in 0..BURST_MAX {
             let Some(input) = first.take().or_else(|| self.inbox.try_recv().ok()) else { break };
             if !self.handle_input(input) {

@@ -183,6 +183,7 @@ impl Authorizer {
             Verb::Stop { task, .. } => (task, TaskUse::Stop),
             Verb::Kill { task } => (task, TaskUse::Kill),
         };
+
         // Boxed to keep the future of a request small.
         Box::pin(self.begin_with(service, worker, task, how)).await
     }
@@ -196,8 +197,8 @@ impl Authorizer {
         how: TaskUse,
     ) -> Result<Ended, Reason> {
         let call = GatewayUse::Task { task, class: None, how };
-        let (wants_class, is_guarded) =
-            (self.guard.wants_classes(), self.guard.guarded_task(&call).is_some());
+        let wants_class = self.guard.wants_classes();
+        let is_guarded = self.guard.guarded_task(&call).is_some();
         if !wants_class && !is_guarded {
             return self.authorize(worker, &call, None);
         }

@@ -113,6 +113,7 @@ impl Calls {
             // Apply backpressure: stop reading from a client that does not read its replies.
             let reads = self.in_flight.len() + self.waiting.len() < 2 * CALLS_MAX;
             let writes = self.sink.is_some() && !self.waiting.is_empty();
+
             tokio::select! {
                 biased;
                 Some((sink, written)) = self.writing.next() => {
@@ -153,6 +154,7 @@ impl Calls {
             }
             return true;
         }
+
         let traced = (frame.kind == Kind::TracedGatewayCall as u8).then(|| TracedFrame::open(frame));
         let (trace, frame) = match &traced {
             None => (None, frame),
@@ -164,12 +166,15 @@ impl Calls {
         if self.cancels.contains_key(&call.number) {
             return false;
         }
+
         if self.in_flight.len() >= CALLS_MAX {
             let outcome = Outcome::NotExecuted(Reason::Busy(Cap::CallsInFlight));
-            let (number, id) = (call.number, self.service.new_id());
+            let number = call.number;
+            let id = self.service.new_id();
             self.waiting.push(GatewayOutcome { number, id, generation: None, outcome }.to_frame());
             return true;
         }
+
         let number = call.number;
         let (work, cancel) =
             abortable(run(self.service.clone(), self.authorizer.clone(), call, extensions, trace));
@@ -191,10 +196,12 @@ async fn run(
     let ended = match authorizer.begin(&service, &worker, &verb).await {
         Ok(ended) => ended,
         Err(reason) => {
-            let (id, outcome) = (service.new_id(), Outcome::NotExecuted(reason));
+            let id = service.new_id();
+            let outcome = Outcome::NotExecuted(reason);
             return outcome_frame(GatewayOutcome { number, id, generation: None, outcome });
         }
     };
+
     let time = |ms: u64| Duration::from_millis(ms).min(REMAINING_MAX);
     let options = CallOptions { deadline: time(remaining_ms), patience: time(patience_ms), idempotent };
     let is_for_end = matches!(verb, Verb::Output { .. });
@@ -207,17 +214,20 @@ async fn run(
         attempts.forms.push((verb.clone(), extensions));
     }
     authorizer.add_user(&verb, &mut attempts);
+
     let mut result = if is_for_end {
         // Boxed to keep the future of a request small.
         Box::pin(query_task_end(&service, &worker, &verb, bound, &options, attempts)).await
     } else {
         service.call_in(&worker, &verb, bound, &mut attempts).await
     };
+
     if result.outcome == Outcome::NotExecuted(Reason::ShuttingDown) && service.0.activity.is_closed() {
         result.outcome = Outcome::NotExecuted(service.refusal_for_others());
     }
     report_outcome(ended, &result.outcome);
     authorizer.redact(&verb, &mut result.outcome);
+
     outcome_frame(GatewayOutcome {
         number,
         id: result.id,

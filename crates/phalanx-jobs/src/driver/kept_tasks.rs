@@ -42,11 +42,13 @@ pub(super) async fn collect_kept_tasks(jobs: &JobHandlers, spawn: &dyn Spawn) ->
             })
         })
         .collect();
+
     spawn.spawn_user(Box::pin(async move {
         let tasks: Vec<AnyKept> = join_all(requests).await.into_iter().flatten().collect();
         // The worker may have timed out and dropped the receiver.
         let _ = sender.send(tasks).await;
     }));
+
     match timeout(KEPT_TIMEOUT + MARGIN, receiver.recv()).await {
         Ok(Ok(tasks)) => tasks,
         Ok(Err(_)) | Err(_) => {
@@ -65,7 +67,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 impl ControlService {
     /// Queries a worker in the background, and sends its tasks to the shard of its proxy.
     pub(super) fn list_survivors(&self, worker: NodeId, generation: Generation) {
-        let (tasks, shard) = (known_tasks(self.worker(worker.clone())), self.0.local.shard(&worker).clone());
+        let tasks = known_tasks(self.worker(worker.clone()));
+        let shard = self.0.local.shard(&worker).clone();
         self.spawn().spawn(Box::pin(async move {
             // A stopped shard no longer tracks its tasks.
             let _ = shard.send(Input::Survivors(worker, generation, tasks.await)).await;

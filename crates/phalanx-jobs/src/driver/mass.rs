@@ -25,7 +25,10 @@ pub(super) async fn find_rehosted(service: Weak<Inner>, mut is_active: watch::Re
             let Some(service) = service.upgrade().map(ControlService) else { return };
             feed.refresh(&service).await;
             for lost in service.workers().await {
-                let Some(found) = feed.get(&lost.worker).filter(|_| lost.hosted.is_none()) else { continue };
+                if lost.hosted.is_some() {
+                    continue;
+                }
+                let Some(found) = feed.get(&lost.worker) else { continue };
                 let input = Input::Rehosted(found.node, found.generation, found.fence);
                 // A stopped shard counts no losses.
                 let _ = service.0.local.shard(&lost.worker).send(input).await;
@@ -45,6 +48,7 @@ pub(super) async fn follow(
         let counts = LossCounts::joined(losses.borrow_and_update().iter());
         let Some(change) = mass.handle_counts(counts) else { continue };
         is_active.send_replace(mass.lasts());
+
         let change = match change {
             MassChange::Began { lost, known } => {
                 tracing::warn!(
@@ -60,6 +64,7 @@ pub(super) async fn follow(
                 WorkerChange::MassFailureEnded
             }
         };
+
         if let Some(changes) = changes.upgrade() {
             // There may be no subscribers.
             let _ = changes.send(change);

@@ -359,7 +359,8 @@ mod tests {
 
     #[test]
     fn list_exceeding_byte_limit_is_rejected() {
-        let (mut pages, huge) = (Pages::default(), "x".repeat(1_000_000));
+        let mut pages = Pages::default();
+        let huge = "x".repeat(1_000_000);
         let taken = (0..1_000).take_while(|_| pages.append(vec![huge.clone()], true).is_ok()).count();
         assert_eq!(taken, LISTED_BYTES_MAX / 1_000_004);
     }

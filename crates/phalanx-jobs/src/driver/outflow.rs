@@ -78,6 +78,7 @@ async fn send_chunks(
 ) -> Result<Receipt, TransferError> {
     let mut hasher = blake3::Hasher::new();
     let lost = |_: CarrierLost| TransferError::LinkLost;
+
     let error = loop {
         match outgoing.recv().await {
             Ok(OutgoingItem::Chunk(bytes)) => {
@@ -95,6 +96,7 @@ async fn send_chunks(
             Err(_) => break TransferError::Abandoned,
         }
     };
+
     let reply = match &error {
         TransferError::Source(why) => TransferReply::Failed(why.clone()),
         _ => TransferReply::Abandoned,

@@ -20,7 +20,8 @@ pub(super) struct ShardPage {
 
 impl ShardPage {
     pub(super) fn read(core: &ShardCore, after: Option<&NodeId>) -> Self {
-        let (mut hosted, mut page) = (core.hosted_after(after), Self::default());
+        let mut hosted = core.hosted_after(after);
+        let mut page = Self::default();
         while page.bytes < PAGE_BYTES_MAX
             && let Some(worker) = hosted.next()
         {
@@ -55,7 +56,8 @@ impl ShardChanges {
 /// Merges the shards' changes into the changed workers that are hosted and those that are not. Returns `None` if a
 /// shard's log does not cover the cursor, or if the changes do not fit on one page.
 pub(super) fn join_changes(shards: Vec<ShardChanges>) -> Option<(Vec<HostedWorker>, Vec<NodeId>)> {
-    let (mut hosted, mut gone) = (Vec::new(), Vec::new());
+    let mut hosted = Vec::new();
+    let mut gone = Vec::new();
     for shard in shards {
         for (name, worker) in shard.workers? {
             match worker {
@@ -77,17 +79,20 @@ pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
 /// than its page holds, the result ends no later than that page's last name, so that no worker is skipped.
 /// The result is also cut at the page size limit.
 pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
+    // A shard with more pages may have workers after its last one, so the joined page must end there.
     let known_to =
-        |page: &ShardPage| page.workers.last().filter(|_| page.more).map(|last| last.worker.clone());
+        |page: &ShardPage| if page.more { Some(page.workers.last()?.worker.clone()) } else { None };
     let end = pages.iter().filter_map(known_to).min();
     let all_bytes: usize = pages.iter().map(|page| page.bytes).sum();
     let mut more = end.is_some();
+
     let mut joined: Vec<HostedWorker> = pages.into_iter().flat_map(|page| page.workers).collect();
     // Each page is already sorted, so the stable sort merely merges them.
     joined.shared_sort_by(|a, b| a.worker.cmp(&b.worker));
     if let Some(end) = end {
         joined.retain(|hosted| hosted.worker <= end);
     }
+
     if all_bytes > PAGE_BYTES_MAX {
         let mut bytes = 0;
         let fits = joined.iter().take_while(|hosted| {
@@ -99,6 +104,7 @@ pub(super) fn join_pages(pages: Vec<ShardPage>) -> (Vec<HostedWorker>, bool) {
         more |= fits < joined.len();
         joined.truncate(fits);
     }
+
     (joined, more)
 }
 

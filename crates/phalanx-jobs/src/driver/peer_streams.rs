@@ -62,6 +62,7 @@ pub async fn accept(
     if carrier.role() != Role::Control {
         return Accepted::Refused;
     }
+
     let Some(first) = next_frame(&mut stream).await else { return Accepted::Refused };
     if let (Some(header), Lane::Request | Lane::Bulk, Some(control)) =
         (RelayHeader::from_frame(&first), lane, control)
@@ -76,6 +77,7 @@ pub async fn accept(
         }
         return Accepted::Taken;
     }
+
     let link = carrier.id();
     match (Opening::from_frame(&first), lane, control) {
         (Ok(Opening::Session), Lane::Control | Lane::Request | Lane::Event, _) => {

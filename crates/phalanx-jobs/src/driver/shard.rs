@@ -125,6 +125,7 @@ impl Shard {
         let mut core = ShardCore::new(settings.config, settings.owners, settings.shards);
         core.set_handled_classes(settings.handlers.names());
         core.end_lost_tasks(settings.handlers.awaiting_ends(), settings.history);
+
         Self {
             core,
             streams: Streams::new(Some(Opening::Session)),
@@ -158,7 +159,9 @@ impl Shard {
 
     async fn step(&mut self) -> bool {
         self.alarm.set(self.core.poll_timeout());
-        let (mut input, mut handled) = (None, 0);
+
+        let mut input = None;
+        let mut handled = 0;
         tokio::select! {
             biased;
             event = self.streams.next() => handled = self.handle_streams(event),
@@ -168,6 +171,7 @@ impl Shard {
             },
             () = self.alarm.wait() => {}
         }
+
         let mut taken = 0;
         while let Some(message) = input.take().or_else(|| self.inbox.try_recv().ok()) {
             self.handle_input(message);
@@ -176,10 +180,12 @@ impl Shard {
                 break;
             }
         }
+
         if self.core.poll_timeout().is_some_and(|at| at <= now()) {
             self.read_at = now();
             self.core.handle_timeout(self.read_at);
         }
+
         self.drain();
         if handled.max(taken) >= BURST_MAX {
             self.streams.flush_and_yield().await;
@@ -216,7 +222,9 @@ impl Shard {
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Link(carrier) => {
-                let (link, boot, role) = (carrier.id(), carrier.peer().clone(), carrier.role());
+                let link = carrier.id();
+                let boot = carrier.peer().clone();
+                let role = carrier.role();
                 let wire = carrier.wire();
                 self.streams.add_link(carrier);
                 self.core.handle_link(now(), WorkerLink { link, boot, role });
@@ -332,12 +340,14 @@ impl Shard {
                 break;
             }
         }
+
         let counts = self.core.losses();
         if self.published_losses != counts {
             self.published_losses = counts;
             let (number, losses) = &self.losses;
             losses.send_modify(|all| all[*number] = counts);
         }
+
         if !self.drain_waiters.is_empty() && self.core.is_empty_handed() {
             for waiter in self.drain_waiters.drain(..) {
                 // The caller may have stopped waiting.

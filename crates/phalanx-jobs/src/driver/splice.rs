@@ -33,7 +33,8 @@ impl Direction {
         if note.len() <= FETCH_NOTE_BYTES_MAX {
             return Ok(Self::From(note));
         }
-        let (bytes, bytes_max) = (note.len() as u64, FETCH_NOTE_BYTES_MAX as u64);
+        let bytes = note.len() as u64;
+        let bytes_max = FETCH_NOTE_BYTES_MAX as u64;
         Err(TransferError::Refused(Reason::TooLarge { bytes, bytes_max }))
     }
 }
@@ -324,6 +325,7 @@ async fn copy_frames(from: &mut Stream, to: &mut Stream, mut has_ended: bool) ->
         Ok(())
     };
     tokio::pin!(onward);
+
     let reply = to_source.next();
     tokio::pin!(reply);
     let reply = tokio::select! {
@@ -336,6 +338,7 @@ async fn copy_frames(from: &mut Stream, to: &mut Stream, mut has_ended: bool) ->
             Err(Gone::Sender) => return None,
         },
     };
+
     reply.ok().flatten()
 }
 

@@ -314,6 +314,7 @@ impl<C: JobClass> TaskHandle<C> {
         let options = CallOptions { deadline: OUTPUT_ROUND, ..self.options.clone() };
         let mut attempts = Attempts::for_end(now(), &options, true);
         let mut boot = Some(self.generation());
+
         loop {
             let verb = Verb::Output { task: self.task.clone() };
             let called = self.entry_point.call_in(&self.worker, &verb, boot, &mut attempts).await;
@@ -353,6 +354,7 @@ impl<C: JobClass> TaskHandle<C> {
                     return Err(TaskError::Unknown(reason));
                 }
             }
+
             attempts.begin_round(now() + OUTPUT_ROUND);
         }
     }

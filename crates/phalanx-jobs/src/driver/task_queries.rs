@@ -132,7 +132,8 @@ fn answer_task_query(core: &mut WorkerCore, query: &TaskQuestion) -> TaskAnswer 
         TaskQuestion::Note(task) => TaskAnswer::Note(core.task_note(task)),
         TaskQuestion::Notes { ended, after } => {
             let mut all = core.task_notes(*ended, after.as_ref());
-            let (mut notes, mut bytes) = (Vec::new(), 0);
+            let mut notes = Vec::new();
+            let mut bytes = 0;
             while bytes < NOTES_PAGE_BYTES_MAX
                 && let Some(note) = all.next()
             {

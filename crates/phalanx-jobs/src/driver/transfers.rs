@@ -39,6 +39,7 @@ pub(super) async fn receive(
 async fn receive_pieces(stream: &mut Stream, pieces: Sender<IncomingItem>) -> Option<TransferReply> {
     // If this send fails, the next read fails too and handles the error.
     let _ = stream.sink.send(&[TransferReply::Begun.to_frame()]).await;
+
     let mut hasher = blake3::Hasher::new();
     loop {
         let frame = match stream.source.next().await {
@@ -48,6 +49,7 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<IncomingItem>) -> Op
                 return None;
             }
         };
+
         if frame.kind == Kind::Chunk as u8 {
             hasher.update(&frame.body);
             if planted!("dropped-chunk") && hasher.count() > CHUNK_BYTES_MAX as u64 {
@@ -58,12 +60,15 @@ async fn receive_pieces(stream: &mut Stream, pieces: Sender<IncomingItem>) -> Op
             }
             continue;
         }
+
+        // Any other frame ends the transfer, and must match the data that has arrived.
         let receipt = Receipt { bytes: hasher.count(), blake3: *hasher.finalize().as_bytes() };
         let announced = TransferEnd::from_frame(&frame);
         if announced != Ok(TransferEnd { bytes: receipt.bytes, blake3: receipt.blake3 }) {
             let _ = pieces.send(IncomingItem::Failed(TransferError::Corrupt)).await;
             return Some(TransferReply::Corrupt);
         }
+
         let (seen, wait) = async_channel::bounded(1);
         let is_queued = pieces.send(IncomingItem::End(receipt.clone(), seen)).await.is_ok();
         // A task that has ended leaves unread chunks in the channel, and they are dropped only when both ends
@@ -99,6 +104,7 @@ pub(super) async fn send<E: std::fmt::Display>(
     if TransferReply::from_frame(first) != Ok(TransferReply::Begun) {
         return Err(TransferError::Refused(Reason::Malformed));
     }
+
     let Stream { sink, source } = &mut stream;
     let reply = {
         let sending = send_chunks(sink.as_mut(), chunks);
@@ -116,6 +122,7 @@ pub(super) async fn send<E: std::fmt::Display>(
             },
         }
     };
+
     match reply {
         Ok(Some(frame)) => match TransferReply::from_frame(&frame) {
             Ok(TransferReply::Received(receipt)) => Ok(receipt),

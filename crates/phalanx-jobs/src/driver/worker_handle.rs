@@ -87,7 +87,8 @@ impl Gateway {
 
 impl WorkerHandle {
     pub(super) fn new(service: EntryPoint, worker: NodeId) -> Self {
-        let (options, on_disconnect) = (CallOptions::default(), OnDisconnect::default());
+        let options = CallOptions::default();
+        let on_disconnect = OnDisconnect::default();
         Self {
             service,
             worker,
@@ -254,8 +255,8 @@ impl WorkerHandle {
         let body = codec::encode(&Operation::Task { task: task.clone() }).map_err(CallError::NotExecuted)?;
         let verb = Verb::Request { class: codec::class_id::<Operations>(), body };
         let called = self.service.call(&self.worker, &verb, None, &self.options).await;
-        let (reply, generation) = (called.outcome.typed::<OperationReply, Nothing>()?, called.generation);
-        let (OperationReply::Task(details), Some(generation)) = (reply, generation) else {
+        let reply = called.outcome.typed::<OperationReply, Nothing>()?;
+        let (OperationReply::Task(details), Some(generation)) = (reply, called.generation) else {
             return Err(CallError::Unknown(Reason::Malformed));
         };
         let class = details.ok_or(CallError::NotExecuted(Reason::NoSuchTask))?.class;
@@ -327,7 +328,9 @@ impl WorkerHandle {
     #[doc(hidden)]
     #[must_use]
     pub fn task_handle<C: JobClass>(&self, generation: Generation, task: TaskId) -> TaskHandle<C> {
-        let (service, worker, options) = (self.service.clone(), self.worker.clone(), self.options.clone());
+        let service = self.service.clone();
+        let worker = self.worker.clone();
+        let options = self.options.clone();
         TaskHandle::new(service, worker, generation, task, options)
     }
 }

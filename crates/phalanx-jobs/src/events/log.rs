@@ -187,6 +187,7 @@ impl Log {
             }
             return freed;
         }
+
         while let Some(first) = self.entries.pop_front_if(|first| first.through() <= through) {
             freed.bytes += first.bytes();
         }
@@ -199,6 +200,7 @@ impl Log {
             freed.in_flight_bytes += first.bytes;
         }
         self.traces.retain(|number, _| *number > through);
+
         self.bytes -= freed.bytes;
         self.sent = self.sent.max(through);
         self.acked = through;

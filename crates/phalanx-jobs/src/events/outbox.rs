@@ -106,7 +106,8 @@ impl Outbox {
             log.set_next_trace(trace);
         }
         self.emitted += u64::from(matches!(body, EventBody::Emitted(_)));
-        self.bytes += log.push(body, credit.filter(|_| !planted!("sent-event-evicted")));
+        let credit = if planted!("sent-event-evicted") { None } else { credit };
+        self.bytes += log.push(body, credit);
         let sequence = log.last_sequence();
 
         while log.victims() > LOG_EVENTS_MAX
@@ -141,7 +142,9 @@ impl Outbox {
     /// Rewinds the event logs of all tasks for a new session with a control node, so that unacknowledged
     /// entries are resent.
     pub fn rewind(&mut self) {
-        (self.in_flight, self.in_flight_bytes, self.closed) = (0, 0, 0);
+        self.in_flight = 0;
+        self.in_flight_bytes = 0;
+        self.closed = 0;
         self.logs.values_mut().for_each(Log::rewind);
     }
 
@@ -150,7 +153,9 @@ impl Outbox {
     pub(crate) fn forget_unsent(&mut self) {
         let tasks: Vec<(TaskId, u64)> =
             self.logs.iter().map(|(task, log)| (task.clone(), log.sent())).collect();
-        tasks.into_iter().for_each(|(task, sent)| self.ack(&task, sent, None));
+        for (task, sent) in tasks {
+            self.ack(&task, sent, None);
+        }
     }
 
     /// Returns the next entry to send, unless the in-flight window is full. Logs are served round-robin.
@@ -187,7 +192,7 @@ impl Outbox {
             task: task.clone(),
             class: log.class.clone(),
             acked: log.acked,
-            checkpoint: log.checkpoint.clone().filter(|_| !planted!("checkpoint-lost")),
+            checkpoint: if planted!("checkpoint-lost") { None } else { log.checkpoint.clone() },
             instance: log.instance.clone(),
         })
     }
@@ -214,7 +219,8 @@ impl Outbox {
 
     /// Writes the numbers of emitted and evicted events, and the buffered bytes, to `counts`.
     pub(crate) fn report_counts(&self, counts: &mut WorkerCounts) {
-        (counts.events_emitted, counts.events_lost) = (self.emitted, self.lost);
+        counts.events_emitted = self.emitted;
+        counts.events_lost = self.lost;
         counts.outbox_bytes = self.bytes as u64;
     }
 

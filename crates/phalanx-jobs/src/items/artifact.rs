@@ -63,7 +63,8 @@ impl FromStr for Artifact {
         let parse = || {
             let (name, rest) = text.rsplit_once(SEPARATOR)?;
             let (hash, len) = rest.split_once('-')?;
-            let (hash, len) = (blake3::Hash::from_hex(hash).ok()?.into(), len.parse().ok()?);
+            let hash = blake3::Hash::from_hex(hash).ok()?.into();
+            let len = len.parse().ok()?;
             let is_valid = !name.contains(char::is_control) && len <= BYTES_MAX + 2 * INDEX_BYTES_MAX;
             is_valid.then(|| Self { name: name.to_owned(), len, hash })
         };
@@ -129,6 +130,7 @@ impl Tree {
             let path: String = path.chars().take(NAME_BYTES_MAX).collect();
             return Err(format!("the path {path:?} is absolute, contains `..`, or is too long"));
         }
+
         match kind {
             EntryKind::Link(target)
                 if target.len() > PATH_BYTES_MAX
@@ -143,8 +145,10 @@ impl Tree {
             EntryKind::File { len, .. } => self.bytes = self.bytes.saturating_add(*len),
             EntryKind::Directory => {}
         }
+
         path.match_indices('/').try_for_each(|(end, _)| self.insert(&path[..end], true))?;
         self.insert(path, *kind == EntryKind::Directory)?;
+
         if self.bytes > BYTES_MAX || self.paths.len() > ENTRIES_MAX || self.paths_bytes > PATHS_BYTES_MAX {
             return Err(format!(
                 "a job's artifacts may unpack to at most {} GiB and {ENTRIES_MAX} entries, with {} MiB of paths",

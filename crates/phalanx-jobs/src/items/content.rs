@@ -220,7 +220,8 @@ impl Content {
         if let Self::Inline(bytes) = self {
             return Ok(bytes.clone());
         }
-        let (mut pieces, mut bytes) = (self.stream(store), Vec::new());
+        let mut pieces = self.stream(store);
+        let mut bytes = Vec::new();
         while let Some(piece) = pieces.try_next().await? {
             bytes.extend_from_slice(&piece);
         }
@@ -230,7 +231,8 @@ impl Content {
 
 /// Returns a chunk if it has the expected length and hash.
 async fn get(store: &dyn ChunkStore, len: u64, hash: ChunkHash) -> Result<Bytes, ContentError> {
-    let (chunk, hash) = (store.get(hash).await?, blake3::Hash::from(hash));
+    let chunk = store.get(hash).await?;
+    let hash = blake3::Hash::from(hash);
     if chunk.len() as u64 == len && blake3::hash(&chunk) == hash {
         return Ok(chunk);
     }
@@ -404,7 +406,8 @@ pub(super) mod tests {
         let edges =
             [1, 2, 3, 4, 9, 10, 12, 13].map(|chunks| [chunks * CHUNK_BYTES, chunks * CHUNK_BYTES + 1]);
         for len in edges.concat().into_iter().chain([0, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1]) {
-            let (store, bytes) = (Memory::default(), &all[..len]);
+            let store = Memory::default();
+            let bytes = &all[..len];
             let mut writer = ContentWriter::new(&store);
             for piece in bytes.chunks(70_001) {
                 writer.write(piece).await.unwrap();
@@ -438,7 +441,8 @@ pub(super) mod tests {
 
     #[tokio::test]
     async fn writer_bounds_its_puts_and_never_finishes_incomplete_content() {
-        let (store, bytes) = (Memory { is_stalled: true, ..Memory::default() }, noise(9 * CHUNK_BYTES));
+        let store = Memory { is_stalled: true, ..Memory::default() };
+        let bytes = noise(9 * CHUNK_BYTES);
         let mut writer = ContentWriter::new(&store);
         assert!(writer.write(&bytes).now_or_never().is_none());
         assert_eq!(store.chunks.lock().unwrap().len(), IN_FLIGHT);

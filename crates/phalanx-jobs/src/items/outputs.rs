@@ -85,7 +85,8 @@ impl ItemEnd {
 
     fn set_tree(&mut self, tree: &Content) -> Result<(), ContentError> {
         let Content::Stored { len, hash } = *tree else { return Err(damaged()) };
-        let (path, content) = (placeholder::path(len).into(), Content::Stored { len: 0, hash });
+        let path = placeholder::path(len).into();
+        let content = Content::Stored { len: 0, hash };
         self.files = vec![NamedFile { path, is_executable: false, content }];
         Ok(())
     }
@@ -190,7 +191,8 @@ async fn compact<T: Ord>(
     store: &dyn ChunkStore,
 ) -> Result<(Vec<NamedFile>, Vec<u32>), ContentError> {
     let (mut files, times): (Vec<_>, Vec<_>) = files.into_iter().unzip();
-    let (mut spills, mut bytes) = (Vec::new(), 0);
+    let mut spills = Vec::new();
+    let mut bytes = 0;
     for NamedFile { content, .. } in &mut files {
         let Content::Inline(inline) = content else { continue };
         bytes += inline.len() as u64;
@@ -231,7 +233,9 @@ mod tests {
     #[tokio::test]
     async fn lists_of_any_length_keep_their_files_and_the_order_of_their_times() {
         for count in [3, FILES_MAX, 3_000] {
-            let (store, mut end, mut failed) = (Memory::default(), ItemEnd::default(), ItemEnd::default());
+            let store = Memory::default();
+            let mut end = ItemEnd::default();
+            let mut failed = ItemEnd::default();
             let content = || Content::Inline(vec![7; 100].into());
             let file =
                 |at| NamedFile { path: format!("{at:069}").into(), is_executable: false, content: content() };

@@ -122,13 +122,15 @@ struct Validator {
 impl Validator {
     /// Checks the next entry, whose encoding has `len` bytes.
     fn admit(&mut self, entry: &TreeEntry, len: usize) -> Result<(), ContentError> {
-        (self.entries, self.bytes) = (self.entries + 1, self.bytes + len as u64);
+        self.entries += 1;
+        self.bytes += len as u64;
         if self.entries > TREE_ENTRIES_MAX || self.bytes > TREE_BYTES_MAX {
             return Err(ContentError(format!(
                 "the list of files exceeds {TREE_ENTRIES_MAX} entries or {} MiB: pack them into an archive",
                 TREE_BYTES_MAX >> 20
             )));
         }
+
         let path = entry.path();
         let is_below = path.strip_prefix(&*self.previous).is_some_and(|rest| rest.starts_with(b"/"));
         let problem = if len > ENTRY_BYTES_MAX || path.len() > PATH_BYTES_MAX || !names(path).all(is_name) {
@@ -140,7 +142,8 @@ impl Validator {
         } else if matches!(entry, TreeEntry::Link { target, .. } if !link_stays_inside(path, target)) {
             "is a link that may lead outside"
         } else {
-            (self.previous, self.is_directory) = (path.clone(), matches!(entry, TreeEntry::Directory(_)));
+            self.previous = path.clone();
+            self.is_directory = matches!(entry, TreeEntry::Directory(_));
             return Ok(());
         };
         Err(invalid(path, problem))
@@ -161,7 +164,8 @@ pub(super) fn damaged() -> ContentError {
 /// # Errors
 /// Fails if the store does, or if a reader would refuse an entry.
 pub async fn write_tree(entries: &[TreeEntry], store: &dyn ChunkStore) -> Result<Content, ContentError> {
-    let (mut writer, mut validator) = (ContentWriter::new(store), Validator::default());
+    let mut writer = ContentWriter::new(store);
+    let mut validator = Validator::default();
     for entry in entries {
         let bytes = postcard::to_allocvec(entry).map_err(|_| damaged())?;
         validator.admit(entry, bytes.len())?;

@@ -91,6 +91,7 @@ impl ItemWarning {
             ),
             WarningKind::Unknown => ("had a warning of a later version", "upgrade Phalanx to read it"),
         };
+
         let example = if self.detail.is_empty() { "" } else { ", such as " };
         format!("{subject} {problem}{example}{}: {remedy}", self.detail)
     }

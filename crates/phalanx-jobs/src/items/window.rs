@@ -23,7 +23,10 @@ const FILE_BYTES: [u64; 2] = [4 << 10, 4 << 20];
 pub fn transfer_files<F: Future>(
     transfers: impl Stream<Item = (u64, F)>,
 ) -> impl Stream<Item = F::Output> + Unpin {
-    let (mut transfers, mut running, mut bytes) = (Box::pin(transfers.fuse()), FuturesOrdered::new(), 0);
+    let mut transfers = Box::pin(transfers.fuse());
+    let mut running = FuturesOrdered::new();
+    let mut bytes = 0;
+
     stream::poll_fn(move |cx| {
         while bytes < WINDOW_BYTES
             && let Poll::Ready(Some((size, transfer))) = transfers.poll_next_unpin(cx)
@@ -33,6 +36,7 @@ pub fn transfer_files<F: Future>(
             bytes += size;
             running.push_back(transfer.map(move |output| (size, output)));
         }
+
         match running.poll_next_unpin(cx) {
             Poll::Ready(Some((size, output))) => {
                 bytes -= size;

@@ -221,7 +221,8 @@ mod tests {
         #[test]
         fn fences_strictly_increase(steps in prop::collection::vec((0u64..6, 0usize..3, 0u64..4, 0u64..50, 0u64..20, any::<bool>()), 1..60)) {
             let mut now = Instant::now();
-            let (mut arbiter, mut last) = (Arbiter::default(), Fence(0));
+            let mut arbiter = Arbiter::default();
+            let mut last = Fence(0);
             for (link, control, generation, roster, last_fence, lose) in steps {
                 now += Duration::from_secs(roster % 7);
                 if lose {

@@ -74,7 +74,7 @@ impl Handover {
     /// Returns when to call [`handle_timeout`](Self::handle_timeout).
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
-        self.late_at.filter(|_| self.stage == Stage::Calling)
+        if self.stage == Stage::Calling { self.late_at } else { None }
     }
 
     /// Stops counting this handover against the limit on concurrent handovers if the worker is slow to
@@ -93,7 +93,8 @@ impl Handover {
     /// `by` is the intended receiver of the handover.
     pub fn handle_wanted(&mut self, now: Instant, by: &NodeId) {
         if *by == self.to && self.stage == Stage::Calling {
-            (self.stage, self.until) = (Stage::Quieting, now + GIVING_STEP_MAX);
+            self.stage = Stage::Quieting;
+            self.until = now + GIVING_STEP_MAX;
         }
     }
 
@@ -102,7 +103,8 @@ impl Handover {
     pub fn handle_quiet(&mut self, now: Instant) -> bool {
         let ready = self.stage == Stage::Quieting;
         if ready {
-            (self.stage, self.until) = (Stage::Offered, now + GIVING_STEP_MAX);
+            self.stage = Stage::Offered;
+            self.until = now + GIVING_STEP_MAX;
         }
         ready
     }

@@ -77,8 +77,7 @@ impl Pacer {
 
     fn ready_at(&self) -> Option<Instant> {
         let paced = self.spent_until.and_then(|until| until.checked_sub(self.interval * (self.burst - 1)));
-        let settled = self.settled_at.filter(|_| !self.leaving);
-        paced.max(settled)
+        if self.leaving { paced } else { paced.max(self.settled_at) }
     }
 }
 

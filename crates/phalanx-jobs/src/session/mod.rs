@@ -299,6 +299,7 @@ impl Session {
         if rule.lane != lane {
             return Err(Violation::WrongLane(rule.kind, lane));
         }
+
         let from_peer = match self.side {
             Side::Control => Direction::ToControl,
             Side::Worker => Direction::ToWorker,
@@ -309,6 +310,7 @@ impl Session {
         if frame.body.len() > rule.bytes_max {
             return Err(Violation::TooLarge(rule.kind));
         }
+
         let message = decode(frame)?;
         if rule.fenced && message.fence() != self.fence() {
             return match self.stage {
@@ -320,6 +322,7 @@ impl Session {
                 Stage::Opening | Stage::Granted(_) | Stage::Retired(..) => Ok(Admitted::Stale(rule.kind)),
             };
         }
+
         self.last_seen_at = now;
         if rule.kind == Kind::Beat {
             self.schedule_report(now);

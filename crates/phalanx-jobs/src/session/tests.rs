@@ -37,7 +37,8 @@ fn only_messages_with_current_fence_show_liveness() {
 fn worker_reports_on_heartbeat_or_after_timeout() {
     let mut now = Instant::now();
     let interval = Config::default().beat_interval;
-    let (mut control, mut worker) = (session(Side::Control, now), session(Side::Worker, now));
+    let mut control = session(Side::Control, now);
+    let mut worker = session(Side::Worker, now);
     control.grant(now, Fence(1));
     worker.grant(now, Fence(1));
     let report = Message::from(Report { fence: Fence(1), status: NodeStatus::Ready, tasks: 0, labels: None });
@@ -106,7 +107,8 @@ fn retired_session_ends_after_linger_time() {
 #[test]
 fn link_acknowledgements_show_liveness() {
     let mut now = Instant::now();
-    let (mut control, mut worker) = (session(Side::Control, now), session(Side::Worker, now));
+    let mut control = session(Side::Control, now);
+    let mut worker = session(Side::Worker, now);
     for session in [&mut control, &mut worker] {
         session.set_wire(ACKNOWLEDGED_SINCE);
         session.handle_acknowledged(now, 0);

@@ -58,7 +58,8 @@ impl Scope {
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let _restore = Restore(CURRENT.replace(Some(self.trace)));
         let Some(span) = &self.span else { return work() };
-        let (mut work, mut done) = (Some(work), None);
+        let mut work = Some(work);
+        let mut done = None;
         let mut once = || {
             if let Some(work) = work.take() {
                 done = Some(work());

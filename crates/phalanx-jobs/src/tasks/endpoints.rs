@@ -60,7 +60,10 @@ impl TaskTable {
     /// Returns the published endpoints if they have changed since the last call.
     pub(crate) fn poll_endpoints(&mut self) -> Option<Vec<TaskEndpoint>> {
         let endpoint = |running: &RunningTask| {
-            let instance = running.metadata.instance.clone().filter(|_| running.is_published())?;
+            if !running.is_published() {
+                return None;
+            }
+            let instance = running.metadata.instance.clone()?;
             Some(TaskEndpoint { instance, ports: running.exposure.ports.clone() })
         };
         std::mem::take(&mut self.have_endpoints_changed)
@@ -98,9 +101,10 @@ mod tests {
 
     fn started(now: Instant, is_checked: bool) -> (TaskTable, TaskId) {
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(1) };
-        let (mut table, task) = (TaskTable::default(), TaskId(CallId { caller, sequence: 1 }));
-        let (class, instance) =
-            (ClassId { name: "c".into(), version: 1 }, Instance::new("web", "#0", 1).ok());
+        let mut table = TaskTable::default();
+        let task = TaskId(CallId { caller, sequence: 1 });
+        let class = ClassId { name: "c".into(), version: 1 };
+        let instance = Instance::new("web", "#0", 1).ok();
         let start = TaskStart { class, instance, on_disconnect: OnDisconnect::Keep, waits: false };
         table.start(now, task.clone(), start);
         table.note_ports(&task, vec![("http".to_owned(), 20_000)], is_checked);

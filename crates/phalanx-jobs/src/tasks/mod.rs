@@ -211,7 +211,8 @@ impl TaskTable {
     /// Marks a task as stopping, to be killed at `at` unless it already has an earlier deadline.
     pub fn stop(&mut self, task: &TaskId, at: Instant) {
         self.change(task, |running| {
-            (running.is_stopping, running.exposure.signal_at) = (true, None);
+            running.is_stopping = true;
+            running.exposure.signal_at = None;
             running.stop_at = Some(running.stop_at.map_or(at, |before| before.min(at)));
         });
     }

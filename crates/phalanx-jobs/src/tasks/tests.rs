@@ -32,7 +32,8 @@ fn end(table: &mut TaskTable, task: &TaskId, end: TaskEnd) -> Option<Waiting> {
 
 #[test]
 fn out_of_order_commands_are_rejected() {
-    let (task, stream) = (TaskId(call(1)), CommandStream(call(2)));
+    let task = TaskId(call(1));
+    let stream = CommandStream(call(2));
     let mut table = TaskTable::default();
     assert_eq!(table.command(&task, &stream, 0, &call(3)), Err(Reason::NoSuchTask));
     start(&mut table, &task, OnDisconnect::Keep);
@@ -92,7 +93,8 @@ fn task_is_abandoned_once_unless_owner_returns() {
 
 #[test]
 fn a_task_with_a_full_queue_refuses_commands() {
-    let (task, stream) = (TaskId(call(1)), CommandStream(call(2)));
+    let task = TaskId(call(1));
+    let stream = CommandStream(call(2));
     let mut table = TaskTable::default();
     start(&mut table, &task, OnDisconnect::Keep);
     for sequence in 0..COMMANDS_MAX as u64 {
@@ -105,7 +107,8 @@ fn a_task_with_a_full_queue_refuses_commands() {
 #[test]
 fn waiting_task_is_starting_and_rejects_commands() {
     let now = Instant::now();
-    let (task, stream) = (TaskId(call(1)), CommandStream(call(2)));
+    let task = TaskId(call(1));
+    let stream = CommandStream(call(2));
     let instance = crate::wire::Instance::new("web", "0", 2).unwrap();
     let mut table = TaskTable::default();
     let waiting = TaskStart {

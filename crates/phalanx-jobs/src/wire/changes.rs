@@ -77,7 +77,7 @@ impl ListRequest {
     /// Encodes the request for a peer with the version `wire`. Omits a cursor that the peer would refuse.
     pub(crate) fn to_frame(&self, wire: u16) -> Frame {
         let fits = |frame: &Frame| rule(frame.kind).is_some_and(|rule| frame.body.len() <= rule.bytes_max);
-        let cursor = self.1.as_ref().filter(|_| wire >= CURSORS_SINCE);
+        let cursor = if wire >= CURSORS_SINCE { self.1.as_ref() } else { None };
         let frame = cursor.map(|cursor| encode(Kind::List, &(&self.0, cursor)));
         frame.filter(fits).unwrap_or_else(|| encode(Kind::List, &self.0))
     }
@@ -163,7 +163,8 @@ mod tests {
                 ChangeCursor { generation: Some(Generation::from_u64(1)), versions: vec![300; shards] };
             ListRequest(list.clone(), Some(cursor))
         };
-        let (plain, frame) = (Message::from(list.clone()).to_frame(), request(2).to_frame(8));
+        let plain = Message::from(list.clone()).to_frame();
+        let frame = request(2).to_frame(8);
         assert_eq!(ListRequest::from_frame(&frame), Ok(request(2)));
         assert_eq!((request(2).to_frame(7), request(1_000).to_frame(8)), (plain.clone(), plain.clone()));
         assert_eq!(ListRequest::from_frame(&plain), Ok(ListRequest(list.clone(), None)));

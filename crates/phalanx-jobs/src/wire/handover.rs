@@ -147,7 +147,8 @@ mod tests {
 
     #[test]
     fn digest_covers_all_positions_and_skips_unacknowledged_logs() {
-        let (one, two) = (task(1), task(2));
+        let one = task(1);
+        let two = task(2);
         let digest = CursorsDigest::of(1, [(&one, 5), (&two, 7)]);
         assert_eq!(digest, CursorsDigest::of(1, [(&one, 5), (&two, 7), (&task(3), 0)]));
         assert_ne!(digest, CursorsDigest::of(1, [(&one, 5), (&two, 8)]));

@@ -62,7 +62,8 @@ impl Instance {
     ///
     /// Returns an [`InstanceError`] if either name is empty, is too long, or contains a control character.
     pub fn new(job: impl Into<String>, name: impl Into<String>, attempt: u64) -> Result<Self, InstanceError> {
-        let (job, name) = (job.into(), name.into());
+        let job = job.into();
+        let name = name.into();
         if !is_name(&job, JOB_NAME_BYTES_MAX) {
             return Err(InstanceError::Job);
         }

@@ -35,7 +35,10 @@ impl RelayHeader {
 
     /// Decodes a relay header. Returns `None` if the frame is not one.
     pub(crate) fn from_frame(frame: &Frame) -> Option<Self> {
-        let body = frame.body.strip_prefix(&[TAG]).filter(|_| frame.kind == Kind::Opening as u8)?;
+        if frame.kind != Kind::Opening as u8 {
+            return None;
+        }
+        let body = frame.body.strip_prefix(&[TAG])?;
         decode(Kind::Opening, body).ok()
     }
 }

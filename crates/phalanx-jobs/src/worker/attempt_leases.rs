@@ -109,7 +109,10 @@ impl WorkerCore {
 
     /// Converts a time to an instant no later than `now`. Returns `None` for a time of another process.
     fn instant_of(&self, now: Instant, time: WorkerTime) -> Option<Instant> {
-        let origin = self.clock_origin.filter(|_| time.generation == self.generation())?;
+        if time.generation != self.generation() {
+            return None;
+        }
+        let origin = self.clock_origin?;
         Some(origin + Duration::from_millis(time.milliseconds).min(now.saturating_duration_since(origin)))
     }
 }

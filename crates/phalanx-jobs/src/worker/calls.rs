@@ -148,7 +148,8 @@ impl WorkerCore {
     fn begin(&mut self, now: Instant, link: LinkNumber, call: Call, extensions: Extensions) {
         self.begun.expire(now);
         let deadline = now + Duration::from_millis(call.remaining_ms).min(CALL_TIME_MAX);
-        let (id, under) = (call.id, (call.generation, call.fence));
+        let id = call.id;
+        let under = (call.generation, call.fence);
         match call.verb {
             Verb::Request { class, body } => {
                 let is_awaited = self.is_awaited(&class);
@@ -168,12 +169,14 @@ impl WorkerCore {
                 });
             }
             Verb::Start { class, body, on_disconnect, instance } => {
-                let (lease, user) = (self.start_lease(now, &extensions), TaskUser::in_list(&extensions));
+                let lease = self.start_lease(now, &extensions);
+                let user = TaskUser::in_list(&extensions);
                 let name = TaskName::in_list(&extensions);
                 // A driver that has declared no tags does not take the list.
                 if !extensions.is_empty() && self.extension_tags.contains_key(&class) {
                     self.start_extensions.insert(TaskId(id.clone()), extensions);
                 }
+
                 let start = Start { class, body, on_disconnect, instance };
                 self.traces.record(&id);
                 self.begin_task(now, TaskId(id.clone()), under, start);
@@ -182,6 +185,7 @@ impl WorkerCore {
                 if let Ok(Some(from)) = lease {
                     self.grant_lease(now, &TaskId(id.clone()), from);
                 }
+
                 self.reply_immediately(id, link, deadline, Outcome::Done(codec::unit()));
             }
             Verb::Command { task, stream, sequence, body } => {

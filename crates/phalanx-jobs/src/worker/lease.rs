@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn only_fresh_signs_of_life_renew_the_lease() {
-        let (start, mut lease) = (Instant::now(), Lease::default());
+        let start = Instant::now();
+        let mut lease = Lease::default();
         let mut renew = |fence, second| {
             let seen_at = start + Duration::from_secs(second);
             let expiry = lease.renew(Fence(fence), seen_at, Duration::from_secs(15));

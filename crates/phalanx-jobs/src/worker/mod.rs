@@ -387,15 +387,18 @@ impl WorkerCore {
         if self.pending_starts.remove(task).is_some() {
             self.start_extensions.remove(task);
         }
+
         let output = crate::codec::encode_end(&end);
         self.push_end(task, end);
         self.traces.forget(&task.0);
+
         for call in waiting.commands {
             self.finish(&call, Outcome::Aborted(Reason::TaskEnded));
         }
         for call in waiting.watchers {
             self.finish(&call, Outcome::Done(output.clone()));
         }
+
         self.send_events();
         if let Some(next) = self.instances.end(task) {
             self.begin_pending(now, next);
@@ -417,7 +420,8 @@ impl WorkerCore {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let sessions = self.sessions.values().filter_map(Session::poll_timeout).min();
-        let (tasks, accounts) = (self.tasks.poll_timeout(), self.accounts.poll_timeout());
+        let tasks = self.tasks.poll_timeout();
+        let accounts = self.accounts.poll_timeout();
         [sessions, self.earliest.poll_timeout(), tasks, accounts].into_iter().flatten().min()
     }
 
@@ -527,9 +531,14 @@ impl WorkerCore {
 
     /// Sends pending events to the current owner, as far as the in-flight window allows.
     fn send_events(&mut self) {
-        let Some(present) = self.arbiter.present().filter(|_| self.may_send_events) else { return };
-        let (link, fence) = (present.link, present.fence);
+        if !self.may_send_events {
+            return;
+        }
+        let Some(present) = self.arbiter.present() else { return };
+        let link = present.link;
+        let fence = present.fence;
         let wire = self.sessions.get(&link).map_or(1, Session::wire);
+
         while let Some((task, entry)) = self.outbox.poll_send() {
             if entry.from == 1
                 && wire >= LOG_OPENINGS_SINCE
@@ -544,7 +553,8 @@ impl WorkerCore {
             {
                 self.send(link, Ending { fence, task: task.clone(), ending });
             }
-            let trace = self.outbox.trace_of(&task, entry.from).filter(|_| wire >= TRACES_SINCE);
+
+            let trace = if wire >= TRACES_SINCE { self.outbox.trace_of(&task, entry.from) } else { None };
             let event = EventEntry { fence, task, sequence: entry.from, body: entry.body };
             match trace {
                 None => self.send(link, event),
@@ -575,7 +585,8 @@ impl WorkerCore {
         if let Some(instance) = &start.instance {
             self.instances.accept(instance, task.clone());
         }
-        let (class, instance) = (start.class.clone(), start.instance.clone());
+        let class = start.class.clone();
+        let instance = start.instance.clone();
         self.tasks.start(now, task.clone(), start);
         self.outbox.open(task, class, instance);
         // The worker has no owner yet, so the task's disconnect timer starts now.
@@ -644,10 +655,12 @@ impl WorkerCore {
             Some(instance) => self.instances.accept(instance, task.clone()),
             None => Default::default(),
         };
+
         let waits = predecessors.running.is_some();
         let task_start = TaskStart { class: class.clone(), instance: instance.clone(), on_disconnect, waits };
         self.tasks.start(now, task.clone(), task_start);
         self.outbox.open(task.clone(), class.clone(), instance.clone());
+
         if waits {
             self.pending_starts.insert(task.clone(), PendingStart { class: class.name, body, instance });
             self.events.push_back(WorkerEvent::TaskAccepted { task, under });
@@ -655,6 +668,7 @@ impl WorkerCore {
             let under = Some(under);
             self.events.push_back(WorkerEvent::RunTask { task, under, class: class.name, body, instance });
         }
+
         if let Some(obsolete) = predecessors.waiting {
             self.handle_task_end(now, &obsolete, TaskEnd::Aborted(Reason::Superseded));
         }

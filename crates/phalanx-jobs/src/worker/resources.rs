@@ -47,7 +47,9 @@ pub(super) struct Accounts {
 impl Accounts {
     /// Frees a task's resources, or retains them if the task belongs to a job and has no successor here yet.
     pub(super) fn release(&mut self, now: Instant, task: &TaskId) {
-        self.admissions.iter().for_each(|(_, admission)| admission.release(task));
+        for (_, admission) in &self.admissions {
+            admission.release(task);
+        }
         if let Some((reservation, Some(instance))) = self.reservations.remove(task)
             && !self.reservations.values().any(|(_, other)| is_same_instance(&instance, other.as_ref()))
         {
@@ -65,6 +67,7 @@ impl Accounts {
         let Self { ledger, retained, hold_until, .. } = self;
         let mut own = retained.iter_mut().find(|own| is_same_instance(&own.instance, instance));
         let shortfall = own.as_ref().map_or_else(|| needs.clone(), |own| own.reservation.shortfall(needs));
+
         if let Some(reservation) =
             ledger.reserve_for_task(needs, own.as_mut().map(|own| &mut own.reservation))
         {
@@ -73,13 +76,18 @@ impl Accounts {
             }
             return Ok(reservation);
         }
+
         // If tasks are in the way, a renewal could make two instances wait for each other forever.
-        if let Some(own) = own.filter(|_| ledger.fits_without_items(&shortfall)) {
+        if let Some(own) = own
+            && ledger.fits_without_items(&shortfall)
+        {
             own.until = own.until.max(now + SUCCESSOR_WAIT);
         }
-        let holding = if ledger.hold(&shortfall) { HOLDING } else { "" };
-        if !holding.is_empty() {
+
+        let mut holding = "";
+        if ledger.hold(&shortfall) {
             *hold_until = Some(now + HOLD);
+            holding = HOLDING;
         }
         Err(Reason::no_capacity(&format!("the worker does not have {needs} free{holding}")))
     }
@@ -102,11 +110,13 @@ impl Accounts {
     }
 
     pub(super) fn handle_stopped(&mut self) {
-        (self.items_until, self.ignores_items) = (None, true);
+        self.items_until = None;
+        self.ignores_items = true;
     }
 
     pub(super) fn handle_ready(&mut self) {
-        (self.items_until, self.ignores_items) = (None, false);
+        self.items_until = None;
+        self.ignores_items = false;
         self.ledger.set_stop_deadline(None);
     }
 

@@ -67,6 +67,7 @@ impl WorkerCore {
         if frame.kind == Kind::TracedCall as u8 {
             return self.handle_traced_frame(now, link, lane, frame);
         }
+
         let Some(session) = self.sessions.get_mut(&link) else { return Ok(()) };
         let mut extensions = Extensions::default();
         let decode = |frame: &Frame| Message::from_extended_frame(frame, &mut extensions);
@@ -74,6 +75,7 @@ impl WorkerCore {
             Admitted::Message(message) => message,
             Admitted::Stale(_) => return Ok(()),
         };
+
         match message {
             Message::Attach(attach) => self.handle_attach(now, link, attach),
             Message::Redirect(redirect) => {
@@ -114,6 +116,7 @@ impl WorkerCore {
         let Some(session) = self.sessions.get(&link) else { return };
         let control = session.peer().clone();
         self.redirected_by.remove(&link);
+
         let is_handover = self.has_valid_handover_token(&control, &attach);
         let is_abandoned = self.arbiter.present().is_some_and(|owner| self.replaced.contains(&owner.link));
         match self.arbiter.handle_attach(now, link, &control, &attach, is_handover || is_abandoned) {
@@ -128,12 +131,14 @@ impl WorkerCore {
                         session.retire(now);
                     }
                 }
+
                 if let Some(session) = self.sessions.get_mut(&link) {
                     session.grant(now, fence);
                 }
                 self.tasks.on_connect();
                 self.refused_claims.remove(&link);
                 self.send_initial_state(link, fence);
+
                 self.events.push_back(WorkerEvent::Owned {
                     owner: control,
                     fence,
@@ -183,13 +188,16 @@ impl WorkerCore {
     /// event must not arrive before the snapshot of its log, and the lanes of a link are not ordered relative
     /// to each other.
     fn send_initial_state(&mut self, link: LinkNumber, fence: Fence) {
-        (self.may_send_events, self.labels_reported, self.reported_usage) = (false, true, None);
+        self.may_send_events = false;
+        self.labels_reported = true;
+        self.reported_usage = None;
         self.reports = ReportSchedule::default();
         #[cfg(phalanx_planted)]
         if planted!("forgotten-outbox") {
             self.outbox.forget_unsent();
         }
         self.outbox.rewind();
+
         let snapshots: Vec<_> = self.outbox.snapshots(fence).collect();
         let attached = Attached {
             fence,

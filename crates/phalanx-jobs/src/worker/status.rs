@@ -244,7 +244,8 @@ impl WorkerCore {
 
     fn report_now(&mut self) {
         if let Some(present) = self.arbiter.present() {
-            let (link, fence) = (present.link, present.fence);
+            let link = present.link;
+            let fence = present.fence;
             self.report(link, fence);
         }
     }

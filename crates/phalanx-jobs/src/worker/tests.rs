@@ -27,7 +27,8 @@ fn worker(config: Config) -> WorkerCore {
 }
 
 fn attach() -> Frame {
-    let (roster, last_fence) = (RosterVersion(1), Fence(0));
+    let roster = RosterVersion(1);
+    let last_fence = Fence(0);
     Message::from(Attach { roster, last_fence, sees_down: None, handover_token: None, standbys: Vec::new() })
         .to_frame()
 }
@@ -351,7 +352,8 @@ fn stopping_worker_leaves_outliving_tasks_running() {
 
 #[test]
 fn a_graceful_stop_gives_each_task_its_own_grace() {
-    let (now, seconds) = (Instant::now(), Duration::from_secs);
+    let now = Instant::now();
+    let seconds = Duration::from_secs;
     let mut worker = attached(now, Config::default());
     for sequence in 1..=3 {
         worker.handle_frame(now, LinkNumber(1), Lane::Request, &call(sequence, 1, start())).unwrap();

@@ -179,6 +179,7 @@ impl ShardCore {
         if seen(owners.as_ref()) != seen(self.owners.as_ref()) {
             self.moves.handle_change(now, owners.is_leaving());
         }
+
         self.owners = owners;
         if !self.owners.is_leaving() {
             self.draining = None;
@@ -186,6 +187,7 @@ impl ShardCore {
             let hosted = self.proxies.iter().filter(|(_, proxy)| proxy.serving().is_some());
             self.draining = Some(Draining::new(now, hosted.map(|(worker, _)| worker.clone()).collect()));
         }
+
         for proxy in self.proxies.values_mut() {
             proxy.apply_placement(now, self.owners.as_ref(), &mut self.effects);
         }
@@ -210,6 +212,7 @@ impl ShardCore {
             // only briefly, so its tasks must not be treated as lost.
             return self.effects.event(ControlEvent::CloseLink(link.link, "a control node has this name"));
         }
+
         self.links.insert(link.link, worker.clone());
         let proxy = self.proxies.entry(worker.clone()).or_insert_with(|| {
             let orphaned = self.orphaned.remove(&worker);
@@ -220,6 +223,7 @@ impl ShardCore {
             }
             Proxy::new(worker.clone(), boots)
         });
+
         proxy.handle_link(now, link, &self.config, self.owners.as_ref(), &mut self.effects);
         self.refresh(&worker);
     }
@@ -261,15 +265,18 @@ impl ShardCore {
         if frame.kind == Kind::TracedEvent as u8 {
             return self.handle_traced_frame(now, link, lane, frame);
         }
+
         let Some(worker) = self.links.get(&link).cloned() else { return };
         let Some(proxy) = self.proxies.get_mut(&worker) else { return };
-        let (current, status) = (proxy.link_id() == Some(link), proxy.status());
+        let current = proxy.link_id() == Some(link);
+        let status = proxy.status();
         let done = if current {
             proxy.handle_frame(now, lane, frame, self.owners.as_ref(), &mut self.effects)
         } else {
             Ok(())
         };
         let is_routine = is_routine(frame.kind) && proxy.status() == status;
+
         if let Err(violation) = done {
             tracing::warn!(%worker, %violation, "closing the link to a worker that breaks the protocol");
             self.effects.event(ControlEvent::CloseLink(link, "the worker broke the protocol"));
@@ -521,8 +528,10 @@ impl ShardCore {
         if let Some(draining) = &mut self.draining {
             draining.update(worker, proxy.as_deref());
         }
+
         let Some(proxy) = proxy else { return self.refresh_orphaned(worker) };
         proxy.ack_discarded(&mut self.effects);
+
         // A leaving node closes its links on purpose, so its workers do not count as lost.
         let presence = match proxy.presence() {
             Presence::Missing(_) if self.owners.is_leaving() => Presence::Away,
@@ -532,6 +541,7 @@ impl ShardCore {
             self.effects.changes.record(worker);
             self.losses.change(worker, std::mem::replace(&mut proxy.counted, presence), presence);
         }
+
         let check_at = proxy.poll_session().map(|at| self.timers.next_check(at));
         if let Some(next) = [proxy.poll_timeout(), check_at].into_iter().flatten().min() {
             self.timers.set(worker, next);
@@ -640,13 +650,16 @@ impl ShardCore {
     /// because this node must leave. Events that handlers are still processing are redelivered to the next
     /// owner.
     pub fn release_all(&mut self, now: Instant) {
-        let (mut released, mut reasons) = (Vec::new(), BlockedList::default());
+        let mut released = Vec::new();
+        let mut reasons = BlockedList::default();
         let since = self.draining.as_ref().map_or(now, Draining::since);
         for (worker, proxy) in &mut self.proxies {
             let blocked = proxy.blocked(now, since, self.owners.as_ref());
             if proxy.release(now, self.owners.as_ref(), &mut self.effects) {
                 released.push(worker.clone());
-                blocked.into_iter().for_each(|blocked| reasons.add(blocked));
+                if let Some(blocked) = blocked {
+                    reasons.add(blocked);
+                }
             }
         }
         if let Some(draining) = &mut self.draining {

@@ -47,7 +47,7 @@ impl DrainHandler {
         else {
             return None;
         };
-        let current = DrainKind::of(&before).filter(|_| status != NodeStatus::Ready);
+        let current = if status == NodeStatus::Ready { None } else { DrainKind::of(&before) };
         let kind =
             current.filter(|current| *current == DrainKind::Persistent || DrainKind::of(&labels).is_none());
         if kind.is_some_and(|kind| !kind.mark(&mut labels)) {

@@ -21,7 +21,10 @@ const LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
 impl ControlService {
     /// Returns the worker's cached location: the fast path of [`locate`](Self::locate).
     pub(super) fn known_location(&self, worker: &NodeId) -> Option<(NodeId, Generation)> {
-        self.cached_location(worker).filter(|_| !self.0.peers.is_closed())
+        if self.0.peers.is_closed() {
+            return None;
+        }
+        self.cached_location(worker)
     }
 
     /// Runs [`locate`](Self::locate) with the deadline `until`. Repeats a failed lookup if the worker has moved
@@ -58,12 +61,14 @@ impl ControlService {
         if let Some(location) = self.cached_location(worker) {
             return Ok(location);
         }
+
         let owners = self.owners();
         let Some(acting) = owners.acting(worker) else { return Err(Reason::NotHosted) };
         let named = self.0.directory.location(worker).filter(|named| {
             // Skip a node that is down, because waiting for it would use up the caller's time.
             Some(named) != tried && *named != acting.node && !owners.is_down(named)
         });
+
         let mut responses = Vec::new();
         for control in named.into_iter().chain([acting.node]) {
             let response = self.hosting(&control, worker).await;
@@ -73,6 +78,7 @@ impl ControlService {
             }
             responses.push((response, control));
         }
+
         self.locate_anywhere(worker, &[owners.controls(), owners.foreign()].concat(), responses).await
     }
 
@@ -86,13 +92,14 @@ impl ControlService {
     ) -> Result<(NodeId, Generation), Reason> {
         // If the acting owner has lost the worker, report that even if other nodes are unreachable.
         let lost = queried.last().is_some_and(|(response, _)| *response == Some(Hosting::NotConnected));
-        let others = controls
-            .iter()
-            .filter(|control| queried.iter().all(|(_, queried_node)| queried_node != *control));
-        let queried_node =
+
+        let is_queried = |control: &NodeId| queried.iter().any(|(_, node)| node == control);
+        let others = controls.iter().filter(|control| !is_queried(control));
+        let queries =
             others.map(|control| async move { (self.hosting(control, worker).await, control.clone()) });
         let responses: Vec<(Option<Hosting>, NodeId)> =
-            join_all(queried_node).await.into_iter().chain(queried).collect();
+            join_all(queries).await.into_iter().chain(queried).collect();
+
         match responses.iter().max() {
             Some((Some(Hosting::Hosted { generation, .. }), control)) => {
                 self.cache_location(worker, Some((control.clone(), *generation)));
@@ -101,13 +108,15 @@ impl ControlService {
             Some((Some(Hosting::Between), _)) => return Err(Reason::NotHosted),
             _ => {}
         }
+
         // An unreachable node might host the worker. If several are unreachable, prefer the acting owner in
         // the error.
-        if let Some((_, unreachable)) =
-            responses.iter().rev().find(|(response, _)| response.is_none() && !lost)
+        if !lost
+            && let Some((_, unreachable)) = responses.iter().rev().find(|(response, _)| response.is_none())
         {
             return Err(Reason::OwnerUnreachable(unreachable.clone()));
         }
+
         match responses.into_iter().max() {
             Some((Some(Hosting::NotConnected), _)) => Err(Reason::NotConnected),
             _ if self.has_new_roster() => Err(Reason::NotHosted),

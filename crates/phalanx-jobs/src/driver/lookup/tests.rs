@@ -80,7 +80,9 @@ fn start() -> (Arc<Cluster>, ControlService) {
 
 #[tokio::test(start_paused = true)]
 async fn thousands_of_waiting_calls_rarely_look_up_their_workers_and_still_time_out() {
-    let ((cluster, service), options, begin) = (start(), CallOptions::default(), now());
+    let (cluster, service) = start();
+    let options = CallOptions::default();
+    let begin = now();
     let verb = Verb::Request { class: class_id::<Operations>(), body: Default::default() };
     let call =
         async |_| service.call_in(&id("w"), &verb, None, &mut Attempts::new(begin, &options, false)).await;

@@ -90,7 +90,11 @@ impl Peers {
 
     async fn step(&mut self) -> bool {
         self.alarm.set(self.pending.poll_timeout());
-        let (mut completed, mut response, mut request, mut input) = (None, None, None, None);
+
+        let mut completed = None;
+        let mut response = None;
+        let mut request = None;
+        let mut input = None;
         tokio::select! {
             biased;
             Some(first) = self.outcomes.recv() => completed = Some(first),
@@ -103,12 +107,14 @@ impl Peers {
             },
             () = self.alarm.wait() => {}
         }
+
         let are_full = [
             self.take_completed(completed),
             self.take_responses(response),
             self.take_requests(request),
             self.take_inputs(input),
         ];
+
         // Check on every iteration, because a busy node would never select the alarm branch.
         if self.pending.poll_timeout().is_some_and(|at| at <= now()) {
             self.pending.handle_timeout(now());
@@ -117,6 +123,7 @@ impl Peers {
             self.outbound.flush();
             self.inbound.flush_and_yield().await;
         }
+
         true
     }
 
@@ -216,9 +223,9 @@ impl Peers {
             Err(reason) => return drop(reply.send(Outcome::NotExecuted(reason))),
         };
         let Some(link) = self.begin_forward(control, &forward, deadline, reply) else { return };
-        let frame = match trace.filter(|_| wire >= TRACES_SINCE) {
-            Some(trace) => forward.to_traced_frame(&trace),
-            None => Message::from(forward).to_frame(),
+        let frame = match trace {
+            Some(trace) if wire >= TRACES_SINCE => forward.to_traced_frame(&trace),
+            _ => Message::from(forward).to_frame(),
         };
         self.send_request_frame(link, frame.append(suffix));
     }
@@ -300,6 +307,7 @@ impl Peers {
         if frame.kind == Kind::List as u8 {
             return self.handle_list(link, &frame);
         }
+
         let mut extensions = Extensions::default();
         match Message::from_extended_frame(&frame, &mut extensions) {
             Ok(Message::Forward(forward)) => self.handle_forward(link, forward, extensions, None),
@@ -360,12 +368,15 @@ impl Peers {
             let (link, frame) = outcome_response(link, id, Outcome::NotExecuted(Reason::NotHosted));
             return self.send_response(link, frame);
         }
-        let permit = self.outcome_sender.clone().try_reserve_owned().ok();
-        let Some(permit) = permit.filter(|_| self.responses.len() < PEER_CALLS_MAX) else {
+
+        let has_capacity = self.responses.len() < PEER_CALLS_MAX;
+        let permit = if has_capacity { self.outcome_sender.clone().try_reserve_owned().ok() } else { None };
+        let Some(permit) = permit else {
             let outcome = Outcome::NotExecuted(Reason::Busy(Cap::CallsInFlight));
             let (link, frame) = outcome_response(link, id, outcome);
             return self.send_response(link, frame);
         };
+
         let deadline = now() + Duration::from_millis(remaining_ms).min(REMAINING_MAX);
         let call = ProxyCall { id, generation, deadline, verb };
         let reply = Reply::Control(link, permit).in_trace(trace);

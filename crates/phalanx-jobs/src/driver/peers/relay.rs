@@ -83,7 +83,8 @@ impl Carrier for RelayedLink {
     }
 
     fn open(&self, lane: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
-        let (via, target) = (self.via.clone(), self.peer.node.clone());
+        let via = self.via.clone();
+        let target = self.peer.node.clone();
         Box::pin(async move { open(via.as_ref(), &target, lane).await.map(|(stream, ..)| stream) })
     }
 

@@ -53,7 +53,8 @@ impl Carrier for Unresponsive {
 #[tokio::test(start_paused = true)]
 async fn forwarding_after_deadline_does_not_extend_the_wait() {
     let boot = |name| Boot { node: NodeId::new(name).unwrap(), generation: Generation::from_u64(1) };
-    let (caller, owner) = (boot("asker"), boot("owner"));
+    let caller = boot("asker");
+    let owner = boot("owner");
     let (inputs, inbox) = mpsc::channel(8);
     tokio::spawn(
         Peers::new(

@@ -78,7 +78,8 @@ impl Carrier for Slow {
     fn open(&self, _: Lane) -> BoxFuture<'static, Result<Stream, CarrierLost>> {
         let mut opened = self.opened.lock().unwrap();
         *opened += 1;
-        let (stream, is_first) = (*opened, *opened == 1);
+        let stream = *opened;
+        let is_first = *opened == 1;
         let may_write = is_first.then(|| self.first_may_write.clone());
         let sink = Box::new(Sink { stream, written: self.written.clone(), may_write });
         let source = Box::new(Source(is_first.then(|| self.first_ends.clone())));

@@ -54,7 +54,8 @@ impl Counters {
 
     /// Returns the combined counts of the driver and the core.
     pub(super) fn snapshot(&self, core: &WorkerCore) -> WorkerCounts {
-        let (transfers_in, transfers_out) = (self.transfers_in, self.transfers_out);
+        let transfers_in = self.transfers_in;
+        let transfers_out = self.transfers_out;
         let mut counts = WorkerCounts { transfers_in, transfers_out, ..WorkerCounts::default() };
         for (class, durations) in self.handlers.iter() {
             counts.handlers.insert(class.to_owned(), durations.clone());

@@ -94,6 +94,7 @@ impl Driver {
         let (answers, from_user) = async_channel::bounded(INBOX_MAX);
         let boot = identity.boot.clone();
         let outbox_bytes_max = config.outbox_bytes_max;
+
         let mut core = WorkerCore::new(identity, config);
         core.set_ledger(ledger);
         for job in jobs.all() {
@@ -109,6 +110,7 @@ impl Driver {
                 core.cap_class(job.name(), tasks_max);
             }
         }
+
         let counters = Counters::new(&jobs, &mut core);
         Self {
             tasks: RunningTasks::new(
@@ -157,6 +159,7 @@ impl Driver {
         let finder_timeout = self.search.as_ref().and_then(|search| search.finder.poll_timeout());
         self.alarm.set(self.core.poll_timeout());
         self.alarm.set(finder_timeout);
+
         let woken = tokio::select! {
             biased;
             event = self.streams.next() => Wakeup::Stream(event),
@@ -169,6 +172,7 @@ impl Driver {
             () = follow(&mut self.search) => Wakeup::Time,
             () = self.alarm.wait() => Wakeup::Time,
         };
+
         let mut handled = 0;
         match woken {
             Wakeup::Stream(event) => {
@@ -188,6 +192,7 @@ impl Driver {
             Wakeup::Items => self.core.handle_items(),
             Wakeup::Time => {}
         }
+
         for _ in 0..BURST_MAX {
             let Ok(message) = self.from_user.try_recv() else { break };
             self.handle_user(message);
@@ -196,6 +201,7 @@ impl Driver {
             let Ok(input) = self.inbox.try_recv() else { break };
             self.handle_input(input);
         }
+
         self.handle_time();
         self.drain();
         if handled >= BURST_MAX {
@@ -246,7 +252,9 @@ impl Driver {
                 }
             }
             FromUser::Log(task, lines) => {
-                lines.iter().for_each(|line| self.core.handle_log(&task, line));
+                for line in &lines {
+                    self.core.handle_log(&task, line);
+                }
             }
             FromUser::Answer(call, outcome) => {
                 if let Some(request) = self.requests.remove(&call) {
@@ -377,6 +385,7 @@ impl Driver {
         if let Some(lease) = self.core.poll_lease() {
             self.tasks.renew(lease);
         }
+
         loop {
             if let Some(transmit) = self.core.poll_transmit() {
                 if !self.streams.push(transmit.link, transmit.lane, transmit.frame) {
@@ -392,9 +401,11 @@ impl Driver {
                 break;
             }
         }
+
         if let Some(endpoints) = self.core.poll_endpoints() {
             self.endpoints.send_replace(endpoints);
         }
+
         self.end_reports.notify_if_done(&self.core, &mut self.streams);
         self.publish_view();
     }
@@ -477,25 +488,32 @@ impl Driver {
     pub(super) async fn resume_kept_tasks(&mut self) {
         let kept = collect_kept_tasks(&self.jobs, self.spawn.as_ref()).await;
         self.tasks.keep_only(kept.iter().map(|kept| kept.id.clone()).collect()).await;
+
         for kept in kept {
-            let (task, class) = (kept.id, kept.class.name.clone());
+            let task = kept.id;
+            let class = kept.class.name.clone();
             let start = TaskStart {
                 class: kept.class,
                 instance: kept.instance.clone(),
                 on_disconnect: kept.on_disconnect,
                 waits: false,
             };
-            if self.core.handle_kept(now(), task.clone(), start) {
-                self.core.set_task_user(&task, kept.user);
-                self.core.backdate_task(&task, kept.age.unwrap_or_default());
-                tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
-                self.core.restore_reservation(&task, kept.instance.clone(), &kept.reservation);
-                let (instance, body, extensions) = (kept.instance, kept.body, Extensions::default());
-                self.run_task(&class, NewTask { task, instance, body, extensions, kept: true });
-            } else {
+            if !self.core.handle_kept(now(), task.clone(), start) {
                 tracing::error!(worker = %self.boot.node, %task, %class, "cannot resume a task that survived the worker's restart: it was reported twice or \
-                     exceeds the task limit");
+                 exceeds the task limit");
+                continue;
             }
+
+            self.core.set_task_user(&task, kept.user);
+            self.core.backdate_task(&task, kept.age.unwrap_or_default());
+            tracing::info!(worker = %self.boot.node, %task, %class, "resuming a task that outlived an earlier worker process");
+            self.core.restore_reservation(&task, kept.instance.clone(), &kept.reservation);
+
+            let extensions = Extensions::default();
+            self.run_task(
+                &class,
+                NewTask { task, instance: kept.instance, body: kept.body, extensions, kept: true },
+            );
         }
     }
 
@@ -504,7 +522,8 @@ impl Driver {
         let task = new.task.clone();
         let on_disconnect = self.core.on_disconnect(&task).unwrap_or_default();
         let scope = self.tasks.spans.begin(&mut self.core, &task.0, "start", Some(class));
-        let (lease, reservation) = (self.core.granted_lease(&task), self.core.reservation(&task));
+        let lease = self.core.granted_lease(&task);
+        let reservation = self.core.reservation(&task);
         self.tasks.begin(job, on_disconnect, lease, reservation, scope, new);
         // The stop grace period may have been set while the task waited for an earlier attempt to end.
         self.tasks.set_stop_grace(&task, self.core.stop_grace(&task));

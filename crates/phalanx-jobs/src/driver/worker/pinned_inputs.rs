@@ -86,7 +86,8 @@ impl PinnedInput {
     pub(super) async fn claim(&self) -> Result<Option<PathBuf>, TaskEnd> {
         let Self { inputs, task, pin } = self;
         let pin = pin.map_err(|_| TaskEnd::Aborted(Reason::Malformed))?;
-        let (store, task_id) = (inputs.store.clone(), task.clone());
+        let store = inputs.store.clone();
+        let task_id = task.clone();
         let taken = blocking(inputs.spawn.as_ref(), move || match pin {
             Some(PinId(id)) => store.take(id, &task_id).map(Some),
             None => Ok(store.taken(&task_id)),
@@ -103,7 +104,8 @@ impl PinnedInput {
 
     /// Releases the pinned input in the background after the task has ended.
     pub(super) fn release(&self) {
-        let (store, task) = (self.inputs.store.clone(), self.task.clone());
+        let store = self.inputs.store.clone();
+        let task = self.task.clone();
         self.inputs.spawn.spawn_brief(Box::new(move || store.let_go(&task)));
     }
 }

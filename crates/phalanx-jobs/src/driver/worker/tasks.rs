@@ -99,15 +99,21 @@ impl RunningTasks {
         let NewTask { task, instance, mut body, extensions, kept } = new;
         let find = |inputs: &PinnedInputs| inputs.find(&task, kept, &extensions, &mut body);
         let input = self.pinned_inputs.as_ref().and_then(find).map(Arc::new);
-        let (stop_requested, scope) = (Arc::new(AtomicBool::new(false)), scope.map(Arc::new));
+        let stop_requested = Arc::new(AtomicBool::new(false));
+        let scope = scope.map(Arc::new);
+
         let mut deadlines = Deadlines::new(on_disconnect, self.lease);
         if TaskName::in_list(&extensions).is_some() {
             deadlines.guard_commands(now);
         }
         let deadlines = Arc::new(deadlines);
-        granted_lease.inspect(|expiry| deadlines.grant(*expiry));
+        if let Some(expiry) = granted_lease {
+            deadlines.grant(expiry);
+        }
+
         let track = |scope: &Arc<Scope>| self.spans.track_task(scope.trace(), job.name().name.into_owned());
         let traced = scope.as_ref().map(track);
+
         let (signals, signals_receiver) = Signals::new();
         let (transfers, transfers_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
         let (outgoing, outgoing_receiver) = async_channel::bounded(TRANSFERS_WAITING_MAX);
@@ -137,20 +143,27 @@ impl RunningTasks {
             life,
             data: None,
         };
+
         let (handler, abort) = abortable(run(job, parts, body, input.clone()));
-        let (answers, ended, must_stop) = (self.answers.clone(), abort.clone(), stop_requested.clone());
+        let answers = self.answers.clone();
+        let ended = abort.clone();
+        let must_stop = stop_requested.clone();
         let slot = TaskSlot { signals, window, transfers, outgoing, stop_requested, deadlines, abort };
         self.slots.insert(task.clone(), slot);
+
         self.spawn.spawn_user(Box::pin(async move {
             let end = handler.await.unwrap_or(TaskEnd::Stopped);
+
             // If the worker is shutting down, the task's program may keep running and still need its input.
             let is_over = !ended.is_aborted() || must_stop.load(Ordering::Relaxed);
-            if let Some(input) = input.filter(|_| is_over) {
+            if is_over && let Some(input) = &input {
                 input.release();
             }
-            if let Some(traced) = traced.filter(|_| is_over) {
+            drop(input);
+            if is_over && let Some(traced) = traced {
                 traced.record_end(&task, &end);
             }
+
             let _ = answers.send(FromUser::TaskEnd(task, end)).await;
         }));
     }
@@ -192,7 +205,9 @@ impl RunningTasks {
     /// Passes the new expiry time of the worker's lease to all tasks.
     pub(super) fn renew(&mut self, lease: Instant) {
         self.lease = Some(lease);
-        self.slots.values().for_each(|slot| slot.deadlines.renew(lease));
+        for slot in self.slots.values() {
+            slot.deadlines.renew(lease);
+        }
     }
 
     /// Passes the expiry time of each task's granted lease to its handler.
@@ -250,6 +265,7 @@ impl RunningTasks {
         let slot = checked.and_then(|()| self.slots.get(&task).ok_or(Reason::NoSuchTask));
         let full = Reason::Busy(Cap::Inbox);
         let is_incoming = fetch_note.is_none();
+
         let transferring: BoxFuture<'static, Option<u64>> = match fetch_note {
             None => {
                 let accepted = slot.and_then(|slot| {
@@ -266,6 +282,7 @@ impl RunningTasks {
                 Box::pin(serve(stream, accepted))
             }
         };
+
         let answers = self.answers.clone();
         self.spawn.spawn_bulk(Box::pin(async move {
             let bytes = transferring.await;

@@ -269,7 +269,9 @@ impl Finder {
     /// that node. The caller reports this to the control node that the worker is connected to. The same node
     /// is returned again after each further redirect to it and each further failed dial.
     pub fn poll_out_of_reach(&mut self) -> Option<NodeId> {
-        self.reach.poll_unreachable().filter(|_| self.unowned_since.is_some())
+        // Take the report even if the worker has an owner, because it would be stale later.
+        let unreachable = self.reach.poll_unreachable()?;
+        self.unowned_since.is_some().then_some(unreachable)
     }
 
     /// Starts the next round of dials if it is due.
@@ -345,7 +347,7 @@ impl Finder {
         if self.is_answered() {
             return None;
         }
-        let staggered = self.staggered_until.filter(|_| self.unowned_since.is_some());
+        let staggered = if self.unowned_since.is_some() { self.staggered_until } else { None };
         [self.next_round_at, staggered].into_iter().flatten().min()
     }
 
@@ -353,6 +355,7 @@ impl Finder {
         self.queue.clear();
         let known = self.known.iter().filter(|known| !self.linked.contains(&known.node));
         self.queue.extend(known.cloned().map(Target::from));
+
         let mut discovered: Vec<Address> = self
             .discovered
             .iter()
@@ -366,6 +369,7 @@ impl Finder {
         }
         self.queue
             .extend(discovered.into_iter().map(|address| Target { node: None, addresses: vec![address] }));
+
         let failed =
             |target: &Target| self.failed.iter().rposition(|address| target.addresses.contains(address));
         // The sort is stable, so targets that have not failed keep their order and come first.

@@ -103,7 +103,9 @@ fn control_nodes_that_share_an_address_are_all_dialled() {
         let addresses = AddressList::new(ports.iter().copied().map(address)).unwrap();
         Standby { node: id(name), addresses }
     };
-    let (first, second, third) = (Some("a".to_owned()), Some("b".to_owned()), Some("c".to_owned()));
+    let first = Some("a".to_owned());
+    let second = Some("b".to_owned());
+    let third = Some("c".to_owned());
     // Two cases: each node is behind its own router with the same private address, or all nodes are behind
     // one virtual address.
     let ports: [[&[u16]; 3]; 2] = [[&[1, 9], &[2, 9], &[3, 9]], [&[9], &[9], &[9]]];

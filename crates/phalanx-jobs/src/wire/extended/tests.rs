@@ -50,8 +50,10 @@ fn only_an_unknown_critical_extension_is_refused() {
 
 #[test]
 fn invalid_lists_and_values_are_errors() {
-    let (truncated, bad_flag) = (&[1, 1, 2, 0][..], &[1, 2, 0][..]);
-    let (repeated, descending) = (&[1, 0, 0, 1, 1, 0][..], &[2, 0, 0, 1, 0, 0][..]);
+    let truncated = &[1, 1, 2, 0][..];
+    let bad_flag = &[1, 2, 0][..];
+    let repeated = &[1, 0, 0, 1, 1, 0][..];
+    let descending = &[2, 0, 0, 1, 0, 0][..];
     for bytes in [&[1][..], truncated, bad_flag, repeated, descending] {
         assert_eq!(Extensions::decode(bytes), Err(ExtensionError::Corrupt), "{bytes:?}");
     }
@@ -81,7 +83,8 @@ fn only_a_start_may_be_followed_by_a_valid_list() {
         Message::from_extended_frame(&call(verb).to_frame().append(suffix), &mut list)
             .map(|call| (call, list))
     };
-    let (list, request) = (list_of(&PinId(0)), Verb::Request { class: class(), body: Bytes::new() });
+    let list = list_of(&PinId(0));
+    let request = Verb::Request { class: class(), body: Bytes::new() };
     assert_eq!(decode(start(1), list.as_bytes()), Ok((call(start(1)), list.clone())));
     assert_eq!(decode(start(1), &[1]), Err(DecodeError::Body(Kind::Call)));
     assert_eq!(decode(request, list.as_bytes()), Err(DecodeError::Body(Kind::Call)));
