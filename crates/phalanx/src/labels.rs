@@ -107,7 +107,8 @@ impl LabelTable {
     /// Removes a worker's labels and its drain, and returns whether it had a drain. Returns at once if the
     /// quorum is known to be gone.
     pub(crate) async fn forget(&self, worker: &NodeId) -> Result<bool, LabelsChangeError> {
-        let (name, is_current) = (worker.as_str(), self.0.refresh().await);
+        let name = worker.as_str();
+        let is_current = self.0.refresh().await;
         let is_drained = self.0.get(drains::TABLE, name).is_some();
         if is_drained || self.0.get(TABLE, name).is_some() {
             if !is_current {
@@ -144,8 +145,8 @@ fn encode(labels: &Labels) -> Bytes {
 pub(crate) fn with_assigned_labels(records: &Records, mut nodes: Nodes) -> Nodes {
     let drains = DrainTable::new(records.clone());
     for node in &mut nodes.nodes {
-        let assigned =
-            assigned(records, &node.node).filter(|_| node.labels.item(Labels::OVERRIDDEN).is_none());
+        let is_overridden = node.labels.item(Labels::OVERRIDDEN).is_some();
+        let assigned = if is_overridden { None } else { assigned(records, &node.node) };
         for item in assigned.iter().flat_map(Labels::items) {
             // Skip an item that does not fit. The assigned labels replace the worker's own a moment later.
             let _ = node.labels.update(item.clone());
@@ -236,11 +237,14 @@ impl LabelReconciler {
         // Workers keep the labels that they get, so sync first to avoid applying an assignment that was
         // cleared elsewhere.
         self.table.0.wait_settled().await;
-        let (written, drained) = (self.written.clone(), self.drained.clone());
+
+        let written = self.written.clone();
+        let drained = self.drained.clone();
         loop {
             let has_capacity =
                 self.in_flight.len() < IN_FLIGHT_MAX && self.retries_in_flight() < RETRIES_IN_FLIGHT_MAX;
-            let retry_at = self.refused.values().min().copied().filter(|_| has_capacity);
+            let retry_at = if has_capacity { self.refused.values().min().copied() } else { None };
+
             tokio::select! {
                 biased;
                 Some((worker, applied)) = self.work.next() => {
@@ -252,7 +256,11 @@ impl LabelReconciler {
                 workers = written.next() => {
                     self.waiting.extend(workers.into_iter().map(|worker| (worker, None)));
                 }
-                workers = drained.next() => workers.into_iter().for_each(|worker| self.check_drain(worker)),
+                workers = drained.next() => {
+                    for worker in workers {
+                        self.check_drain(worker);
+                    }
+                }
                 changes = self.hosted.next() => match changes {
                     Some(changes) => self.handle_hosted_changes(changes),
                     None => return,
@@ -261,7 +269,9 @@ impl LabelReconciler {
                     Ok(WorkerChange::Status { worker, status: NodeStatus::Ready, .. }) => self.check_drain(worker),
                     Ok(_) => continue,
                     Err(RecvError::Lagged(_)) => {
-                        self.drains.list().into_iter().for_each(|(worker, _)| self.check_drain(worker));
+                        for (worker, _) in self.drains.list() {
+                            self.check_drain(worker);
+                        }
                     }
                     Err(RecvError::Closed) => return,
                 },
@@ -318,7 +328,9 @@ impl LabelReconciler {
 
     fn begin(&mut self, worker: NodeId, known: Option<Labels>, is_retry: bool) {
         self.in_flight.insert(worker.clone(), is_retry);
-        let (table, drains, service) = (self.table.clone(), self.drains.clone(), self.service.clone());
+        let table = self.table.clone();
+        let drains = self.drains.clone();
+        let service = self.service.clone();
         self.work.push(Box::pin(async move {
             let labelled = apply(&table, &service, &worker, known).await;
             let is_drain_applied = drains.apply(&service, &worker).await;

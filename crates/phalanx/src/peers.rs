@@ -135,7 +135,8 @@ mod tests {
     #[test]
     fn all_input_types_yield_the_same_addresses() {
         let socket = |last: u8| SocketAddr::from(([10, 0, 0, last], 7000));
-        let (both, sockets) = (Ok("10.0.0.1:7000 10.0.0.2:7000".to_owned()), vec![socket(1), socket(2)]);
+        let both = Ok("10.0.0.1:7000 10.0.0.2:7000".to_owned());
+        let sockets = vec![socket(1), socket(2)];
         assert_eq!(given("10.0.0.1:7000, 10.0.0.2"), both);
         assert_eq!(given(" 10.0.0.1\n\n\u{a0}10.0.0.2,".to_owned()), both);
         assert_eq!(given([socket(1), socket(2)]), both);

@@ -195,7 +195,10 @@ impl WorkerList {
                 feed.apply(reply, &mut refreshed);
                 host.is_silent = !refreshed.silent.is_empty();
                 // One timeout is enough for all callers that are waiting.
-                host.answered = host.asked.take().filter(|_| !host.is_silent).unwrap_or(round);
+                host.answered = match host.asked.take() {
+                    Some(asked) if !host.is_silent => asked,
+                    _ => round,
+                };
             }
 
             let controls = feed.retain_hosts(&self.0.service, &mut refreshed);

@@ -138,7 +138,8 @@ impl ControlBuilder {
     /// Sets the limits for this node's MQTT clients. Use the same limits on all control nodes.
     pub fn mqtt_limits(mut self, mut limits: phalanx_mqtt::ClientSettings) -> Self {
         // MQTT forbids a Receive Maximum or a Maximum Packet Size of 0.
-        (limits.window, limits.packet_bytes_max) = (limits.window.max(1), limits.packet_bytes_max.max(1));
+        limits.window = limits.window.max(1);
+        limits.packet_bytes_max = limits.packet_bytes_max.max(1);
         self.mqtt_limits = limits;
         self
     }

@@ -534,9 +534,12 @@ impl Control {
         if here == Forgotten::Connected {
             return here;
         }
+
         let was_missing = self.node.service::<Missing>().forget(worker).await;
         self.node.news.forget(worker.clone());
-        let (mut was_drained, mut was_temporary) = (false, false);
+
+        let mut was_drained = false;
+        let mut was_temporary = false;
         if matches!(host, Err(Reason::NotConnected | Reason::NotFound)) {
             match self.certificates().forget_temporary(worker).await {
                 Ok(had_certificate) => was_temporary = had_certificate,
@@ -549,6 +552,7 @@ impl Control {
                 }
             }
         }
+
         let was_known = was_missing || was_drained || was_temporary || host == Err(Reason::NotConnected);
         if was_known { Forgotten::Dropped } else { here }
     }

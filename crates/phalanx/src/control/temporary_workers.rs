@@ -20,7 +20,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Starts the tasks. They hold the node weakly, because it stops when its last handle is dropped.
 pub(super) fn start(control: &Control, changes: HostedChanges) {
-    let (node, other) = (Arc::downgrade(&control.node), Arc::downgrade(&control.node));
+    let node = Arc::downgrade(&control.node);
+    let other = Arc::downgrade(&control.node);
     control.node.spawn.spawn(Box::pin(async move { _ = forget_departed(node, changes).await }));
     control.node.spawn.spawn(Box::pin(async move { _ = forget_absent(other).await }));
 }
@@ -32,12 +33,14 @@ fn upgrade(node: &Weak<Running>) -> Option<Control> {
 async fn forget_departed(node: Weak<Running>, mut changes: HostedChanges) -> Option<()> {
     let temporary = upgrade(&node)?.certificates().temporary_workers();
     loop {
-        let (changes, due) = (changes.next().await?, Instant::now() + MOVE_DELAY);
+        let changes = changes.next().await?;
+        let due = Instant::now() + MOVE_DELAY;
         for change in changes {
             let HostedChange::Ended(worker, ..) = change else { continue };
             if !temporary.borrow().contains(&worker) {
                 continue;
             }
+
             sleep_until(due).await;
             let control = upgrade(&node)?;
             let side = control.node.control();
@@ -58,6 +61,7 @@ async fn forget_absent(node: Weak<Running>) -> Option<()> {
     loop {
         let workers = temporary.wait_for(|workers| !workers.is_empty()).await.ok()?.clone();
         sleep(CHECK_INTERVAL).await;
+
         let earlier = std::mem::take(&mut absences);
         for worker in workers.into_iter().filter(|worker| owned.owns(worker)) {
             let control = upgrade(&node)?;
@@ -66,9 +70,12 @@ async fn forget_absent(node: Weak<Running>) -> Option<()> {
             if is_hosted || !is_absent(&control, &worker).await {
                 continue;
             }
-            match earlier.get(&worker).map_or(Duration::ZERO, |absence| *absence + CHECK_INTERVAL) {
-                absence if absence < ABSENCE_MAX => _ = absences.insert(worker, absence),
-                _ => _ = control.forget(&worker).await,
+
+            let absence = earlier.get(&worker).map_or(Duration::ZERO, |absence| *absence + CHECK_INTERVAL);
+            if absence < ABSENCE_MAX {
+                absences.insert(worker, absence);
+            } else {
+                control.forget(&worker).await;
             }
         }
     }

@@ -99,7 +99,8 @@ impl EventLog {
     /// Creates the log for one run of a node. Its event numbers are higher than those of all earlier runs.
     pub(crate) fn new(generation: Generation, wall_clock: Arc<dyn WallClock>) -> Self {
         let floor = generation.unix_ms().saturating_mul(NUMBERS_PER_MS);
-        let (events, counts) = (VecDeque::new(), EventCounts::default());
+        let events = VecDeque::new();
+        let counts = EventCounts::default();
         let ring = Ring { events, payload_bytes: 0, floor, last: floor, is_closed: false, counts };
         Self(Arc::new(Inner { ring: Mutex::new(ring), last: watch::channel(floor).0, wall_clock }))
     }
@@ -261,7 +262,8 @@ mod tests {
 
     #[tokio::test]
     async fn number_from_another_boot_yields_a_gap() {
-        let (earlier, later) = (log(5), log(9));
+        let earlier = log(5);
+        let later = log(9);
         earlier.push(user(1));
         later.push(user(2));
         for (log, after, number, event) in

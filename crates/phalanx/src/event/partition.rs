@@ -80,7 +80,8 @@ mod tests {
 
     #[tokio::test]
     async fn two_simultaneous_failures_are_a_partition_until_all_return() {
-        let (mut detector, now) = (PartitionDetector::default(), Instant::now());
+        let mut detector = PartitionDetector::default();
+        let now = Instant::now();
         assert_eq!(detector.handle(now, &down("a")), None);
         let away = vec![boot("a").node, boot("b").node];
         let event = detector.handle(now + WINDOW / 2, &down("b"));
@@ -94,7 +95,8 @@ mod tests {
 
     #[tokio::test]
     async fn failures_far_apart_are_not_a_partition() {
-        let (mut detector, now) = (PartitionDetector::default(), Instant::now());
+        let mut detector = PartitionDetector::default();
+        let now = Instant::now();
         assert_eq!(detector.handle(now, &down("a")), None);
         assert_eq!(detector.handle(now + WINDOW, &down("b")), None);
         assert_eq!(detector.handle(now + WINDOW, &MemberEvent::Up(boot("b"))), None);

@@ -55,7 +55,9 @@ async fn record_control(log: EventLog, mut members: Events, mut workers: broadca
                 let Some(event) = member else { return };
                 let derived = partitions.handle(Instant::now(), &event);
                 log.push(event.into());
-                derived.into_iter().for_each(|event| log.push(event));
+                if let Some(event) = derived {
+                    log.push(event);
+                }
             }
             worker = workers.recv() => match worker {
                 Ok(change) => log.push(change.into()),

@@ -69,7 +69,8 @@ mod tests {
 
     #[test]
     fn workers_of_dead_host_get_grace_period_and_are_checked_once() {
-        let (start, mut gone) = (Instant::now(), DeadHosts::default());
+        let start = Instant::now();
+        let mut gone = DeadHosts::default();
         let boot =
             |generation| Boot { node: "c".parse().unwrap(), generation: Generation::from_u64(generation) };
         let worker: NodeId = "w".parse().unwrap();

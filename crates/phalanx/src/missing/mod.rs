@@ -219,7 +219,8 @@ impl Service for Missing {
 impl Missing {
     /// Adds the table to a control node, and starts recording missing workers.
     pub(crate) fn start(cx: &mut ControlContext) -> Arc<MissingTable> {
-        let (table, closing) = (Arc::<MissingTable>::default(), CancellationToken::new());
+        let table = Arc::<MissingTable>::default();
+        let closing = CancellationToken::new();
         cx.mirrored_table(TABLE, table.clone());
         cx.spawn(Reconciler::new(cx, table.clone()).run(closing.clone()));
         let missing = Self { metadata: cx.control.metadata.clone(), table: table.clone(), closing };

@@ -81,6 +81,7 @@ impl Reconciler {
         // An unreadable record is treated as absent.
         let remembered = cx.node.environment.store.read(STORE_KEY).ok().flatten();
         let remembered = remembered.as_deref().and_then(HostedSnapshot::decode);
+
         let now = Instant::now();
         Self {
             metadata: cx.control.metadata.clone(),
@@ -107,11 +108,13 @@ impl Reconciler {
 
     /// Maintains the table until the node stops or `closing` is cancelled.
     pub(super) async fn run(mut self, closing: CancellationToken) {
-        let (table, mut view) = (self.table.clone(), self.view.clone());
+        let table = self.table.clone();
+        let mut view = self.view.clone();
         loop {
             let returned_by = self.returning.as_ref().map(|returning| returning.check_at);
             let times = [self.write_at, self.store_at, self.dead_hosts.check_at(), returned_by];
             let at = times.into_iter().flatten().fold(self.sweep_at, Instant::min);
+
             tokio::select! {
                 biased;
                 () = closing.cancelled() => {
@@ -129,6 +132,7 @@ impl Reconciler {
                 Ok(()) = view.changed() => {}
                 () = until(Some(at)) => {}
             }
+
             let now = Instant::now();
             self.check_dead_hosts(now);
             if self.is_reconnect_grace_over(now) {
@@ -154,7 +158,8 @@ impl Reconciler {
     }
 
     async fn handle_hosted_changes(&mut self, changes: Vec<HostedChange>) {
-        let (now, mut left) = (Instant::now(), Vec::new());
+        let now = Instant::now();
+        let mut left = Vec::new();
         for change in changes {
             match change {
                 HostedChange::Began(worker) => {
@@ -176,6 +181,7 @@ impl Reconciler {
                 }
             }
         }
+
         if let Err(error) = self.metadata.remove_locations(left).await {
             tracing::warn!(%error, "cannot remove the locations of workers that left; they may be listed as missing if \
                  this node fails");
@@ -230,15 +236,21 @@ impl Reconciler {
         };
         let hosts = self.locations.boots().into_iter().filter(|host| !is_alive(host));
         let hosts: SortedSet<Boot> = hosts.collect();
+
         let unix_ms = self.unix_ms();
-        let mut lost: SortedMap<NodeId, MissingWorker> = SortedMap::new();
         let due = self.dead_hosts.update(now, unix_ms, &hosts);
-        for (host, since_unix_ms) in due.into_iter().filter(|_| view.majority) {
+        if !view.majority {
+            return;
+        }
+
+        let mut lost: SortedMap<NodeId, MissingWorker> = SortedMap::new();
+        for (host, since_unix_ms) in due {
             for (worker, generation, fence) in self.locations.hosted_by(&host) {
                 // Check this first: the other checks cost more, and every worker is revisited repeatedly.
                 if !self.dead_hosts.is_new(&worker, &host) {
                     continue;
                 }
+
                 // A removed control node is no longer a member. A later generation is a worker that reuses its name.
                 let was_control =
                     view.roster.entry(&worker).is_some_and(|entry| entry.generation >= generation);
@@ -250,6 +262,7 @@ impl Reconciler {
                 }
             }
         }
+
         if lost.is_empty() {
             return;
         }
@@ -270,7 +283,8 @@ impl Reconciler {
         let me = &self.boot.node;
         let is_serving = self.ownership.borrow().acting_owner(me).is_some();
         if is_serving && !returning.is_serving {
-            (returning.is_serving, returning.check_at) = (true, now + RECONNECT_GRACE);
+            returning.is_serving = true;
+            returning.check_at = now + RECONNECT_GRACE;
             return false;
         }
         // Until this node has synced, the others may have newer information.
@@ -286,19 +300,23 @@ impl Reconciler {
     fn check_remembered(&mut self, now: Instant) {
         let Some(Returning { workers: remembered, .. }) = self.returning.take() else { return };
         self.store_at.get_or_insert(now);
-        let (me, view) = (self.boot.clone(), self.view.borrow().clone());
+
+        let me = self.boot.clone();
+        let view = self.view.borrow().clone();
         let others = view.members.iter().filter(|member| member.boot.node != me.node);
         let others = others.filter(|member| member.liveness.is_alive());
         let started = me.generation.unix_ms();
         if !remembered.is_authoritative(started, others.map(|member| member.boot.generation.unix_ms())) {
             return;
         }
+
         let is_away = |worker: &MissingWorker| {
             !self.hosted.contains_key(&worker.node)
                 && self.locations.location(&worker.node).is_none()
                 && self.table.find(&worker.node).is_none()
         };
         let missing: Vec<_> = remembered.missing(&me.node, started).filter(is_away).collect();
+
         let workers = missing.iter().map(|worker| worker.node.clone()).collect();
         let mut placed = placed_on(&self.records, &workers);
         for worker in missing {

@@ -74,7 +74,10 @@ impl MissingTable {
     /// missing.
     pub(super) fn full_since(&self) -> Option<u64> {
         let workers = self.read();
-        workers.by_age.first().filter(|_| workers.by_name.len() >= MISSING_MAX).map(|(since, _)| *since)
+        if workers.by_name.len() < MISSING_MAX {
+            return None;
+        }
+        workers.by_age.first().map(|(since, _)| *since)
     }
 
     /// Returns the workers whose records have expired or exceed the table's capacity.

@@ -94,7 +94,7 @@ impl<C: JobClass> Named<C> {
         let ranked = ranked.map_err(NamedError::NeverPlaceable)?;
         for worker in ranked.workers.iter().filter(|worker| Some(*worker) != assigned.as_ref()) {
             // A refused start has deleted the record that it replaced.
-            let replaced = replaced.filter(|_| self.names().holder(&self.key).is_some());
+            let replaced = if self.names().holder(&self.key).is_some() { replaced } else { None };
             let worker = ranked.prepare(self.control.worker(worker), &requirements).await;
             match self.start_on(worker, &class, input, replaced).await? {
                 Attempt::Refused(error) => refusal = Some(error),

@@ -62,12 +62,15 @@ struct Calls {
 
 impl Calls {
     fn begin(controls: &[Control], workers: &[Worker]) -> Self {
-        let (stop, answered) = (Arc::<AtomicBool>::default(), Arc::<AtomicU64>::default());
+        let stop = Arc::<AtomicBool>::default();
+        let answered = Arc::<AtomicU64>::default();
         let pairs =
             controls.iter().flat_map(|control| workers.iter().map(move |worker| (control, worker.id())));
         let call = |(control, worker): (&Control, &NodeId)| {
-            let (stop, answered) = (stop.clone(), answered.clone());
-            let (handle, route) = (control.worker(worker), format!("{} calls {worker}", control.id()));
+            let stop = stop.clone();
+            let answered = answered.clone();
+            let handle = control.worker(worker);
+            let route = format!("{} calls {worker}", control.id());
             tokio::spawn(async move {
                 let mut number = 0;
                 while !stop.load(Ordering::Relaxed) {
@@ -205,7 +208,8 @@ async fn secrets_that_would_disconnect_the_node_are_rejected() {
 async fn worker_certificate_is_reissued_under_the_new_secret() {
     let old = Secrets::from(Secret::random());
     let controls = controls(&old).await;
-    let (name, key) = (NodeId::new("camera-7").unwrap(), CertificateKey::generate(&SystemEntropy::new()));
+    let name = NodeId::new("camera-7").unwrap();
+    let key = CertificateKey::generate(&SystemEntropy::new());
     let certificates = controls[0].certificates();
     let signed = certificates.invite_worker(&name, key.public(), TIMEOUT).unwrap();
     let addresses =

@@ -61,7 +61,8 @@ impl DrainCancellations {
         worker: &NodeId,
         is_stop: bool,
     ) -> impl Future<Output = Option<NodeId>> + Send + use<> {
-        let (mut cancellations, worker) = (self.local.subscribe(), worker.clone());
+        let mut cancellations = self.local.subscribe();
+        let worker = worker.clone();
         async move {
             loop {
                 let next = cancellations.recv().await.ok()?;
@@ -83,11 +84,13 @@ impl DrainCancellations {
             // An error means that no drain runs here.
             let _ = self.local.send(cancellation);
         }
+
         let mut calls = Vec::new();
         for entry in view.roster.entries() {
             if entry.node != view.local.node && entry.state != RosterState::Gone {
                 let options = CallOptions { deadline: TIMEOUT, ..CallOptions::default() };
-                let (peer, body) = (self.service.worker(entry.node.clone()).with(options), body.clone());
+                let peer = self.service.worker(entry.node.clone()).with(options);
+                let body = body.clone();
                 calls.push(async move {
                     let down = async {
                         sleep(DOWN_TIMEOUT).await;
@@ -101,6 +104,7 @@ impl DrainCancellations {
                 });
             }
         }
+
         join_all(calls).await.into_iter().flatten().collect()
     }
 }

@@ -115,7 +115,8 @@ impl DrainTable {
         drain: DrainRecord,
     ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let info = worker.info().await?;
-        let (generation, is_ready) = (info.boot.generation, info.status == NodeStatus::Ready);
+        let generation = info.boot.generation;
+        let is_ready = info.status == NodeStatus::Ready;
         if generation == drain.generation {
             if is_ready {
                 // An application or an older CLI has ended the drain by a call to the worker.
@@ -147,7 +148,8 @@ mod tests {
         let builder = Control::builder("media", Secret::random()).listen("127.0.0.1:0");
         let control = builder.config(Config::local()).start().await.unwrap();
         control.wait_ready().await.unwrap();
-        let (name, drains) = (control.id(), control.worker_drains());
+        let name = control.id();
+        let drains = control.worker_drains();
         let mut listed = control.nodes().await.nodes.remove(0);
 
         drains.begin(name, Generation::from_u64(1), name, 0, None).await.unwrap();

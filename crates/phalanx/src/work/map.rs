@@ -146,7 +146,8 @@ impl<'a, C: JobClass> MapTasks<'a, C> {
 
     /// Runs all tasks and returns every result in task order, without stopping at errors.
     pub async fn all(self) -> Vec<Result<C::Output, RunError<C::Error>>> {
-        let (mut results, mut all) = (self.in_order(), Vec::new());
+        let mut results = self.in_order();
+        let mut all = Vec::new();
         while let Some(result) = results.next().await {
             all.push(result);
         }
@@ -165,7 +166,8 @@ impl<'a, C: JobClass<Error: std::fmt::Debug>> IntoFuture for MapTasks<'a, C> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let (mut results, mut outputs) = (self.in_order(), Vec::new());
+            let mut results = self.in_order();
+            let mut outputs = Vec::new();
             while let Some(result) = results.next().await {
                 outputs.push(result.map_err(|error| MapError { number: outputs.len() as u64, error })?);
             }

@@ -38,9 +38,13 @@ impl Orphans {
     /// Stops a task in the background, retrying while its worker is unreachable.
     pub(super) fn stop(&self, handles: &NodeHandles, worker: NodeId, task: TaskId) {
         let options = CallOptions { patience: Duration::ZERO, ..CallOptions::default() };
-        let (handle, permits) = (handles.service.worker(worker.clone()).with(options), self.0.clone());
+        let handle = handles.service.worker(worker.clone()).with(options);
+        let permits = self.0.clone();
+
         drop(handles.spawn.spawn_with_output(async move {
-            let (start, mut backoff, mut permit) = (Instant::now(), BACKOFF_MIN, None);
+            let start = Instant::now();
+            let mut backoff = BACKOFF_MIN;
+            let mut permit = None;
             while start.elapsed() < RETRY_TIMEOUT {
                 match handle.stop_task(&task, STOP_GRACE).await {
                     Ok(()) | Err(CallError::NotExecuted(Reason::NoSuchTask | Reason::TaskEnded)) => return,
@@ -54,6 +58,7 @@ impl Orphans {
                          running"
                     );
                 }
+
                 sleep(backoff).await;
                 backoff = (backoff * 2).min(BACKOFF_MAX);
             }

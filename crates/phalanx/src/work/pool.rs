@@ -67,6 +67,7 @@ impl WorkerPool {
         };
         let trace = handles.service.trace_here();
         let (class, requirements) = requiring::<C>(options.requirements.clone());
+
         Arc::new(Self {
             handles,
             orphans: Orphans::default(),
@@ -88,7 +89,9 @@ impl WorkerPool {
     /// Waits for a slot for the next task. Cancellation safe.
     pub(super) async fn acquire_slot(self: &Arc<Self>) -> Result<Slot, NeverPlaceable> {
         let _turn = self.turn.lock().await;
-        let (since, mut is_logged) = (Instant::now(), false);
+        let since = Instant::now();
+        let mut is_logged = false;
+
         loop {
             let freed = self.freed.notified();
             let next = self.scheduler().next(Instant::now().into_std(), self.handles.entropy.bits64());
@@ -106,6 +109,7 @@ impl WorkerPool {
                         is_logged = true;
                         tracing::info!(class = %self.class.name, %why, "a task is waiting for an available worker");
                     }
+
                     tokio::select! {
                         biased;
                         () = freed => {}
@@ -169,7 +173,8 @@ impl Slot {
     /// Releases the task's slot in the worker pool, after the worker refused the task for a temporary reason.
     pub(super) fn refused(self, reason: &Reason) {
         if reason.is_no_capacity() && !self.pool.has_logged_refusal.swap(true, Ordering::Relaxed) {
-            let (class, worker) = (&self.pool.class.name, &self.worker);
+            let class = &self.pool.class.name;
+            let worker = &self.worker;
             tracing::info!(%class, %worker, %reason, "a task is waiting for a worker with free capacity");
         }
         self.pool.scheduler().handle_refusal(Instant::now().into_std(), &self.worker);

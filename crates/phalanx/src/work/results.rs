@@ -119,7 +119,8 @@ impl<C: JobClass> Stream for MapResults<'_, C> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            let (next, held) = (self.next, self.early.len());
+            let next = self.next;
+            let held = self.early.len();
             if let Some(outcome) = self.early.remove(&next) {
                 self.next += 1;
                 return Poll::Ready(Some(outcome));

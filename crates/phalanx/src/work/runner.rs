@@ -76,6 +76,7 @@ impl<C: JobClass> TaskRunner<C> {
             if self.due.is_none() {
                 self.due = self.pool.options.deadline.and_then(|time| Instant::now().checked_add(time));
             }
+
             let (slot, task) = match self.attempt(slot).await {
                 Attempt::Ended(outcome) => return outcome,
                 Attempt::Refused(slot, reason) => {
@@ -84,11 +85,13 @@ impl<C: JobClass> TaskRunner<C> {
                 }
                 Attempt::Lost(slot, task) => (slot, task),
             };
+
             let worker = slot.worker().clone();
             slot.lost();
             if restarts == self.pool.options.restarts {
                 return Err(RunError::Lost { worker, task, restarts });
             }
+
             restarts += 1;
             tracing::info!(class = C::NAME, %worker, %task, restarts, "restarting a task whose worker was lost");
             self.pool.orphans.stop(&self.pool.handles, worker, task);
@@ -118,6 +121,7 @@ impl<C: JobClass> TaskRunner<C> {
                 return Attempt::Refused(slot, reason);
             }
         };
+
         let (task, started) = handle.start_in::<C>(slot.generation(), &self.task).await;
         match started {
             // If the outcome of the start is unknown, the request for the output resolves it.
@@ -130,6 +134,7 @@ impl<C: JobClass> TaskRunner<C> {
             }
             Err(CallError::Failed(error)) => return Attempt::Ended(Err(RunError::Failed { worker, error })),
         }
+
         let ended = tokio::select! {
             biased;
             ended = task.output() => ended,
@@ -138,6 +143,7 @@ impl<C: JobClass> TaskRunner<C> {
                 return Attempt::Ended(Err(RunError::TooLate));
             }
         };
+
         let error = match ended {
             Ok(output) => return Attempt::Ended(Ok(output)),
             Err(TaskError::Lost) => return Attempt::Lost(slot, task.id().clone()),

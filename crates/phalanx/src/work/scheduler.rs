@@ -143,6 +143,7 @@ impl Scheduler {
             self.cooldowns.remove(&worker);
             self.update_exclusion(&worker);
         }
+
         let Some(listed) = self.listed.as_mut().filter(|listed| now < listed.until) else {
             return Next::List;
         };
@@ -156,6 +157,7 @@ impl Scheduler {
                 return self.start(worker, generation);
             }
         }
+
         workforce.set_seed(seed);
         let never = match workforce.choose(&self.requirements, &self.preferences) {
             Ok(choice) => {
@@ -171,20 +173,19 @@ impl Scheduler {
             }
             Err(never) => never,
         };
-        let until = self
-            .cooldowns
-            .values()
-            .copied()
-            .min()
-            .map_or(listed.until, |cooled_down| cooled_down.min(listed.until));
+
+        let until = self.cooldowns.values().copied().fold(listed.until, Instant::min);
         if self.requirements.excluded.len() > self.excluded.len() {
             return Next::Wait { until, why: None };
         }
+
         let since = *self.none_since.get_or_insert(now);
-        let timeout = match listed.is_complete {
-            _ if self.has_started => WORKER_RETURN_TIMEOUT,
-            true => Duration::ZERO,
-            false => FAILOVER_TIMEOUT,
+        let timeout = if self.has_started {
+            WORKER_RETURN_TIMEOUT
+        } else if listed.is_complete {
+            Duration::ZERO
+        } else {
+            FAILOVER_TIMEOUT
         };
         if never.may_pass() || now < since + timeout {
             return Next::Wait { until, why: Some(never) };
@@ -195,14 +196,17 @@ impl Scheduler {
     fn start(&mut self, worker: NodeId, generation: Generation) -> Next {
         *self.task_counts.entry(worker.clone()).or_default() += 1;
         self.update_exclusion(&worker);
-        (self.has_started, self.none_since) = (true, None);
+        self.has_started = true;
+        self.none_since = None;
         Next::Start(worker, generation)
     }
 
     /// Updates whether `worker` is excluded from getting another task.
     fn update_exclusion(&mut self, worker: &NodeId) {
-        let listed = self.listed.as_mut().filter(|_| !self.needs.is_empty());
-        let slots = listed.map_or(u64::MAX, |listed| listed.workforce.lock().slots(worker, &self.needs));
+        let slots = match &self.listed {
+            Some(listed) if !self.needs.is_empty() => listed.workforce.lock().slots(worker, &self.needs),
+            _ => u64::MAX,
+        };
         let limit = slots.min(self.per_worker_max.into());
         let is_full = self.task_counts.get(worker).is_some_and(|count| u64::from(*count) >= limit);
         if is_full || self.cooldowns.contains_key(worker) || self.excluded.contains(worker) {
@@ -274,7 +278,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "any instant will do")]
     fn tasks_are_limited_per_worker_and_wait_for_a_slot() {
-        let (now, mut scheduler) = (Instant::now(), new_scheduler(2));
+        let now = Instant::now();
+        let mut scheduler = new_scheduler(2);
         assert_eq!(scheduler.next(now, 1), Next::List);
         scheduler.handle_list(now, named(&["a", "b"]), QUICK, true);
         let mut taken: Vec<String> = (0..4).map(|seed| started(scheduler.next(now, seed))).collect();
@@ -292,7 +297,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "any instant will do")]
     fn refusal_starts_cooldown_and_loss_refreshes_the_list() {
-        let (now, mut scheduler) = (Instant::now(), new_scheduler(9));
+        let now = Instant::now();
+        let mut scheduler = new_scheduler(9);
         scheduler.handle_list(now, named(&["a", "b"]), QUICK, true);
         scheduler.handle_refusal(now, &node("a"));
         assert!((0..5).all(|seed| started(scheduler.next(now, seed)) == "b"));
@@ -336,7 +342,8 @@ mod tests {
     #[test]
     #[allow(clippy::disallowed_methods, reason = "any instant will do")]
     fn large_cluster_reuses_one_ranking_for_many_tasks() {
-        let (now, mut scheduler) = (Instant::now(), new_scheduler(1));
+        let now = Instant::now();
+        let mut scheduler = new_scheduler(1);
         let names = (0..LARGE + 10).map(|number| format!("w{number}"));
         scheduler.handle_list(now, workforce(names, NodeStatus::Ready), QUICK, true);
         let taken: BTreeSet<String> = (0..300).map(|seed| started(scheduler.next(now, seed))).collect();

@@ -67,13 +67,15 @@ impl IntoFuture for WaitForWorkers {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let (start, mut backoff) = (Instant::now(), BACKOFF_MIN);
+            let start = Instant::now();
+            let mut backoff = BACKOFF_MIN;
             loop {
                 let workforce = self.control.workforce().await;
                 let (fitting, others) = workforce.eligible(&self.requirements);
                 if fitting.len() >= self.count {
                     return Ok(fitting);
                 }
+
                 let left = self.within.saturating_sub(start.elapsed());
                 if left.is_zero() {
                     return Err(TooFewWorkers {
