@@ -157,7 +157,10 @@ fn unique_match(
 ) -> Result<(NodeId, TaskId), ApiError> {
     let fit = |(worker, row): &(NodeId, Row)| name.fits_row(worker, row);
     let best = tasks.iter().map(fit).max().unwrap_or(Fit::Not);
-    let found = tasks.into_iter().filter(|task| best != Fit::Not && fit(task) == best);
+
+    // The name of an ended task selects nothing, so that a repeated command does not take it for an abbreviation.
+    let selects = !matches!(best, Fit::Not | Fit::Formerly);
+    let found = tasks.into_iter().filter(|task| selects && fit(task) == best);
     let mut found: Vec<_> = found.map(|(worker, row)| (worker, row.task)).collect();
 
     match (found.pop(), found.is_empty()) {
@@ -213,13 +216,15 @@ mod tests {
         };
         let tasks = || {
             let [old, live] = [named(1, "7", Some(5)), named(2, "7", None)];
-            vec![old, live, named(3, "ended", Some(9)), named(4, "a b", None), named(7, "other", None)]
+            let ended = [named(3, "ended", Some(9)), named(5, "4", Some(9))];
+            [old, live, named(4, "a b", None), named(7, "other", None)].into_iter().chain(ended).collect()
         };
         let find = |text: &str| unique_match(&text.parse().unwrap(), tasks(), &[]).map(|(_, task)| task);
 
         assert_eq!(find("7").unwrap(), task_id(2));
         assert_eq!(find("a b").unwrap(), task_id(4));
         assert_eq!(find("ended").unwrap_err().code, Code::NotFound);
+        assert_eq!(find("4").unwrap_err().code, Code::NotFound, "that was a name, and not the task #4");
         assert_eq!(find("worker-1/other").unwrap_err().code, Code::NotFound, "that is another name");
         assert_eq!(find("oth").unwrap_err().code, Code::NotFound, "a name has no abbreviation");
         assert_eq!(find("a c").unwrap_err().code, ApiError::usage("").code);

@@ -76,6 +76,8 @@ pub enum Fit {
     Not,
     /// The name is an abbreviation that matches the task, and possibly others.
     InPart,
+    /// The task had this name, and has ended. A newer task on an unreachable worker may have the name now.
+    Formerly,
     /// The application has given the task this name.
     Named,
     /// The name matches, and contains the task's full ID.
@@ -103,12 +105,13 @@ impl TaskName {
         Self { worker: None, rest: self.to_string(), is_id: false }
     }
 
-    /// Like [`fits`](Self::fits), but also compares the name of a named task. An ended task does not match its name, because
-    /// a newer one on an unreachable worker may have it.
+    /// Like [`fits`](Self::fits), but also compares the name of a named task.
     pub(super) fn fits_row(&self, worker: &NodeId, row: &Row) -> Fit {
         let fit = self.fits(worker, &row.task);
-        let has_name = self.worker.is_none() && row.ended.is_none() && row.name.as_ref() == Some(&self.rest);
-        if has_name { fit.max(Fit::Named) } else { fit }
+        if self.worker.is_some() || row.name.as_ref() != Some(&self.rest) {
+            return fit;
+        }
+        fit.max(if row.ended.is_some() { Fit::Formerly } else { Fit::Named })
     }
 
     /// Returns the worker and task ID if the name is complete, so that no lookup is needed.
