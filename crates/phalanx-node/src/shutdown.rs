@@ -100,7 +100,6 @@ impl Node {
         let schedule = Schedule::new(Instant::now(), limit);
         self.environment.observer.observe_task(TaskObservation::Leaving { node: &self.boot, limit });
 
-        let is_last_control = self.control.as_ref().is_some_and(|control| !has_peers(control));
         match &self.control {
             Some(control) => self.leave_cluster(control, schedule, handovers).await,
             None => {
@@ -113,13 +112,6 @@ impl Node {
         // restart.
         self.flush().await;
         self.stop_services(StopPhase::Close).await;
-
-        // The last control node still has its workers, whose tasks can end until the links are closed. The services
-        // record those ends, so the cluster state must outlast the links.
-        if is_last_control {
-            self.close_links().await;
-            self.stop_services(StopPhase::Close).await;
-        }
         if let Some(control) = &self.control {
             ShutdownStage::Store.run(&self.boot.node, control.state.close()).await;
         }
@@ -169,7 +161,8 @@ impl Node {
             let limit = handovers.deadline + RELEASE_TIME;
             let _ = timeout(limit, control.drain(handovers).await.finished()).await;
         };
-        let has_peers = has_peers(control);
+        let view = control.membership.view().borrow().clone();
+        let has_peers = view.members.iter().filter(|member| member.liveness.is_alive()).count() > 1;
         tokio::join!(ShutdownStage::Workers.run(me, handed_over), self.finish_work(schedule, has_peers));
         self.stop_services(StopPhase::HandOver).await;
 
@@ -208,12 +201,6 @@ impl Node {
         }
         self.stop_services(StopPhase::Flush).await;
     }
-}
-
-/// Returns whether another control node is alive.
-fn has_peers(control: &ControlSide) -> bool {
-    let view = control.membership.view().borrow().clone();
-    view.members.iter().filter(|member| member.liveness.is_alive()).count() > 1
 }
 
 impl Running {

@@ -106,9 +106,10 @@ impl Proxy {
     }
 
     /// Lets the handlers of a hosted worker finish, because this node shuts down. Returns the number of tasks to wait for.
-    pub(super) fn wind_down(&mut self, now: Instant, fx: &mut Effects) -> usize {
+    pub(super) fn wind_down(&mut self, now: Instant, expects_stop: bool, fx: &mut Effects) -> usize {
         // The status can overtake the last ends.
-        let is_stopping = self.status == NodeStatus::Stopping
+        let is_stopping = expects_stop
+            || self.status == NodeStatus::Stopping
             || (self.status == NodeStatus::Stopped && self.reported.tasks == 0);
         match self.boots.current_mut() {
             Some(logs) if self.claim.serves_events() => logs.wind_down(now, is_stopping, fx),

@@ -274,6 +274,10 @@ impl HandlerStates {
         None
     }
 
+    pub(super) fn has_handler(&self, class: &ClassId) -> bool {
+        self.handlers.class(class).is_some()
+    }
+
     /// Logs that the events of `class` are discarded. That is a warning if another version of the class has a handler.
     fn log_unhandled(&mut self, class: &ClassId) {
         let version = class.version;

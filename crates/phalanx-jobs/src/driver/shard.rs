@@ -52,7 +52,7 @@ pub(super) enum Input {
     Changes(Option<u64>, oneshot::Sender<ShardChanges>),
     Forget(NodeId, oneshot::Sender<crate::Forgotten>),
     Evict(NodeId),
-    FinishHandlers(oneshot::Sender<usize>),
+    FinishHandlers(HandlerStage, oneshot::Sender<usize>),
     Rehosted(NodeId, Generation, Fence),
     WhenDrained(oneshot::Sender<()>),
     TasksOf(Arc<BTreeSet<String>>, oneshot::Sender<Vec<(NodeId, TaskId, Instance)>>),
@@ -92,10 +92,23 @@ pub(super) struct ShardSettings {
     pub(super) surroundings: Arc<Surroundings>,
 }
 
+/// The steps in which a control node finishes its event handlers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum HandlerStage {
+    /// Waits for the ends of all tasks, because their workers may be about to stop.
+    ExpectStops,
+    /// Waits for the running handlers, and for the ends of the tasks on stopping workers.
+    Finish,
+    /// Like `Finish`, and then calls no further handler. A later call might not be acknowledged, and would be repeated.
+    Close,
+}
+
 pub(super) struct Shard {
     core: ShardCore,
     streams: Streams,
     states: HandlerStates,
+    /// Whether a shutdown has finished the event handlers. Later entries stay in their workers' outboxes.
+    are_handlers_closed: bool,
     replies: CallMap<(Reply, CallTimer)>,
     calls: CallTally,
     /// When the last frame or call arrived. Call durations use this time, which avoids another clock read per
@@ -135,6 +148,7 @@ impl Shard {
                 settings.surroundings,
                 settings.tracer.clone(),
             ),
+            are_handlers_closed: false,
             replies: CallMap::default(),
             calls: CallTally::default(),
             read_at: now(),
@@ -219,6 +233,17 @@ impl Shard {
         }
     }
 
+    /// Returns the number of tasks that a shutdown must still wait for.
+    fn finish_handlers(&mut self, stage: HandlerStage) -> usize {
+        if self.are_handlers_closed {
+            return 0;
+        }
+
+        let unfinished = self.core.finish_handlers(now(), stage == HandlerStage::ExpectStops);
+        self.are_handlers_closed = stage == HandlerStage::Close && unfinished == 0;
+        unfinished
+    }
+
     fn handle_input(&mut self, input: Input) {
         match input {
             Input::Link(carrier) => {
@@ -237,7 +262,7 @@ impl Shard {
                 self.forget_link(link, end);
             }
             Input::Evict(worker) => drop(self.core.handle_evict(&worker)),
-            Input::FinishHandlers(reply) => drop(reply.send(self.core.finish_handlers(now()))),
+            Input::FinishHandlers(stage, reply) => drop(reply.send(self.finish_handlers(stage))),
             Input::Hosted(worker, reply) => drop(reply.send(self.core.hosted(&worker))),
             Input::Missed(worker, reply) => drop(reply.send(self.core.missed(now(), &worker))),
             Input::Page(after, reply) => drop(reply.send(ShardPage::read(&self.core, after.as_ref()))),
@@ -381,6 +406,8 @@ impl Shard {
                     reply.send(id, outcome);
                 }
             }
+            ControlEvent::Handle(batch)
+                if self.are_handlers_closed && self.states.has_handler(&batch.class) => {}
             ControlEvent::Handle(batch) => {
                 let details = self.core.take_details(&batch);
                 // The inbox is gone only while the shard is shutting down.

@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::control::ControlService;
+use super::shard::HandlerStage;
 use super::streams::Streams;
 use super::worker::{Input, WorkerService};
 use super::{now, shard};
@@ -20,6 +21,10 @@ use crate::worker::{ShutdownStage, WorkerCore};
 
 /// How often a shutdown checks whether the work that it waits for has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// How long the last control node waits for its workers to begin a shutdown of their own. The nodes of a cluster are often
+/// stopped together, and no other node could pass the last ends to the handlers.
+const JOINT_SHUTDOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// The work that a worker's shutdown waits for.
 #[derive(Debug, Clone, Copy, Default)]
@@ -135,17 +140,25 @@ impl ControlService {
     /// handlers. Returns how many were unfinished at the deadline.
     #[doc(hidden)]
     pub async fn finish(&self, deadline: Instant) -> usize {
+        let stops_expected_until = deadline.min(now() + JOINT_SHUTDOWN_WAIT);
+        poll_until(stops_expected_until, || self.finish_handlers(HandlerStage::ExpectStops)).await;
+
         // The handlers may make calls, so they finish first.
-        poll_until(deadline, || self.finish_handlers()).await;
+        poll_until(deadline, || self.finish_handlers(HandlerStage::Finish)).await;
 
         let deadline = if planted!("shutdown-skips-waits") { now() } else { deadline };
-        poll_until(deadline, || async { self.0.activity.close() + self.finish_handlers().await }).await
+        let unfinished = || async {
+            let calls = self.0.activity.close();
+            let stage = if calls == 0 { HandlerStage::Close } else { HandlerStage::Finish };
+            calls + self.finish_handlers(stage).await
+        };
+        poll_until(deadline, unfinished).await
     }
 
-    async fn finish_handlers(&self) -> usize {
+    async fn finish_handlers(&self, stage: HandlerStage) -> usize {
         let requests = self.0.local.shards().map(|shard| async move {
             let (reply, response) = oneshot::channel();
-            shard.send(shard::Input::FinishHandlers(reply)).await.ok()?;
+            shard.send(shard::Input::FinishHandlers(stage, reply)).await.ok()?;
             response.await.ok()
         });
         join_all(requests).await.into_iter().flatten().sum()

@@ -457,17 +457,12 @@ impl Node {
         }
     }
 
-    /// Closes every link once its peer has received all pending data.
-    pub(crate) async fn close_links(&self) {
+    /// Closes every link once its peer has received all pending data, and stops all of the node's background
+    /// tasks.
+    pub(crate) async fn stop(&self) {
         if !self.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_TIMEOUT).await {
             tracing::debug!("some peers did not receive all pending data before the links closed");
         }
-    }
-
-    /// Closes the links, and stops all of the node's background tasks.
-    pub(crate) async fn stop(&self) {
-        self.close_links().await;
-
         let me = &self.boot.node;
         ShutdownStage::Links.run(me, self.endpoint.wait_idle()).await;
         ShutdownStage::Store.run(me, self.storing.finish()).await;

@@ -70,6 +70,12 @@ impl Controller {
             .control(move |builder, _| builder.strict_state().events::<Room>(controller.clone()))
             .worker(|builder, _| builder.job::<Room>(task_fn(room)))
     }
+
+    /// Returns a cluster with one control node, whose state cannot be strict.
+    fn single_control(&self) -> Sim {
+        let controller = self.clone();
+        self.cluster().controls(1).control(move |builder, _| builder.events::<Room>(controller.clone()))
+    }
 }
 
 impl EventHandler<Room> for Controller {
@@ -140,6 +146,14 @@ async fn open(cluster: &Cluster, linger: u32) -> Lobby {
 
 async fn names(control: &Control) -> Vec<String> {
     control.names::<Room>().await.unwrap()
+}
+
+/// Returns the ends that the controller has had, in the order of their names.
+fn ends(controller: &Controller) -> Vec<String> {
+    let mut log = controller.take_log();
+    log.retain(|call| call.starts_with("ended"));
+    log.sort();
+    log
 }
 
 fn crash(node: &str) -> Fault {
@@ -272,25 +286,29 @@ fn name_is_freed_without_a_caller_if_the_owner_dies_at_the_end() {
 }
 
 #[test]
-fn names_of_a_caller_that_dies_before_their_starts_are_freed() {
+fn name_of_a_caller_that_dies_before_the_start_is_freed() {
     Controller::default().cluster().run(async |cluster| {
-        let Lobby { owner, control, .. } = open(&cluster, 0).await;
-        let owner = controls(&cluster).into_iter().find(|control| control.id().as_str() == owner).unwrap();
-        let tasks = || (1..=2).map(|number| cluster.worker(number).unwrap().task_count()).sum::<usize>();
+        let leader = open(&cluster, 0).await.control.state().status().await.leader.unwrap();
+        let caller = controls(&cluster).into_iter().find(|control| *control.id() != leader).unwrap();
+        let leader = controls(&cluster).into_iter().find(|control| *control.id() == leader).unwrap();
 
-        // The starts are staggered, so that the crash finds some of them at each step.
-        control.named::<Room>("first").get_or_start(0).await.unwrap();
-        for number in 0..200 {
-            let name = control.named::<Room>(number.to_string());
-            cluster.run_on(control.id().as_str(), async move { drop(name.get_or_start(0).await) });
-            cluster.sleep(Duration::from_millis(1)).await;
+        // The leader's replies are delayed, so that the caller dies before it learns that it has the name.
+        let from = vec![leader.id().to_string()];
+        let to = vec![caller.id().to_string()];
+        let effect = Effect::Delay { by: SECOND / 5, jitter: Duration::ZERO };
+        cluster.fault(Fault::Network { effect, from, to, both_ways: false }, 10 * SECOND);
+
+        let name = caller.named::<Room>("orphan");
+        cluster.run_on(caller.id().as_str(), async move { drop(name.get_or_start(0).await) });
+        while names(&leader).await.len() < 2 {
+            cluster.sleep(SECOND / 100).await;
         }
-        cluster.fault(crash(control.id().as_str()), 60 * SECOND);
+        cluster.fault(crash(caller.id().as_str()), 60 * SECOND);
 
-        cluster.sleep(12 * SECOND).await;
-        assert!(names(&owner).await.len() > tasks(), "the crash has missed every start");
+        cluster.sleep(10 * SECOND).await;
+        assert_eq!(names(&leader).await, ["lobby", "orphan"]);
         cluster.sleep(30 * SECOND).await;
-        assert_eq!(names(&owner).await.len(), tasks());
+        assert_eq!(names(&leader).await, ["lobby"]);
     });
 }
 
@@ -396,36 +414,42 @@ fn invalid_names_and_other_versions_get_typed_errors() {
 
 #[test]
 fn graceful_restart_of_a_cluster_with_one_control_node_ends_each_task_once() {
-    /// A handler that returns at once, so that its node is still shutting down.
-    struct Prompt(Controller);
+    for linger in [0, 5] {
+        let controller = Controller::default();
+        controller.single_control().run(async |cluster| {
+            cluster.formed().await;
+            for number in 0..10 {
+                cluster.any_control().named::<Room>(number.to_string()).get_or_start(linger).await.unwrap();
+            }
+            cluster.sleep(5 * SECOND).await;
 
-    impl EventHandler<Room> for Prompt {
-        type State = ();
-
-        async fn event(&self, _: &EventContext, (): &mut (), (): ()) {}
-
-        async fn ended(&self, _: &EventContext, (): &mut (), end: Result<(), TaskError<String>>) {
-            self.0.note(format!("{end:?}"));
-        }
+            cluster.blackout(Blackout::Leave, 5 * SECOND).await;
+            cluster.sleep(40 * SECOND).await;
+        });
+        assert_eq!(
+            ends(&controller),
+            Vec::from_iter((0..10).map(|name| format!("ended {name} after 0: Ok(())")))
+        );
     }
+}
 
-    let controller = Controller::default();
-    let log = controller.clone();
-    let sim = controller
-        .cluster()
-        .controls(1)
-        .control(move |builder, _| builder.events::<Room>(Prompt(log.clone())));
-    sim.run(async |cluster| {
-        cluster.formed().await;
-        for number in 0..10 {
-            cluster.any_control().named::<Room>(number.to_string()).get_or_start(0).await.unwrap();
-        }
-        cluster.sleep(5 * SECOND).await;
+#[test]
+fn end_that_arrives_while_the_last_control_node_leaves_is_handled_once() {
+    // The node waits one second for its workers, and then needs some milliseconds to leave.
+    for delay in (990..1030).step_by(4).map(Duration::from_millis) {
+        let controller = Controller::default();
+        controller.single_control().run(async |cluster| {
+            cluster.formed().await;
+            let worker = lobby(&cluster.any_control()).get_or_start(0).await.unwrap().worker().to_string();
+            cluster.sleep(5 * SECOND).await;
 
-        cluster.blackout(Blackout::Leave, 5 * SECOND).await;
-        cluster.sleep(30 * SECOND).await;
-    });
-    assert_eq!(controller.take_log(), ["Ok(())"; 10]);
+            cluster.fault(Fault::Leave { node: "control-1".to_owned() }, 20 * SECOND);
+            cluster.sleep(delay).await;
+            cluster.fault(Fault::Leave { node: worker }, 20 * SECOND);
+            cluster.sleep(FREED_WITHIN + 20 * SECOND).await;
+        });
+        assert_eq!(ends(&controller).len(), 1, "after {delay:?}");
+    }
 }
 
 #[test]

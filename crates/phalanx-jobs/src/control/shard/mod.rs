@@ -310,11 +310,12 @@ impl ShardCore {
     }
 
     /// Lets the event handlers finish, because this node shuts down. Returns the number of tasks to wait for.
-    pub(crate) fn finish_handlers(&mut self, now: Instant) -> usize {
+    /// With `expects_stops`, every worker counts as stopping.
+    pub(crate) fn finish_handlers(&mut self, now: Instant, expects_stops: bool) -> usize {
         let has_majority = self.owners.may_give();
         let mut backlog = 0;
         for proxy in self.proxies.values_mut() {
-            backlog += proxy.wind_down(now, &mut self.effects);
+            backlog += proxy.wind_down(now, expects_stops, &mut self.effects);
             backlog += proxy.boots.finish_absence(now, has_majority, &mut self.effects);
         }
         for boots in self.orphaned.values_mut() {
