@@ -292,8 +292,9 @@ impl FollowedWorker<'_> {
     /// Passes the end `Lost` to the handlers of tasks that have no name any more. Their records go after that.
     async fn end_as_lost(&self, entries: Vec<Entry>) {
         let mut by_process: SortedMap<Generation, Vec<_>> = SortedMap::new();
-        for Entry { task, token, .. } in entries {
-            if token.is_none() && !task.is_end_handled {
+        for entry in entries {
+            if entry.token.is_none() && self.names.awaits_end(&entry) {
+                let task = entry.task;
                 let tasks = by_process.entry(task.start.leased_from.generation()).or_default();
                 tasks.push((task.start.task, task.class));
             }

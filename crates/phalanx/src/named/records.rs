@@ -3,7 +3,7 @@
 //! One transaction writes a task's record and that of its name. The name's record goes when the task has ended or is
 //! lost. The task's record goes once its event handler has had the end, so that another node can deliver a missing one.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -12,12 +12,10 @@ use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::internal::{NameRecords, RecordedStart};
 use phalanx_jobs::wire::{ClassId, TaskId};
 use phalanx_jobs::{CallOptions, EventContext};
-use phalanx_node::internal::{
-    NodeSpawn, Record, RecordError, RecordTable, Records, Service, StopPhase, Write,
-};
+use phalanx_node::internal::{NodeSpawn, Record, RecordError, RecordTable, Records, Service, Write};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 /// A [`Holder`] for each [`NameKey`]. The record's revision is the task's fencing token.
@@ -37,9 +35,6 @@ const END_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long the first call of a handler waits for the worker to report a task's name.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long a node that shuts down waits for the records of ends.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The delay before a failed write of an end is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -147,24 +142,15 @@ impl Entry {
 pub(crate) struct Names {
     pub(super) records: Records,
     spawn: Arc<NodeSpawn>,
-    /// Each write of an end holds a receiver while it is in flight.
-    end_writes: watch::Sender<()>,
+    /// The keys of the tasks whose handlers have had the end on this node, while the local records do not show that yet.
+    unrecorded_ends: Arc<Mutex<SortedSet<String>>>,
 }
 
-impl Service for Names {
-    /// Waits for the ends that handlers have had during the shutdown. Without their records, they would be repeated as lost.
-    fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
-        Box::pin(async move {
-            if phase == StopPhase::Close && self.records.status().borrow().has_quorum {
-                self.records.timeout(CLOSE_TIMEOUT, self.end_writes.closed()).await;
-            }
-        })
-    }
-}
+impl Service for Names {}
 
 impl Names {
     pub(super) fn new(records: Records, spawn: Arc<NodeSpawn>) -> Self {
-        Self { records, spawn, end_writes: watch::Sender::default() }
+        Self { records, spawn, unrecorded_ends: Arc::default() }
     }
 
     /// Returns the task that has a name, and its fencing token.
@@ -200,6 +186,15 @@ impl Names {
         Some(Entry { key, task, token: holder.map(|(_, token)| token) })
     }
 
+    /// Returns whether a task's handler has yet to get an end, as far as this node knows.
+    pub(super) fn awaits_end(&self, entry: &Entry) -> bool {
+        !entry.task.is_end_handled && !self.unrecorded_ends().contains(&entry.key)
+    }
+
+    fn unrecorded_ends(&self) -> MutexGuard<'_, SortedSet<String>> {
+        self.unrecorded_ends.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Returns the revision of a worker's mark.
     pub(super) fn mark(&self, worker: &NodeId) -> Option<u64> {
         self.records.get(MARKS, worker.as_str()).map(|record| record.revision)
@@ -230,7 +225,7 @@ impl Names {
         write.put(TASKS, &task_key(worker, &task.start.task), encode(task))
     }
 
-    /// Commits the end of the task whose record has the key `key`.
+    /// Commits the end of the task whose record has the key `key`, and waits until the local records show it.
     async fn write_end(&self, key: &str, is_lost: bool) -> Result<(), RecordError> {
         if self.records.get(TASKS, key).is_none() {
             self.records.catch_up().await?;
@@ -239,8 +234,14 @@ impl Names {
         while let Some(entry) = self.entry(key) {
             match self.records.commit(entry.end(is_lost)).await {
                 Err(RecordError::Conflict) => self.records.catch_up().await?,
-                result => return result.map(drop),
+                Err(error) => return Err(error),
+                Ok(_) => break,
             }
+        }
+
+        // The local copy lacks the write if this node has just lost its leader.
+        if self.entry(key).is_some_and(|entry| !entry.task.is_end_handled) {
+            self.records.catch_up().await?;
         }
         Ok(())
     }
@@ -274,8 +275,8 @@ impl NameRecords for Names {
 
     fn record_end(&self, worker: &NodeId, task: &TaskId, is_lost: bool) -> BoxFuture<'static, ()> {
         let key = task_key(worker, task);
+        self.unrecorded_ends().insert(key.clone());
         let names = self.clone();
-        let in_flight = self.end_writes.subscribe();
         let (done, recorded) = oneshot::channel::<()>();
 
         self.spawn.spawn(Box::pin(async move {
@@ -283,7 +284,8 @@ impl NameRecords for Names {
                 tracing::debug!(%error, task = key, "cannot record the end of a named task; retrying");
                 sleep(RETRY_DELAY).await;
             }
-            drop((done, in_flight));
+            names.unrecorded_ends().remove(&key);
+            drop(done);
         }));
 
         let records = self.records.clone();
