@@ -75,8 +75,6 @@ pub struct Membership {
     peers: Peers,
     observations: Observations,
     majority: MajorityWatch,
-    /// Whether the node was isolated when the majority was last computed.
-    was_isolated: bool,
     outbox: Outbox,
     events: EventQueue,
     random: Random,
@@ -120,7 +118,6 @@ impl Membership {
             peers: Peers::default(),
             observations: Observations::default(),
             majority: MajorityWatch::default(),
-            was_isolated: false,
             outbox: Outbox::default(),
             events: EventQueue::default(),
             random,
@@ -419,7 +416,7 @@ impl Membership {
 
         self.send_declared_down();
         self.detector.tune(now);
-        self.watch_majority(now, members_changed || self.roster_changed);
+        self.watch_majority(now);
         self.remind_suspects(now);
         self.evict_missing(now);
 
@@ -620,12 +617,9 @@ impl Membership {
         }
     }
 
-    /// Emits an event when this node loses or regains contact with a majority of the control nodes. The
-    /// majority is recomputed only if `changed` is set or the node's isolation has begun or ended.
-    fn watch_majority(&mut self, now: Instant, changed: bool) {
-        let isolated = self.is_isolated();
-        let changed = changed || isolated != std::mem::replace(&mut self.was_isolated, isolated);
-        let holds = if changed { self.has_majority() } else { self.majority.holds() };
+    /// Emits an event when this node loses or regains contact with a majority of the control nodes.
+    fn watch_majority(&mut self, now: Instant) {
+        let holds = self.has_majority();
         self.revision += u64::from(holds != self.majority.holds());
         let alone = self.detector.active() == 0;
         let event = self.majority.observe(now, holds, alone, self.config.probe_period);
