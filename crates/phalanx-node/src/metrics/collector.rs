@@ -79,17 +79,20 @@ mod tests {
         }
     }
 
-    /// Parses a text exposition for comparison, ignoring the order of lines and labels, and a trailing `.0`
-    /// on numbers.
-    fn normalized(text: &str) -> BTreeSet<(&str, BTreeSet<&str>, &str)> {
-        let normalized = text.lines().map(|line| match line.split_once('{').zip(line.rsplit_once("} ")) {
-            Some(((name, _), (all, value))) => (name, all[name.len() + 1..].split(',').collect(), value),
-            None => (line, BTreeSet::new(), ""),
-        });
-        let trimmed_len = |text: &str| text.strip_suffix(".0").map_or(text.len(), str::len);
-        normalized
-            .map(|(name, labels, value)| (&name[..trimmed_len(name)], labels, &value[..trimmed_len(value)]))
-            .collect()
+    /// Parses a text exposition for comparison, ignoring the order of lines and labels.
+    fn normalized(text: &str) -> BTreeSet<(&str, BTreeSet<&str>, Option<u64>)> {
+        text.lines().map(parse_line).collect()
+    }
+
+    /// Returns the name, the labels and the bits of the value. Two libraries may print one value with different digits.
+    fn parse_line(line: &str) -> (&str, BTreeSet<&str>, Option<u64>) {
+        if line.starts_with('#') {
+            return (line, BTreeSet::new(), None);
+        }
+
+        let (series, value) = line.rsplit_once(' ').unwrap();
+        let (name, labels) = series.trim_end_matches('}').split_once('{').unwrap_or((series, ""));
+        (name, labels.split(',').collect(), Some(value.parse::<f64>().unwrap().to_bits()))
     }
 
     /// A `prometheus-client` registry must produce the same metrics text as the node itself. This also
