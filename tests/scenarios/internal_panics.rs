@@ -1,6 +1,7 @@
 //! When a framework task panics, the node shuts down gracefully, so that other nodes do not rely on a partly
 //! working node.
 
+use std::backtrace::Backtrace;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,13 +13,23 @@ use tests::{Cluster, soon, until};
 #[derive(Clone, Default)]
 struct PanickingClock {
     armed: Arc<AtomicBool>,
+    /// Whether only a task that serves a peer gets the panic. Timers read the clock too, at any time.
+    is_for_peer: Arc<AtomicBool>,
 }
 
 impl WallClock for PanickingClock {
     fn unix_ms(&self) -> u64 {
-        assert!(!self.armed.swap(false, Ordering::SeqCst), "injected clock panic");
+        if self.armed.load(Ordering::SeqCst) && (!self.is_for_peer.load(Ordering::SeqCst) || serves_peer()) {
+            assert!(!self.armed.swap(false, Ordering::SeqCst), "injected clock panic");
+        }
         SystemWallClock.unix_ms()
     }
+}
+
+/// Returns whether the current task serves a peer. Any task counts in an executable without symbols.
+fn serves_peer() -> bool {
+    let stack = Backtrace::force_capture().to_string();
+    stack.contains("spawn_for_peer") || !stack.contains("PanickingClock")
 }
 
 impl PanickingClock {
@@ -41,6 +52,7 @@ async fn node_leaves_after_internal_task_panics() {
 
     // A panic while handling a peer's message only closes that link, because the peer may have sent the same
     // message to every node.
+    clock.is_for_peer.store(true, Ordering::SeqCst);
     clock.armed.store(true, Ordering::SeqCst);
     first.publish("news", "").unwrap();
     until("the broadcast triggers the panic", async || !clock.armed.load(Ordering::SeqCst)).await;
@@ -52,6 +64,7 @@ async fn node_leaves_after_internal_task_panics() {
     assert_eq!(broken.panic(), None);
 
     // The task that replicates metadata reads the clock on every change.
+    clock.is_for_peer.store(false, Ordering::SeqCst);
     clock.armed.store(true, Ordering::SeqCst);
     first.set_labels(cluster.worker("broken-w").id(), "lame".parse().unwrap()).await.unwrap();
     soon("the control node stops itself", broken.stopped()).await;
