@@ -25,6 +25,7 @@ struct TestedMutant {
 const MQTT_CLIENTS: &str = "--package phalanx-mqtt --test clients";
 const CONSENSUS: &str = "--package phalanx-consensus --lib";
 const DATA: &str = "--package phalanx-data --lib";
+const JOBS: &str = "--package phalanx-jobs --lib";
 const METADATA: &str = "--package phalanx-metadata --test suite";
 const NODE: &str = "--package phalanx-node --lib";
 const SIMULATED_DISKS: &str = "--package phalanx-sim --lib";
@@ -72,6 +73,13 @@ const IN_TESTS: &[TestedMutant] = &[
         name: "closing-state-lost",
         target: SIMULATOR,
         tests: &["regressions::busy_event_handler_keeps_its_state_when_the_worker_restarts"],
+    },
+    TestedMutant {
+        name: "name-outlives-lease",
+        target: JOBS,
+        tests: &[
+            "context::deadlines::tests::named_task_takes_commands_only_within_its_lease_and_before_its_end",
+        ],
     },
     TestedMutant {
         name: "write-without-epoch",

@@ -64,6 +64,8 @@ pub enum TaskObservation<'a> {
         worker: &'a Boot,
         task: &'a TaskId,
         entries: &'a [(u64, EventBody)],
+        /// The sequence number of the first entry, or of the next one if the batch has only notices.
+        first: u64,
         /// Whether the handler continues with an earlier state.
         has_state: bool,
         /// Whether the handler is notified of a lost state first.

@@ -257,11 +257,6 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         description: "the names of an unreachable worker are freed before their leases end",
         scenario: "names",
     },
-    Mutant {
-        name: "name-outlives-lease",
-        description: "a named task takes commands after its lease has expired",
-        scenario: "names",
-    },
 ];
 
 /// The maximum number of seeds to try per mutant.

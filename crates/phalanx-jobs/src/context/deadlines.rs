@@ -134,3 +134,31 @@ impl<C: JobClass> TaskContext<C> {
         let _ = self.shared.deadlines.changed.1.recv().await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    #[expect(clippy::disallowed_methods, reason = "an origin for manual time")]
+    fn in_ten_minutes() -> Instant {
+        Instant::now() + 10 * MINUTE
+    }
+
+    #[test]
+    fn named_task_takes_commands_only_within_its_lease_and_before_its_end() {
+        let mut deadlines = Deadlines::new(OnDisconnect::Keep, None);
+        assert!(deadlines.may_take_command(), "an unnamed task needs no lease");
+
+        deadlines.guard_commands(in_ten_minutes);
+        deadlines.grant(in_ten_minutes() - MINUTE);
+        assert!(!deadlines.may_take_command());
+
+        deadlines.grant(in_ten_minutes() + 60 * MINUTE);
+        assert!(deadlines.may_take_command());
+
+        deadlines.handle_end();
+        assert!(!deadlines.may_take_command());
+    }
+}

@@ -228,6 +228,7 @@ impl HandlerStates {
                 worker: &Boot { node: handled.worker.clone(), generation },
                 task: &handled.task,
                 entries: &entries,
+                first,
                 has_state: state.is_some(),
                 is_loss_reported: is_state_lost,
             });

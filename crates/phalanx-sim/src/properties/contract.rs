@@ -72,8 +72,15 @@ impl Contract {
             TaskObservation::Sent { worker, task, sequence } => {
                 _ = self.task(worker, task).sent.insert((worker.generation, sequence))
             }
-            TaskObservation::Dispatched { control, worker, task, entries, has_state, is_loss_reported } => {
-                let first = entries.first().map_or(1, |(sequence, _)| *sequence);
+            TaskObservation::Dispatched {
+                control,
+                worker,
+                task,
+                entries,
+                first,
+                has_state,
+                is_loss_reported,
+            } => {
                 if first > 1 && !has_state && !is_loss_reported {
                     let what = format!("{control} handles event {first} of {task} with a new state");
                     violated.push((name::STATE_LOSS_REPORTED, what));
