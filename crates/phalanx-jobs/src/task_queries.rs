@@ -168,7 +168,7 @@ pub enum TaskAnswer {
     Names(Vec<(TaskId, String)>),
 }
 
-/// What a worker has of the state of a task's event handler. The variant order defines the wire format.
+/// A worker's reply to a read of an event handler's state. The variant order defines the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoredState {
     /// The encoded state.

@@ -1,4 +1,4 @@
-//! What a task's event handler must learn besides the entries of the task's log.
+//! The notifications that a task's event handler receives in addition to the entries of the task's log.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ pub(crate) struct BatchDetails {
     pub(crate) naming: Naming,
 }
 
-/// What a control node knows of a task's name.
+/// Whether a task has a name, as far as this control node knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) enum Naming {
     #[default]

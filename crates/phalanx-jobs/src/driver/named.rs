@@ -23,7 +23,7 @@ use crate::wire::{ClassId, OnDisconnect, TaskId};
 /// The maximum number of starts in one [`TaskQuestion::CheckNamed`].
 const STARTS_MAX: usize = 4_096;
 
-/// What the start of a named task has in addition to its input.
+/// The name, the record, the fencing token and the lease with which a named task is started.
 #[derive(Debug)]
 pub struct NamedStart {
     /// The task's name.

@@ -137,7 +137,7 @@ impl Reconciler {
     }
 }
 
-/// What a node keeps between the rounds for one worker.
+/// The reconciler's state for one worker, which is kept from one round to the next.
 struct FollowedWorker<'a> {
     names: &'a Names,
     service: &'a ControlService,

@@ -24,7 +24,7 @@ impl StateReads {
         self.answer(outbox, task);
     }
 
-    /// Answers the reads of `task` whose entries have been acknowledged, and drops those that nobody waits for.
+    /// Answers each read of `task` whose earlier entries have been acknowledged. Drops the reads that were cancelled.
     pub(super) fn answer(&mut self, outbox: &Outbox, task: &TaskId) {
         let Some(reads) = self.0.remove(task) else { return };
 
