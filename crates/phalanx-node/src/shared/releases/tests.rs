@@ -130,7 +130,9 @@ async fn node_that_started_apart_refuses_an_older_cluster_without_stopping_it() 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_stops_if_its_replica_records_a_feature_of_a_later_release() {
     let a = start(&secret(), "a", false, None).await;
-    let later = Write::new().put(FEATURES, "later", encode(Release([9, 0, 0])));
+
+    // Without the members, the feature would count as one from a snapshot, and be dropped.
+    let later = a.control().releases.corrections().put(FEATURES, "later", encode(Release([9, 0, 0])));
 
     // The node may stop before it has confirmed the write.
     let _ = a.control().records.commit(later).await;
