@@ -1,12 +1,13 @@
 //! Losing the daemon while containers are running.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use phalanx::TaskError;
 use phalanx_drivers::docker::{DockerError, Said, Stream};
 use tests::{soon, until};
 
-use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell, text};
+use crate::docker::fixture::{Fixture, TRAPS_SIGNALS, shell};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs: docker"]
@@ -53,26 +54,28 @@ async fn task_survives_a_daemon_restart_with_live_restore() {
     let mut fixture = Fixture::start().await;
     fixture.daemon.stop().await;
     fixture.daemon.launch(&["--live-restore"]).await.unwrap();
-    // The container keeps writing while the daemon is down.
-    let script = "trap 'echo after; exit 6' USR1; i=0; while :; do echo $i; i=$((i+1)); sleep 0.05; done";
+
+    // Docker can drop a line that arrives just as it exits, so the container waits until the daemon is down.
+    let script = "trap 'echo after; exit 6' USR1; echo ready; until test -e /work/down; do sleep 0.05; done; \
+                  echo during; touch /work/written; while :; do sleep 0.05; done";
     let container = fixture.shell(script).await;
-    let begun = |events: &[Said]| text(events, Stream::Stdout).starts_with("0\n1\n2\n");
-    fixture.listener.wait(container.task().id(), "the container writes output", begun).await;
+    fixture.ready(&container).await;
+    let name = &fixture.daemon.containers()[0];
+    let pid = fixture.daemon.docker(&["inspect", "--format", "{{.State.Pid}}", name]);
+    let work = PathBuf::from(format!("/proc/{}/root/work", pid.trim()));
+
     fixture.daemon.stop().await;
+    std::fs::write(work.join("down"), "").unwrap();
+    until("the container writes output", async || work.join("written").exists()).await;
     fixture.daemon.launch(&["--live-restore"]).await.unwrap();
+
     let back = |events: &[Said]| events.iter().any(|events| matches!(events, Said::DaemonBack));
     fixture.listener.wait(container.task().id(), "the daemon is back", back).await;
     container.signal(10).await.unwrap();
     let finished = soon("the container exits", container.finished()).await.unwrap();
-    assert_eq!((finished.exit_code, finished.last_lines.last().unwrap().as_str()), (6, "after"));
-    let ended = |events: &[Said]| text(events, Stream::Stdout).ends_with("after\n");
-    let events = fixture.listener.wait(container.task().id(), "the last line arrives", ended).await;
-    let written = text(&events, Stream::Stdout);
-    let numbers = written.strip_suffix("after\n").unwrap().lines().map(|line| line.parse::<usize>().unwrap());
-    assert!(
-        numbers.eq(0..written.lines().count() - 1),
-        "each line should arrive once and in order: {written}"
-    );
+    assert_eq!(finished.exit_code, 6);
+    assert_eq!(finished.last_lines, ["ready", "during", "after"]);
+    fixture.listener.wait_text(&container, Stream::Stdout, "ready\nduring\nafter\n").await;
     fixture.shutdown().await;
 }
 

@@ -65,7 +65,8 @@
 //!   `live-restore`, containers and their tasks survive the outage. Otherwise a task ends with the container's
 //!   exit code, or with `DaemonLost`.
 //! - Output during a daemon outage: The worker recovers this output from the daemon's log. If that log has
-//!   dropped its oldest lines, the output has a gap whose length is an estimate.
+//!   dropped its oldest lines, the output has a gap whose length is an estimate. Docker itself can drop a
+//!   line that is written just as it exits, which nothing reports.
 //! - Resource limits: The container does not run if the daemon warns that it cannot enforce one of the limits,
 //!   for example without cgroups. If the kernel has no swap accounting, the memory limit does not cover swap,
 //!   and the worker logs this.
