@@ -82,10 +82,13 @@ impl Proxy {
         if let Some(session) = &mut self.session {
             session.reopen(now);
         }
+
+        // A node without a majority may be the one that is cut off, so it takes only its built-in worker from a live owner.
+        let may_displace = owners.may_give() || owners.is_me(&self.worker);
         let attach = Attach {
             roster: owners.roster(),
             last_fence: self.last_fence,
-            sees_down: self.refused_for.clone().filter(|present| owners.is_down(present)),
+            sees_down: self.refused_for.clone().filter(|present| may_displace && owners.is_down(present)),
             handover_token: self.receiver.offer(now).map(|offer| offer.token.clone()),
             standbys: acting.to_dial(),
         };

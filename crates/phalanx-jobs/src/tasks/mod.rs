@@ -396,6 +396,10 @@ impl TaskTable {
         self.running.get(task)?.lease
     }
 
+    pub(crate) fn has_leases(&self) -> bool {
+        self.running.values().any(|running| running.lease.is_some())
+    }
+
     pub(crate) fn extend_lease(&mut self, task: &TaskId, expiry: Instant) {
         self.change(task, |running| running.lease = running.lease.max(Some(expiry)));
     }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::WorkerCore;
+use super::{WorkerCore, WorkerEvent};
 use crate::attempt_lease::{LEASE_SLACK, LEASED_START_WINDOW, WorkerTime, minus_drift};
 use crate::config::DISCONNECT_GRACE;
 use crate::extensions::Extensions;
@@ -92,6 +92,22 @@ impl WorkerCore {
         let expiry = from.checked_add(minus_drift(Duration::from_millis(milliseconds)) + LEASE_SLACK);
         if let Some(expiry) = expiry.filter(|expiry| now < *expiry) {
             self.tasks.extend_lease(task, expiry);
+            self.renewals.restart(now);
+        }
+    }
+
+    /// Dials a standby if the renewals are overdue. A worker without an owner is searching anyway.
+    pub(super) fn watch_renewals(&mut self, now: Instant) {
+        if self.renewals.poll_timeout().is_none_or(|at| now < at) {
+            return;
+        }
+
+        match self.arbiter.present() {
+            Some(owner) if self.tasks.has_leases() => {
+                let standby = self.renewals.handle_timeout(now, &owner.control.node);
+                self.events.extend(standby.map(WorkerEvent::Redirected));
+            }
+            _ => self.renewals.stop(),
         }
     }
 
@@ -129,7 +145,6 @@ mod tests {
     use crate::outcome::Outcome;
     use crate::session::LinkNumber;
     use crate::wire::{ClassId, Message, Verb};
-    use crate::worker::WorkerEvent;
 
     /// The length of a lease with a `stop-after` of 10 s.
     const LEASE: Duration = Duration::from_millis(29_990);

@@ -12,6 +12,7 @@
 mod attempt_leases;
 mod calls;
 mod lease;
+mod renewal_watch;
 mod reports;
 mod resources;
 mod sessions;
@@ -28,6 +29,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Fence, Generation, Labels, NodeId, NodeStatus, Role, TraceParent, Usage};
 
 use self::lease::Lease;
+use self::renewal_watch::RenewalWatch;
 use self::reports::ReportSchedule;
 use self::resources::Accounts;
 pub(crate) use self::shutdown::ShutdownStage;
@@ -199,6 +201,7 @@ pub struct WorkerCore {
     lease: Lease,
     /// The zero of the clock that attempts' leases refer to. It is set when the clock is first read.
     clock_origin: Option<Instant>,
+    renewals: RenewalWatch,
     /// The number of running calls that are requests.
     running_requests: usize,
     transmits: VecDeque<Transmit>,
@@ -261,6 +264,7 @@ impl WorkerCore {
             reports: ReportSchedule::default(),
             lease: Lease::default(),
             clock_origin: None,
+            renewals: RenewalWatch::default(),
             running_requests: 0,
             transmits: VecDeque::new(),
             events: VecDeque::new(),
@@ -422,7 +426,8 @@ impl WorkerCore {
         let sessions = self.sessions.values().filter_map(Session::poll_timeout).min();
         let tasks = self.tasks.poll_timeout();
         let accounts = self.accounts.poll_timeout();
-        [sessions, self.earliest.poll_timeout(), tasks, accounts].into_iter().flatten().min()
+        let renewals = self.renewals.poll_timeout();
+        [sessions, self.earliest.poll_timeout(), tasks, accounts, renewals].into_iter().flatten().min()
     }
 
     /// Handles all expired call deadlines, task deadlines and session timers.
@@ -434,6 +439,7 @@ impl WorkerCore {
             self.stop_task(now, &task, at);
         }
         self.expire_leases(now);
+        self.watch_renewals(now);
         for task in self.tasks.abandoned(now) {
             self.stop_task(now, &task, now + DISCONNECT_GRACE);
         }

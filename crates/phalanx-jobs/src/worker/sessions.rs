@@ -88,7 +88,10 @@ impl WorkerCore {
                 self.arbiter.handle_beat(link, heartbeat.roster);
                 self.may_send_events = true;
                 self.send_events();
-                self.events.extend(heartbeat.standbys.map(WorkerEvent::Standbys));
+                if let Some(standbys) = heartbeat.standbys {
+                    self.renewals.set_controls(&standbys);
+                    self.events.push_back(WorkerEvent::Standbys(standbys));
+                }
                 self.report_changes(link);
                 // Send the report now, so that it shares a packet with QUIC's acknowledgement of the
                 // heartbeat.
@@ -118,8 +121,8 @@ impl WorkerCore {
         self.redirected_by.remove(&link);
 
         let is_handover = self.has_valid_handover_token(&control, &attach);
-        let is_abandoned = self.arbiter.present().is_some_and(|owner| self.replaced.contains(&owner.link));
-        match self.arbiter.handle_attach(now, link, &control, &attach, is_handover || is_abandoned) {
+        let is_given = is_handover || self.has_failed_owner(&attach);
+        match self.arbiter.handle_attach(now, link, &control, &attach, is_given) {
             Verdict::Refused { present, fence } => {
                 self.refused_claims.insert(link, attach);
                 self.send(link, Nack { present, fence });
@@ -136,6 +139,10 @@ impl WorkerCore {
                     session.grant(now, fence);
                 }
                 self.tasks.on_connect();
+                self.renewals.set_controls(&attach.standbys);
+                if self.tasks.has_leases() {
+                    self.renewals.restart(now);
+                }
                 self.refused_claims.remove(&link);
                 self.send_initial_state(link, fence);
 
@@ -149,6 +156,13 @@ impl WorkerCore {
                 self.close_redirect_links(now);
             }
         }
+    }
+
+    /// Returns whether the owner has abandoned its link, or is cut off from the claimant and passes on no renewals.
+    fn has_failed_owner(&self, attach: &Attach) -> bool {
+        let Some(owner) = self.arbiter.present() else { return false };
+        let is_cut_off = self.renewals.is_overdue() && attach.sees_down.as_ref() == Some(&owner.control.node);
+        is_cut_off || self.replaced.contains(&owner.link)
     }
 
     /// Closes the links to the control nodes that did nothing but redirect the worker to another node. Called
