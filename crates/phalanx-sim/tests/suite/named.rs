@@ -167,6 +167,13 @@ fn isolate(nodes: &[&str]) -> Fault {
     Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
 }
 
+/// Returns a partition between a control node and the other two, which no worker notices.
+fn cut_from_peers(control: &str) -> Fault {
+    let all = ["control-1", "control-2", "control-3"].map(str::to_owned);
+    let (from, to) = all.into_iter().partition(|node| node == control);
+    Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
+}
+
 #[test]
 fn concurrent_callers_get_one_task_whose_end_frees_the_name() {
     let controller = Controller { greets: true, ..Controller::default() };
@@ -342,14 +349,63 @@ fn restart_of_the_worker_frees_the_name_at_once() {
 }
 
 #[test]
+fn worker_leaves_an_owner_that_is_cut_off_and_stays_with_the_majority() {
+    // The names decide between rival claims, and the standbys' order decides whom the worker dials first.
+    for number in 0..6 {
+        Controller::default().cluster().workers(6).run(async |cluster| {
+            cluster.formed().await;
+            let name = format!("room-{number}");
+            let task = cluster.any_control().named::<Room>(&name).get_or_start(0).await.unwrap();
+            let worker = (1..=6).filter_map(|it| cluster.worker(it)).find(|it| it.id() == task.worker());
+            let worker = worker.unwrap();
+            let first_owner = worker.owner().unwrap();
+
+            cluster.fault(cut_from_peers(first_owner.as_str()), 2 * FREED_WITHIN);
+            cluster.sleep(20 * SECOND).await;
+            let owner = worker.owner().unwrap();
+            assert_ne!(owner, first_owner);
+
+            let control = controls(&cluster).into_iter().find(|control| *control.id() == owner).unwrap();
+            for _ in 0..FREED_WITHIN.as_secs() {
+                control.named::<Room>(&name).command(0).await.unwrap();
+                cluster.sleep(SECOND).await;
+                assert_eq!(worker.owner().as_ref(), Some(&owner));
+            }
+        });
+    }
+}
+
+#[test]
+fn owner_whose_disk_has_failed_records_the_ends_that_it_handles() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { worker, owner, control, .. } = open(&cluster, 0).await;
+        cluster.fault(Fault::DiskFailure { node: owner }, 2 * FREED_WITHIN);
+        cluster.sleep(3 * SECOND).await;
+
+        // The owner's replica lacks these names.
+        for number in 0..6 {
+            control.named::<Room>(format!("room-{number}")).get_or_start(0).await.unwrap();
+        }
+        cluster.during(Fault::Crash { node: worker, silent: false, wipe: false }, SECOND).await;
+        cluster.sleep(FREED_WITHIN).await;
+
+        let ends = ends(&controller);
+        assert!(ends.len() > 1 && ends.is_sorted_by(|one, next| one < next), "{ends:?}");
+        assert_eq!(names(&control).await.len() + ends.len(), 7, "{ends:?}");
+    });
+}
+
+#[test]
 fn task_keeps_its_name_and_its_state_while_nodes_leave_join_and_are_cut_off() {
     /// Returns a fault, and its length in seconds.
     type Outage = fn(&Lobby) -> (Fault, u32);
 
-    let faults: [Outage; 5] = [
+    let faults: [Outage; 6] = [
         |lobby| (Fault::Leave { node: lobby.owner.clone() }, 60),
         |lobby| (crash(&lobby.owner), 60),
         |lobby| (isolate(&[&lobby.owner]), 60),
+        |lobby| (cut_from_peers(&lobby.owner), 70),
         |lobby| (isolate(&[&lobby.worker]), 16),
         |lobby| (Fault::Leave { node: format!("worker-{}", 1 + u8::from(lobby.worker == "worker-1")) }, 10),
     ];
@@ -367,7 +423,7 @@ fn task_keeps_its_name_and_its_state_while_nodes_leave_join_and_are_cut_off() {
             assert_eq!(room.task.state::<Controller>().await, Ok(("lobby".to_owned(), 1)));
         });
 
-        let last = if number < 4 { "resumed" } else { "started lobby" };
+        let last = if number < 5 { "resumed" } else { "started lobby" };
         assert_eq!(controller.take_log().last().unwrap(), last, "fault {number}");
     }
 }

@@ -6,6 +6,7 @@
 mod error;
 mod reconciler;
 mod records;
+mod relay;
 mod start;
 
 use std::future::pending;
@@ -39,6 +40,7 @@ pub(crate) fn start_on_control(cx: &mut ControlContext) {
     let names = Names::new(cx.control.records.clone(), cx.node.spawn.clone());
     cx.control.service.set_name_records(Arc::new(names.clone()));
     reconciler::start(cx, names.clone());
+    relay::start(cx, names.clone());
     cx.add(names);
 }
 

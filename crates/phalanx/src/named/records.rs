@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use phalanx_base::sorted::SortedSet;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::internal::{NameRecords, RecordedStart};
 use phalanx_jobs::wire::{ClassId, TaskId};
@@ -137,13 +137,21 @@ impl Entry {
     }
 }
 
+/// The end of a task, which its handler has had.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct HandledEnd {
+    /// The key of the task's record.
+    key: String,
+    is_lost: bool,
+}
+
 /// A control node's access to the records. Reads use the local copy, which may be stale. It does not keep the node alive.
 #[derive(Clone)]
 pub(crate) struct Names {
     pub(super) records: Records,
     spawn: Arc<NodeSpawn>,
-    /// The keys of the tasks whose handlers have had the end on this node, while the local records do not show that yet.
-    unrecorded_ends: Arc<Mutex<SortedSet<String>>>,
+    /// The ends that this node has yet to record, by their keys.
+    unrecorded_ends: Arc<Mutex<SortedMap<String, HandledEnd>>>,
 }
 
 impl Service for Names {}
@@ -188,10 +196,47 @@ impl Names {
 
     /// Returns whether a task's handler has yet to get an end, as far as this node knows.
     pub(super) fn awaits_end(&self, entry: &Entry) -> bool {
-        !entry.task.is_end_handled && !self.unrecorded_ends().contains(&entry.key)
+        !entry.task.is_end_handled && !self.unrecorded_ends().contains_key(&entry.key)
     }
 
-    fn unrecorded_ends(&self) -> MutexGuard<'_, SortedSet<String>> {
+    /// Returns at most `limit` of the ends that this node has yet to record.
+    pub(super) fn unrecorded(&self, limit: usize) -> Vec<HandledEnd> {
+        self.unrecorded_ends().values().take(limit).cloned().collect()
+    }
+
+    /// Stops recording `ends`, because another node does.
+    pub(super) fn forget_unrecorded(&self, ends: &[HandledEnd]) {
+        let mut unrecorded = self.unrecorded_ends();
+        for end in ends {
+            unrecorded.remove(&end.key);
+        }
+    }
+
+    /// Starts recording an end, and returns a wait for the record that has a timeout.
+    pub(super) fn record(&self, end: HandledEnd) -> BoxFuture<'static, ()> {
+        self.unrecorded_ends().insert(end.key.clone(), end.clone());
+        let names = self.clone();
+        let (done, recorded) = oneshot::channel::<()>();
+
+        self.spawn.spawn(Box::pin(async move {
+            let HandledEnd { key, is_lost } = end;
+            while names.unrecorded_ends().contains_key(&key)
+                && let Err(error) = names.write_end(&key, is_lost).await
+            {
+                tracing::debug!(%error, task = key, "cannot record the end of a named task; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+            names.unrecorded_ends().remove(&key);
+            drop(done);
+        }));
+
+        let records = self.records.clone();
+        Box::pin(async move {
+            records.timeout(END_TIMEOUT, recorded).await;
+        })
+    }
+
+    fn unrecorded_ends(&self) -> MutexGuard<'_, SortedMap<String, HandledEnd>> {
         self.unrecorded_ends.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -274,24 +319,7 @@ impl NameRecords for Names {
     }
 
     fn record_end(&self, worker: &NodeId, task: &TaskId, is_lost: bool) -> BoxFuture<'static, ()> {
-        let key = task_key(worker, task);
-        self.unrecorded_ends().insert(key.clone());
-        let names = self.clone();
-        let (done, recorded) = oneshot::channel::<()>();
-
-        self.spawn.spawn(Box::pin(async move {
-            while let Err(error) = names.write_end(&key, is_lost).await {
-                tracing::debug!(%error, task = key, "cannot record the end of a named task; retrying");
-                sleep(RETRY_DELAY).await;
-            }
-            names.unrecorded_ends().remove(&key);
-            drop(done);
-        }));
-
-        let records = self.records.clone();
-        Box::pin(async move {
-            records.timeout(END_TIMEOUT, recorded).await;
-        })
+        self.record(HandledEnd { key: task_key(worker, task), is_lost })
     }
 }
 
@@ -314,5 +342,8 @@ mod tests {
         assert_eq!((task.lease, task.is_end_handled), (Duration::from_secs(30), true));
         assert_eq!(task.name_key().text, "1:k n");
         assert_eq!(encode(&task), record.value);
+
+        let ends = vec![HandledEnd { key: "k".to_owned(), is_lost: true }];
+        assert_eq!(postcard::to_stdvec(&ends).unwrap(), [1, 1, b'k', 1]);
     }
 }
