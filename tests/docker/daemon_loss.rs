@@ -56,17 +56,17 @@ async fn task_survives_a_daemon_restart_with_live_restore() {
     fixture.daemon.launch(&["--live-restore"]).await.unwrap();
 
     // Docker can drop a line that arrives just as it exits, so the container waits until the daemon is down.
-    let script = "trap 'echo after; exit 6' USR1; echo ready; until test -e /work/down; do sleep 0.05; done; \
-                  echo during; touch /work/written; while :; do sleep 0.05; done";
+    let script = "trap 'echo after; exit 6' USR1; echo ready; until test -e /tmp/down; do sleep 0.05; done; \
+                  echo during; touch /tmp/written; while :; do sleep 0.05; done";
     let container = fixture.shell(script).await;
     fixture.ready(&container).await;
     let name = &fixture.daemon.containers()[0];
     let pid = fixture.daemon.docker(&["inspect", "--format", "{{.State.Pid}}", name]);
-    let work = PathBuf::from(format!("/proc/{}/root/work", pid.trim()));
+    let files: PathBuf = ["/proc", pid.trim(), "root", "tmp"].iter().collect();
 
     fixture.daemon.stop().await;
-    std::fs::write(work.join("down"), "").unwrap();
-    until("the container writes output", async || work.join("written").exists()).await;
+    std::fs::write(files.join("down"), "").unwrap();
+    until("the container writes output", async || files.join("written").exists()).await;
     fixture.daemon.launch(&["--live-restore"]).await.unwrap();
 
     let back = |events: &[Said]| events.iter().any(|events| matches!(events, Said::DaemonBack));

@@ -28,12 +28,37 @@ fn readme_example_matches_double_and_prints_42() {
         .split_once("\n\n")
         .expect("a blank line should follow the header comment");
     let program = program.replace("pub(crate) ", "");
-    let pages = [include_str!("../../README.md"), include_str!("../../crates/phalanx/README.md")];
+    let pages = [
+        include_str!("../../README.md"),
+        include_str!("../../crates/phalanx/README.md"),
+        include_str!("../../crates/phalanx-core/README.md"),
+    ];
     assert!(
         pages.iter().all(|page| without_whitespace(page).contains(&without_whitespace(&program))),
         "a README differs from double.rs"
     );
     assert_eq!(stdout_of("double"), "42\n");
+}
+
+/// The four crates may not depend on the adapters, whose doc tests therefore run these examples.
+#[test]
+fn first_example_of_each_single_crate_is_one_of_the_adapters_and_is_short() {
+    let tested = include_str!("../../crates/phalanx-adapters/README.md");
+    for (page, lines_max) in [
+        (include_str!("../../crates/phalanx-membership/README.md"), 30),
+        (include_str!("../../crates/phalanx-placement/README.md"), 40),
+        (include_str!("../../crates/phalanx-jobs/README.md"), 40),
+        (include_str!("../../crates/phalanx-transport/README.md"), 40),
+    ] {
+        let (_, rest) = page.split_once("```rust").expect("the page has an example");
+        let rest = rest.strip_prefix(",ignore\n").expect("the first example uses the adapters");
+        let (program, _) = rest.split_once("```").expect("the example ends");
+        assert!(
+            tested.contains(&format!("```rust\n{program}```")),
+            "the adapters lack this example:\n{program}"
+        );
+        assert!(program.lines().count() <= lines_max, "{program}");
+    }
 }
 
 #[test]

@@ -26,6 +26,7 @@ mod kv;
 mod labels;
 mod manual_links;
 mod mass_failure;
+mod mixed_builds;
 mod operations;
 mod operators;
 mod owner_crash;

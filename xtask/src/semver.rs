@@ -30,6 +30,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let target = workspace.target.join("semver");
     let baseline = document(&crate::compat::files(&workspace, revision)?, &target, "baseline")?;
     let current = document(&workspace.root, &target, "current")?;
+    substitute_core(&current).map_err(|error| format!("cannot read the API of phalanx-core: {error}"))?;
+
     let mut broken = Vec::new();
     for package in workspace.libraries() {
         let file = format!("{}.json", package.name.replace('-', "_"));
@@ -55,6 +57,13 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
         true => Ok(ExitCode::SUCCESS),
         false => Err(format!("programs written for {revision} may break with {}", broken.join(", "))),
     }
+}
+
+/// Replaces the facade's rustdoc JSON with that of the core, which defines the items that the facade re-exports. The `api` step
+/// of `cargo xtask lint` checks that the facade has every released path.
+fn substitute_core(directory: &Path) -> std::io::Result<()> {
+    let core = fs::read_to_string(directory.join("phalanx_core.json"))?;
+    fs::write(directory.join("phalanx.json"), core.replace("\"phalanx_core\"", "\"phalanx\""))
 }
 
 fn reports_only_moved_structs(report: &str) -> bool {

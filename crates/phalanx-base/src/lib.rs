@@ -5,6 +5,8 @@
 
 mod address;
 mod address_list;
+#[doc(hidden)]
+pub mod anchor;
 mod entropy;
 #[doc(hidden)]
 pub mod extensions;

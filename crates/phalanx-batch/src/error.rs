@@ -99,7 +99,7 @@ impl BatchError {
 impl From<FeatureError> for BatchError {
     fn from(error: FeatureError) -> Self {
         match error {
-            FeatureError::TooOld { .. } | FeatureError::Down { .. } => {
+            FeatureError::TooOld { .. } | FeatureError::Down { .. } | FeatureError::NoServices { .. } => {
                 Self::new(BatchErrorKind::Unsupported, error)
             }
             FeatureError::Record(RecordError::State(error)) => error.into(),

@@ -31,8 +31,10 @@ pub enum TopicSubscribeError {
     /// The worker timed out waiting for a control node.
     #[error("this worker is not connected to a control node; subscribe again once it is")]
     NoHost,
-    /// The worker's control node runs a version that does not support topics on workers.
-    #[error("this worker's control node {host} is too old to serve topics to workers; upgrade it")]
+    /// The worker's control node is too old to serve topics to workers, or was built without services.
+    #[error(
+        "this worker's control node {host} serves no topics to workers, because it is too old or was built without services"
+    )]
     #[non_exhaustive]
     NotSupported {
         /// The name of the control node.
@@ -129,9 +131,11 @@ pub enum TopicPublishError {
     /// published.
     #[error("this worker could not send the message to a control node; try again later")]
     NotSent,
-    /// The worker's control node runs a version that does not support topics on workers. The message was not
+    /// The worker's control node is too old to serve topics to workers, or was built without services. The message was not
     /// published.
-    #[error("this worker's control node {host} is too old to serve topics to workers; upgrade it")]
+    #[error(
+        "this worker's control node {host} serves no topics to workers, because it is too old or was built without services"
+    )]
     #[non_exhaustive]
     NotSupported {
         /// The name of the control node.

@@ -31,6 +31,7 @@ pub fn start(cx: &mut ControlContext, mqtt_limits: ClientSettings) {
         has_listener: watch::Sender::new(false),
         started_at: tokio::time::Instant::now(),
         view: cx.control.membership.view(),
+        without_services: cx.control.releases.without_services(),
         formation: cx.control.formation.clone(),
         spawn: cx.node.spawn.clone(),
         store_writer: cx.node.store_writer.clone(),
@@ -61,6 +62,7 @@ impl Service for Topics {
 
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         match phase {
+            StopPhase::Begin => Box::pin(async {}),
             StopPhase::HandOver => Box::pin(self.disconnect_clients()),
             StopPhase::Flush => Box::pin(self.store()),
             StopPhase::Close => Box::pin(self.end()),

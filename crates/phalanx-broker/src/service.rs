@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use phalanx_base::sorted::SortedMap;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, ClusterSeal, NodeId};
 use phalanx_consensus::internal::Consensus;
 use phalanx_jobs::ControlService;
@@ -64,6 +64,8 @@ pub(crate) struct ServiceContext {
     pub(crate) has_listener: watch::Sender<bool>,
     pub(crate) started_at: Instant,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
+    /// The control nodes that take no part in topics.
+    pub(crate) without_services: watch::Receiver<SortedSet<NodeId>>,
     pub(crate) formation: watch::Receiver<Formation>,
     pub(crate) spawn: Arc<NodeSpawn>,
     pub(crate) store_writer: StoreWriter,
@@ -111,6 +113,7 @@ pub(super) struct Service {
     events: EventSink,
     input: mpsc::Receiver<Input>,
     view: watch::Receiver<Arc<ClusterView>>,
+    without_services: watch::Receiver<SortedSet<NodeId>>,
     wall_clock: Arc<dyn WallClock>,
     retained_store: RetainedStore,
     peer_client: PeerClient,
@@ -131,7 +134,9 @@ impl Service {
     pub(super) fn new(context: ServiceContext, input: mpsc::Receiver<Input>) -> Self {
         let key = context.key();
         let broker = context.broker(key);
-        let ServiceContext { boot, environment, control, view, store_writer, events, .. } = context;
+        let ServiceContext {
+            boot, environment, control, view, without_services, store_writer, events, ..
+        } = context;
         let wall_clock = environment.wall_clock.clone();
         let now = now(&*wall_clock);
         let mut exchange = Exchange::new(now, boot.clone(), key, environment.entropy.bits64());
@@ -145,6 +150,7 @@ impl Service {
             events,
             input,
             view,
+            without_services,
             wall_clock,
             retained_store,
             peer_client: PeerClient::new(control),
@@ -183,6 +189,7 @@ impl Service {
                         return self.retained_store.store(now, &self.exchange);
                     }
                 },
+                Ok(()) = self.without_services.changed() => self.handle_view(),
                 Some(response) = self.peer_client.next() => response.apply(self.now(), &mut self.exchange),
                 // Handle completed writes before new input. Otherwise a client with a pending write would
                 // starve while other clients publish.
@@ -217,7 +224,11 @@ impl Service {
 
     fn handle_view(&mut self) {
         let view = self.view.borrow_and_update().clone();
-        let (known, live) = control_nodes(&view);
+        let without_services = self.without_services.borrow_and_update().clone();
+        let (mut known, mut live) = control_nodes(&view);
+        known.retain(|boot| !without_services.contains(&boot.node));
+        live.retain(|node| !without_services.contains(node));
+
         let now = self.now();
         self.exchange.handle_peers(now, &known, &live);
         self.broker.handle_peers(

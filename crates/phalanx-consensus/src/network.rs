@@ -13,7 +13,7 @@ use crate::command::encode;
 use crate::message::{Request, RequestError, Response};
 
 /// The size limit of a request or a response.
-pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+pub const MESSAGE_BYTES_MAX: usize = phalanx_base::anchor::STATE_MESSAGE_BYTES_MAX;
 
 /// The size at which a message takes no further entry, row or transaction. The last one may be as large again.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;

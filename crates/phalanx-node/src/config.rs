@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+/// The default time that a control node waits for the others on a cluster's first start.
+pub(crate) const FORM_DEADLINE: Duration = Duration::from_secs(60);
+
 /// The timeouts and limits of a node. The defaults suit a LAN. See the type of each field for details.
 ///
 /// All nodes of a cluster should use the same timeouts. A node with shorter ones declares its peers dead too

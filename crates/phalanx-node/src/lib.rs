@@ -1,8 +1,11 @@
 #![doc = include_str!("../README.md")]
+// A worker needs only parts of the modules that it shares with control nodes.
+#![cfg_attr(not(feature = "control"), allow(dead_code, unused_imports, unused_variables))]
 
 mod class;
 mod compat;
 mod config;
+#[cfg(feature = "control")]
 mod control;
 mod error;
 mod link;
@@ -12,6 +15,7 @@ mod ready;
 mod runtime;
 mod service;
 mod setup;
+#[cfg(feature = "control")]
 mod shared;
 mod shutdown;
 #[cfg(test)]
@@ -26,8 +30,10 @@ pub use metrics::{
     MetricFamily, MetricKind, MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics,
 };
 pub use peering::discovery::{DiscoveryView, SocketView, StrategyView};
+#[cfg(feature = "control")]
 pub use peering::operator::{Operator, OperatorError, OperatorListener, OperatorStream};
 pub use peering::operator_counts::OperatorCounts;
+#[cfg(feature = "control")]
 pub use peering::operator_requests::OperatorQuestion;
 pub use peering::secrets::SecretChangeError;
 pub use ready::ReadyError;
@@ -36,40 +42,41 @@ pub use runtime::meter::{Meter, SystemMeter};
 pub use runtime::notice::Notice;
 pub use runtime::spawn::TokioSpawn;
 pub use runtime::store::{FileStore, FileStoreError, MemoryStore, Store, StoreError};
-pub use shared::certificates::public::*;
-pub use shared::cluster::Ownership;
-pub use shared::formation::Formation;
-pub use shared::sync_state::SyncState;
+#[cfg(feature = "control")]
+pub use shared::{certificates::public::*, cluster::Ownership, formation::Formation, sync_state::SyncState};
 
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
-    pub use crate::control::{ControlContext, ControlOptions};
-    pub use crate::link::advertised::reachable_ip;
-    pub use crate::link::carrier::{Trust, stream};
     pub use crate::link::links::{SharedLinks, is_implausible};
     pub use crate::link::news::EventSink;
     pub use crate::link::release::ControlFeatures;
     pub use crate::link::service_streams::open_service_stream;
     pub use crate::metrics::{Definition, ExportedBy, Families};
-    pub use crate::peering::node::{ControlSide, Node, Running};
+    pub use crate::peering::node::{Node, Running};
     pub use crate::runtime::spawn::NodeSpawn;
-    pub use crate::runtime::store::ServiceFiles;
     pub use crate::runtime::store_writer::StoreWriter;
     pub use crate::runtime::timer::{Alarm, until};
-    pub use crate::service::{Service, StopPhase};
+    pub use crate::service::{Reservation, Service, ServiceError, StopPhase};
     pub use crate::setup::{NodeContext, Setup};
-    pub use crate::shared::certificates::{CertificateRegistry, LOGIN_TERMS, invitation_flags};
-    pub use crate::shared::cluster::control_nodes;
-    pub use crate::shared::hosted::{HostedChange, HostedChanges};
-    pub use crate::shared::locations::Locations;
-    pub use crate::shared::metadata::{MetadataHandle, SetError};
-    pub use crate::shared::owned::{Authority, Owned, OwnershipChange, hashed_key};
-    pub use crate::shared::records::{
-        Record, RecordError, RecordObserver, RecordTable, Records, RecordsStatus, Write,
-    };
-    pub use crate::shared::releases::{FeatureError, MemberRelease, Releases, recorded_feature};
-    pub use crate::shared::tables::{Mirror, TableSpec, table};
     pub use crate::{builtin_class, metric_definitions};
+    pub use phalanx_adapters::internal::{Trust, stream};
     pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};
+
+    #[cfg(feature = "control")]
+    pub use crate::{
+        control::{ControlContext, ControlOptions},
+        link::advertised::reachable_ip,
+        peering::control_side::ControlSide,
+        runtime::store::ServiceFiles,
+        shared::certificates::{CertificateRegistry, LOGIN_TERMS, invitation_flags},
+        shared::cluster::control_nodes,
+        shared::hosted::{HostedChange, HostedChanges},
+        shared::locations::Locations,
+        shared::metadata::{MetadataHandle, SetError},
+        shared::owned::{Authority, Owned, OwnershipChange, hashed_key},
+        shared::records::{Record, RecordError, RecordObserver, RecordTable, Records, RecordsStatus, Write},
+        shared::releases::{FeatureError, MemberRelease, Releases, recorded_feature},
+        shared::tables::{Mirror, TableSpec, table},
+    };
 }

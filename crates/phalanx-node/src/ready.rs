@@ -7,16 +7,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeStatus;
+#[cfg(feature = "control")]
 use phalanx_consensus::internal::Obstacle;
 use phalanx_jobs::WorkerView;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use crate::config::FORM_DEADLINE;
 use crate::link::links::SharedLinks;
-use crate::peering::node::{ControlSide, Node};
+use crate::peering::node::Node;
 use crate::runtime::notice::Notice;
-use crate::shared::cluster::Ownership;
-use crate::shared::formation::{FORM_DEADLINE, Formation};
+#[cfg(feature = "control")]
+use crate::shared::{cluster::Ownership, formation::Formation};
 
 /// How long a worker without a discovery strategy waits for a control node to connect to it.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
@@ -86,15 +88,16 @@ impl Node {
     /// Returns [`ReadyError`] if the node has stopped, or will not be ready until something changes.
     pub async fn wait_ready(&self) -> Result<(), ReadyError> {
         let ready = async {
-            match &self.control {
-                Some(control) => self.wait_until_serving(control).await,
-                None => {
-                    let has_strategy = !self.discovery.borrow().strategies.is_empty();
-                    let (view, notices, links) =
-                        (self.worker.view(), self.notices.read(), self.links.clone());
-                    Readiness { view, notices, links, has_strategy }.ready().await
-                }
+            #[cfg(feature = "control")]
+            if self.is_control() {
+                return self.wait_until_serving().await;
             }
+
+            let has_strategy = !self.discovery.borrow().strategies.is_empty();
+            let view = self.worker.view();
+            Readiness { view, notices: self.notices.read(), links: self.links.clone(), has_strategy }
+                .ready()
+                .await
         };
         tokio::select! {
             biased;
@@ -171,8 +174,10 @@ async fn wait_for_unreachable(notices: &mut watch::Receiver<Arc<[Notice]>>) -> S
     }
 }
 
+#[cfg(feature = "control")]
 impl Node {
-    async fn wait_until_serving(&self, control: &ControlSide) -> Result<(), ReadyError> {
+    async fn wait_until_serving(&self) -> Result<(), ReadyError> {
+        let control = self.control();
         let stopped = |_| ReadyError::Stopped;
         let mut formation = control.formation.clone();
         if matches!(*formation.borrow(), Formation::GaveUp { .. }) {

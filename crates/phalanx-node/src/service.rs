@@ -4,6 +4,7 @@ use std::any::{Any, type_name};
 use std::future::ready;
 
 use futures_util::future::BoxFuture;
+use phalanx_base::NodeId;
 
 use crate::metrics::{Definition, Families};
 use crate::peering::node::Node;
@@ -28,6 +29,16 @@ pub trait Service: Any + Send + Sync {
         Box::pin(ready(()))
     }
 
+    /// Returns whether the service has work on this node that the worker's count of tasks does not show.
+    fn is_busy(&self) -> BoxFuture<'_, bool> {
+        Box::pin(ready(false))
+    }
+
+    /// Copies whatever only the control node `node` has to the others, before that node is removed.
+    fn hand_over(&self, _node: &NodeId) -> BoxFuture<'_, Result<Reservation, ServiceError>> {
+        Box::pin(ready(Ok(None)))
+    }
+
     /// Runs one phase of a graceful shutdown. Within a phase, services stop one after another, in the reverse
     /// of their start order. A phase may run more than once. The kernel cancels the service's tasks after the
     /// last phase, and skips all phases if the node is dropped.
@@ -36,9 +47,17 @@ pub trait Service: Any + Send + Sync {
     }
 }
 
+/// A value that keeps other removals waiting. Drop it once the node is removed.
+pub type Reservation = Option<Box<dyn Send>>;
+
+/// An error of any service.
+pub type ServiceError = Box<dyn std::error::Error + Send + Sync>;
+
 /// A phase of a node's graceful shutdown. The variants are in the order in which the phases begin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StopPhase {
+    /// Learn of the shutdown, before the worker's status changes and before any task is stopped.
+    Begin,
     /// Move clients and their state to other nodes. This node's tasks have ended and its workers have moved,
     /// but it is still a member of the cluster.
     HandOver,
@@ -62,12 +81,34 @@ impl Node {
         found.unwrap_or_else(|| panic!("the node was started without the service {}", type_name::<S>()))
     }
 
+    /// Returns whether any service [is busy](Service::is_busy).
+    pub async fn has_busy_service(&self) -> bool {
+        for service in &self.services {
+            if service.is_busy().await {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Prepares every service for the removal of the control node `node`. See [`Service::hand_over`].
+    ///
+    /// # Errors
+    /// Returns the reason why the removal would lose something.
+    pub async fn hand_over(&self, node: &NodeId) -> Result<Vec<Reservation>, ServiceError> {
+        let mut reservations = Vec::new();
+        for service in &self.services {
+            reservations.push(service.hand_over(node).await?);
+        }
+        Ok(reservations)
+    }
+
     /// Runs a shutdown phase of every service, within the phase's time limit.
     pub(crate) async fn stop_services(&self, phase: StopPhase) {
         let stage = match phase {
             StopPhase::HandOver => ShutdownStage::HandOver,
             StopPhase::Flush => ShutdownStage::Store,
-            StopPhase::Close => ShutdownStage::Services,
+            StopPhase::Begin | StopPhase::Close => ShutdownStage::Services,
         };
         let stopped = async {
             for service in self.services.iter().rev() {

@@ -26,9 +26,11 @@ use crate::link::metrics_handler::{MetricsClass, MetricsHandler};
 use crate::link::name_conflicts::NameConflicts;
 use crate::link::news::{EventSink, News};
 use crate::link::release::ControlFeatures;
+#[cfg(feature = "control")]
+use crate::peering::control_side::ControlSide;
 use crate::peering::discovery::DiscoveryView;
 use crate::peering::follower::Follower;
-use crate::peering::node::{ControlSide, Node, Running};
+use crate::peering::node::{Node, Running};
 use crate::runtime::environment::Environment;
 use crate::runtime::notice::NoticeRegistry;
 use crate::runtime::spawn::NodeSpawn;
@@ -67,6 +69,8 @@ pub struct Setup {
     pub tracer: Option<Arc<dyn Tracer>>,
     /// Whether a worker accepts file transfers from other workers and clients.
     pub peer_transfers: bool,
+    /// Whether the node runs all services. Its peers learn in the handshake if it does not.
+    pub has_services: bool,
     error: Option<StartError>,
 }
 
@@ -107,6 +111,8 @@ pub struct NodeContext {
     pub seal: Arc<dyn ClusterSeal>,
     /// The listener for file transfers, until the service that answers them takes it.
     pub tickets: Option<TicketListener>,
+    /// See [`Setup::has_services`].
+    pub has_services: bool,
     services: Services,
 }
 
@@ -132,6 +138,7 @@ impl Setup {
             wire: WireRange::SUPPORTED,
             tracer: None,
             peer_transfers: false,
+            has_services: true,
             error: None,
         }
     }
@@ -195,7 +202,15 @@ impl Setup {
         let cluster_id = ClusterId::derive(&self.cluster, &self.credential).map_err(BindError::from)?;
         let config = endpoint_config(self.config.endpoint, role);
         let local = LocalNode { cluster: self.cluster.clone(), boot: boot.clone(), role };
-        let bind = Bind { wire: self.wire, config, local, previous, credential: self.credential, listen };
+        let bind = Bind {
+            wire: self.wire,
+            config,
+            local,
+            previous,
+            credential: self.credential,
+            listen,
+            has_services: self.has_services,
+        };
         let for_socket = Environment { spawn: spawn.for_socket(), ..environment.clone() };
         let (endpoint, tickets) = bind.run(for_socket, links.clone(), self.peer_transfers).await?;
         let resolver = RecordingResolver::new(environment.resolver.clone(), endpoint.host_names());
@@ -227,6 +242,7 @@ impl Setup {
             cluster_id,
             seal,
             tickets,
+            has_services: self.has_services,
             services: Services::new(),
         })
     }
@@ -271,6 +287,7 @@ struct Bind {
     previous: Option<Generation>,
     credential: Credential,
     listen: SocketAddr,
+    has_services: bool,
 }
 
 impl Bind {
@@ -285,10 +302,13 @@ impl Bind {
         let (sender, endpoint) = oneshot::channel();
         let spawn = environment.spawn.clone();
         spawn.spawn(Box::pin(async move {
-            let Self { wire, config, local, previous, credential, listen } = self;
+            let Self { wire, config, local, previous, credential, listen, has_services } = self;
             let (seams, admit) = (environment.seams(), Arc::new(links));
             let bound = Endpoint::bind_speaking(wire, config, local, credential, listen, &seams, admit);
             bound.iter().for_each(Endpoint::announce_anchors);
+            if let (Ok(endpoint), false) = (&bound, has_services) {
+                endpoint.announce_no_services();
+            }
             if let (Ok(endpoint), Some(previous)) = (&bound, previous) {
                 endpoint.follow(previous);
             }
@@ -332,7 +352,7 @@ impl NodeContext {
     /// `control`, and a worker passes `dial`. Also returns the queue of requests to forget a worker.
     pub(crate) fn into_node(
         self,
-        control: Option<ControlSide>,
+        #[cfg(feature = "control")] control: Option<ControlSide>,
         dial: Option<Arc<dyn Dial>>,
         discovery: watch::Receiver<Arc<DiscoveryView>>,
         events: EventSink,
@@ -358,6 +378,7 @@ impl NodeContext {
             cluster_id: self.cluster_id,
             endpoint: self.endpoint,
             environment: self.environment,
+            #[cfg(feature = "control")]
             control,
             links: self.links,
             follower: self.follower,

@@ -8,10 +8,11 @@ use phalanx_jobs::internal::TaskObservation;
 use phalanx_jobs::{Drain, DrainOptions, Spawn};
 use tokio::time::{Instant, timeout};
 
-use crate::peering::node::{ControlSide, Node, Running};
+use crate::peering::node::{Node, Running};
 use crate::runtime::shutdown::ShutdownStage;
 use crate::service::StopPhase;
-use crate::shared::cluster::Ownership;
+#[cfg(feature = "control")]
+use crate::{peering::control_side::ControlSide, shared::cluster::Ownership};
 
 /// The default time in which a shutdown finishes its calls, stops its tasks and delivers their events.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(30);
@@ -61,6 +62,7 @@ const WITHDRAWAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// would hang forever.
 const PANIC_TIMEOUT: Duration = Duration::from_secs(20);
 
+#[cfg(feature = "control")]
 impl ControlSide {
     /// Starts handing all of this node's workers over to other control nodes. Returns once those have been
     /// notified.
@@ -97,12 +99,14 @@ impl Node {
     }
 
     async fn shut_down(&self, limit: Duration, handovers: DrainOptions) {
+        self.stop_services(StopPhase::Begin).await;
         let schedule = Schedule::new(Instant::now(), limit);
         self.environment.observer.observe_task(TaskObservation::Leaving { node: &self.boot, limit });
 
-        match &self.control {
-            Some(control) => self.leave_cluster(control, schedule, handovers).await,
-            None => {
+        match self.is_control() {
+            #[cfg(feature = "control")]
+            true => self.leave_cluster(self.control(), schedule, handovers).await,
+            _ => {
                 self.finish_work(schedule, true).await;
                 self.stop_services(StopPhase::HandOver).await;
             }
@@ -112,6 +116,7 @@ impl Node {
         // restart.
         self.flush().await;
         self.stop_services(StopPhase::Close).await;
+        #[cfg(feature = "control")]
         if let Some(control) = &self.control {
             ShutdownStage::Store.run(&self.boot.node, control.state.close()).await;
         }
@@ -153,6 +158,7 @@ impl Node {
         }
     }
 
+    #[cfg(feature = "control")]
     async fn leave_cluster(&self, control: &ControlSide, schedule: Schedule, handovers: DrainOptions) {
         let me = &self.boot.node;
         control.signals.withdraw.cancel();
@@ -196,6 +202,7 @@ impl Node {
 
     /// Flushes the metadata and the state of the services to the node's store.
     async fn flush(&self) {
+        #[cfg(feature = "control")]
         if let Some(control) = &self.control {
             ShutdownStage::Store.run(&self.boot.node, async { _ = control.metadata.store().await }).await;
         }

@@ -26,7 +26,13 @@ impl NodeContext {
         let reporter =
             ConnectivityReporter::new(Role::Worker, self.notices.clone(), environment.wall_clock.clone());
         let peers = WorkerPeers::new(found, connected, environment, store, dial.dials(), reporter);
-        let (node, _) = self.into_node(None, Some(dial.clone()), peers.view(), events);
+        let (node, _) = self.into_node(
+            #[cfg(feature = "control")]
+            None,
+            Some(dial.clone()),
+            peers.view(),
+            events,
+        );
         dial.set_node(&node);
         node.spawn.spawn(Box::pin(node.0.clone().accept_links()));
         node.start_meter();

@@ -153,7 +153,8 @@ async fn service_gets_a_table_owned_keys_a_class_a_metric_and_an_ordered_stop() 
     assert_eq!(family.series[0].value, MetricValue::Number(at_b.names().len() as f64));
 
     b.shutdown().await;
-    let phases = [StopPhase::HandOver, StopPhase::Flush, StopPhase::Flush, StopPhase::Close];
+    let phases =
+        [StopPhase::Begin, StopPhase::HandOver, StopPhase::Flush, StopPhase::Flush, StopPhase::Close];
     assert_eq!(*lock(&stops), phases.map(|phase| [("bell", phase), ("alarms", phase)]).concat());
     until("the remaining node owns all alarms", async || at_a.names() == all).await;
     a.shutdown().await;

@@ -27,7 +27,11 @@ const TAG_ASSIGNED: u8 = 5;
 /// The generation is not hashed, so a restart does not move the worker.
 #[must_use]
 pub fn partition(worker: &NodeId) -> Partition {
-    Partition((SipHasher13::new_with_key(KEY).hash(worker.as_str().as_bytes()) & 0xffff) as u16)
+    key_partition(worker.as_str().as_bytes())
+}
+
+pub(crate) fn key_partition(key: &[u8]) -> Partition {
+    Partition((SipHasher13::new_with_key(KEY).hash(key) & 0xffff) as u16)
 }
 
 /// Builds the hashers for the ring.

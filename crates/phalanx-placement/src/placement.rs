@@ -112,6 +112,12 @@ impl Placement {
         self.owner(partition(worker))
     }
 
+    /// Like [`owner_of`](Self::owner_of), for any key, such as `user:42`.
+    #[must_use]
+    pub fn owner_of_key(&self, key: impl AsRef<[u8]>) -> Option<Owner> {
+        self.owner(crate::hash::key_partition(key.as_ref()))
+    }
+
     /// Returns the owner and standbys of a partition, or `None` if no control node is active.
     #[must_use]
     pub fn owner(&self, partition: Partition) -> Option<Owner> {

@@ -42,7 +42,10 @@ const BELOW_DATA: &[&str] = &[BASE, "phalanx-jobs", "phalanx-placement"];
 const SUPERVISION: &str = "phalanx-supervision";
 const BELOW_SUPERVISION: &[&str] = &[BASE, "phalanx-placement"];
 
-/// The kernel of a node. It may depend on `BASE` and `SIBLINGS`, and so on no service.
+/// The crate that connects the `SIBLINGS`.
+const ADAPTERS: &str = "phalanx-adapters";
+
+/// The kernel of a node. It may depend on `BASE`, `SIBLINGS` and `ADAPTERS`, and so on no service.
 const KERNEL: &str = "phalanx-node";
 
 /// The crate that runs topics and the MQTT server on the kernel.
@@ -61,6 +64,8 @@ const COMMANDS: &str = "phalanx-commands";
 /// The crate of the job records, leases and service endpoints on the kernel.
 const ORCHESTRATOR: &str = "phalanx-orchestrator";
 
+/// The crate that has the code of the facade.
+const CORE: &str = "phalanx-core";
 const FACADE: &str = "phalanx";
 const SIMULATOR: &str = "phalanx-sim";
 /// The crate of the operator protocol. It is layered above the `phalanx` crate, so that it also works with a
@@ -70,7 +75,7 @@ const OPERATOR: &str = "phalanx-operator";
 const WEB: &str = "phalanx-web";
 const PROGRAM: &str = "phalanx-cli";
 
-/// The name of the demo package. It may depend on the `phalanx` crate, the optional drivers and the
+/// The name of the demo package. It may depend on `phalanx-core`, the optional drivers and the
 /// dashboard.
 const DEMONSTRATION: &str = "cluster-demo";
 /// The executable that runs many simulations. Like an application, it defines job classes with the `phalanx` crate.
@@ -126,6 +131,8 @@ fn check_package(package: &Package, workspace: &[&str]) -> Vec<String> {
         package.dependencies.iter().filter(|dependency| workspace.contains(&dependency.name.as_str()));
     let wrong = internal.filter(|dependency| match dependency.name.as_str() {
         TEST_KIT => package.name.starts_with(FACADE) && dependency.kind.as_deref() != Some("dev"),
+        // The examples in the docs of the core import the facade.
+        FACADE if package.name == CORE => dependency.kind.as_deref() != Some("dev"),
         name => !may_use(&package.name, name),
     });
     wrong.map(|dependency| message(&package.name, dependency)).collect()
@@ -163,7 +170,8 @@ fn is_known(name: &str) -> bool {
 }
 
 fn is_library_below_facade(name: &str) -> bool {
-    [BASE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, VAULT, BATCH, COMMANDS, ORCHESTRATOR].contains(&name)
+    [BASE, ADAPTERS, CORE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, VAULT, BATCH, COMMANDS, ORCHESTRATOR]
+        .contains(&name)
         || SIBLINGS.contains(&name)
         || UPPER.contains(&name)
 }
@@ -176,11 +184,12 @@ fn may_use(from: &str, to: &str) -> bool {
     }
     match from {
         CHECKS | BASE | TEST_KIT => false,
-        FACADE => is_library_below_facade(to),
+        CORE | FACADE => is_library_below_facade(to),
         SUPERVISION => BELOW_SUPERVISION.contains(&to),
         MQTT => BELOW_MQTT.contains(&to),
         DATA => BELOW_DATA.contains(&to),
-        KERNEL => to == BASE || SIBLINGS.contains(&to),
+        ADAPTERS => to == BASE || SIBLINGS.contains(&to),
+        KERNEL => [BASE, ADAPTERS].contains(&to) || SIBLINGS.contains(&to),
         BROKER => BELOW_BROKER.contains(&to) || SIBLINGS.contains(&to),
         VAULT => [BASE, KERNEL].contains(&to) || SIBLINGS.contains(&to),
         BATCH => [BASE, KERNEL, DATA, VAULT].contains(&to) || SIBLINGS.contains(&to),
@@ -189,7 +198,7 @@ fn may_use(from: &str, to: &str) -> bool {
         SIMULATOR | OPERATOR => is_library_below_facade(to) || to == FACADE,
         WEB => is_library_below_facade(to) || [FACADE, OPERATOR].contains(&to),
         PROGRAM => is_library_below_facade(to) || [FACADE, OPERATOR, WEB].contains(&to),
-        DEMONSTRATION => [FACADE, DRIVERS, OPERATOR, WEB].contains(&to),
+        DEMONSTRATION => [CORE, DRIVERS, OPERATOR, WEB].contains(&to),
         SIMULATIONS => [FACADE, SIMULATOR].contains(&to),
         ALONE => to == FACADE,
         EXAMPLES => [FACADE, SIMULATOR, OPERATOR].contains(&to) || BELOW_EXAMPLES.contains(&to),
@@ -232,7 +241,7 @@ mod tests {
             ("tests", "phalanx-operator"),
             ("examples", "phalanx"),
             ("examples", "phalanx-placement"),
-            ("cluster-demo", "phalanx"),
+            ("cluster-demo", "phalanx-core"),
             ("cluster-demo", "phalanx-drivers"),
             ("tests", "phalanx-transport"),
             ("pages", "phalanx-sim"),

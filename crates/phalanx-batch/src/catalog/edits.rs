@@ -60,9 +60,11 @@ impl Catalog {
         }
     }
 
-    /// Catches up, which fails while the records of an older version await their import.
+    /// Catches up, which fails while the records of an older version await their import, and while a control node has no
+    /// services.
     pub(crate) async fn check_supported(&self) -> Result<(), BatchError> {
         self.0.records.catch_up().await.map_err(|error: RecordError| BatchError::unavailable(error))?;
+        self.0.releases.admit_service_work().await?;
         Ok(self.0.cache.update().await?)
     }
 

@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use phalanx_base::release::Release;
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{NodeId, NodeStatus, Resources};
 use phalanx_jobs::internal::ListedNode;
@@ -127,6 +128,10 @@ pub(super) async fn find_worker(
             node.node,
             total(node)
         )
+    } else if current.is_empty() && matching.iter().any(|node| node.release >= Release::V0_1_16) {
+        "the matching workers were built without services, and cannot run batches; build them with the crate `phalanx` \
+         instead of `phalanx-core`"
+            .to_owned()
     } else if current.is_empty() {
         "the matching workers are too old to run batches; upgrade them".to_owned()
     } else {

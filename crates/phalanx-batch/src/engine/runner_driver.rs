@@ -128,7 +128,7 @@ impl RunnerHandle {
     }
 
     /// Stops the running items at the start of a shutdown, so that no program that ends from now on gets a result.
-    pub async fn begin_shutdown(&self) {
+    async fn begin_shutdown(&self) {
         let (stopping, leaving) = (oneshot::channel().0, oneshot::channel().0);
         let _ = self.0.send(Input::Leave(stopping, leaving)).await;
         // The runner must see this before the worker's new status, which is the same for a shutdown and a drain.
@@ -162,8 +162,16 @@ impl Service for RunnerHandle {
         let _ = self.0.try_send(Input::Attach(node.worker.view(), node.worker.event_sink()));
     }
 
+    fn is_busy(&self) -> BoxFuture<'_, bool> {
+        Box::pin(async { self.load().await.has_items })
+    }
+
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         Box::pin(async move {
+            if phase == StopPhase::Begin {
+                return self.begin_shutdown().await;
+            }
+
             let ((stopping, has_stopped), (leaving, has_left)) = (oneshot::channel(), oneshot::channel());
             if phase == StopPhase::HandOver && self.0.send(Input::Leave(stopping, leaving)).await.is_ok() {
                 let _ = timeout(STOP_GRACE, has_stopped).await;

@@ -1,8 +1,9 @@
 //! The metrics of batches. Each batch is reported by the control node that owns its name, so it counts once.
 
 use futures_util::future::BoxFuture;
+use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedMap;
-use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
+use phalanx_node::internal::{Definition, Families, Reservation, Service, ServiceError, metric_definitions};
 
 use super::BatchService;
 use crate::model::BatchState;
@@ -35,6 +36,11 @@ metric_definitions! {
 }
 
 impl Service for BatchService {
+    fn hand_over(&self, node: &NodeId) -> BoxFuture<'_, Result<Reservation, ServiceError>> {
+        let handover = self.removals().hand_over(node.clone(), tokio::sync::watch::Sender::default());
+        Box::pin(async { Ok(Some(Box::new(handover.await?.1) as Box<dyn Send>)) })
+    }
+
     fn metrics(&self) -> &'static [Definition] {
         DEFINITIONS
     }

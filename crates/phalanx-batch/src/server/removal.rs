@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::future::{BoxFuture, FutureExt};
 use phalanx_base::{NodeId, Spawn};
 use phalanx_consensus::internal::Consensus;
-use phalanx_node::internal::ControlContext;
+use phalanx_node::internal::{ControlContext, Releases};
 use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use super::executor::on_executor;
@@ -26,6 +26,7 @@ pub struct Removals {
     catalog: Catalog,
     files: Files,
     state: Consensus,
+    releases: Releases,
     spawn: Arc<dyn Spawn>,
     /// Serializes the last step of concurrent removals, so that none counts on a node that another one removes.
     turn: Arc<Mutex<()>>,
@@ -39,6 +40,7 @@ impl Removals {
             catalog,
             files,
             state: cx.control.state.clone(),
+            releases: cx.control.releases.clone(),
             spawn: cx.node.spawn.clone(),
             turn: Arc::default(),
         }
@@ -75,6 +77,11 @@ impl Removals {
         node: &NodeId,
         progress: &watch::Sender<CopyProgress>,
     ) -> Result<Handover, BatchError> {
+        // A node without services has no files, and would refuse the request for them.
+        if self.releases.without_services().borrow().contains(node) {
+            return Ok(Handover::Complete);
+        }
+
         let is_alive = || self.files.live_nodes().contains(node);
         if is_alive() {
             match self.copy_files_and_state(node, progress).await {

@@ -38,7 +38,7 @@ enum State {
     /// The worker has moved to another control node, but the stream to the previous control node is still in
     /// use.
     Former(HostStream),
-    /// The control node that hosts this worker runs a version that does not support topics on workers.
+    /// The control node that hosts this worker is too old to serve topics to workers, or has no services.
     Unsupported(Link),
 }
 
@@ -136,7 +136,7 @@ impl Host {
             self.retry_at = Some(Instant::now() + RETRY_DELAY);
             return None;
         };
-        if link.wire() < WIRE_MIN {
+        if link.wire() < WIRE_MIN || link.introduction().lacks_services {
             self.state = State::Unsupported(link);
             return Some(HostEvent::Unsupported);
         }

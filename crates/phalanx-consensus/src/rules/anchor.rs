@@ -1,29 +1,8 @@
 //! Decides whether a worker or a login may follow this node, given the history that it has seen before.
 
-use serde::{Deserialize, Serialize};
+pub use phalanx_base::anchor::{Anchor, Verdict};
 
 use super::history::History;
-
-/// The epoch that a worker or a login remembers: the latest with several voters, or else the first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Anchor {
-    origin: u64,
-    /// The number of epochs before this one, and its ID.
-    epoch: (u64, u64),
-    /// The time of the latest decision of an operator that the holder has seen.
-    pub(crate) decided_ms: u64,
-}
-
-/// A control node's response to an [`Anchor`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Verdict {
-    /// The node continues that history, or an operator has chosen its own. The holder remembers this anchor instead.
-    Follow(Option<Anchor>),
-    /// The node may only lag. The holder follows it, and keeps its anchor.
-    Undecided,
-    /// The node has another history, or none. The holder takes no orders from it, and sends it no writes.
-    Refuse,
-}
 
 /// A control node's knowledge of its group's history.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

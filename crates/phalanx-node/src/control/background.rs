@@ -10,7 +10,8 @@ use tokio::sync::{mpsc, watch};
 
 use crate::link::advertised::{AddressContext, AdvertisedAddresses};
 use crate::link::links::SharedLinks;
-use crate::peering::node::{ControlSide, Node};
+use crate::peering::control_side::ControlSide;
+use crate::peering::node::Node;
 use crate::shared::cluster::{self, Ownership};
 use crate::shared::formation::{Formation, FormationTracker};
 use crate::shared::locations::LocationPublisher;

@@ -19,13 +19,14 @@ use phalanx_transport::Link;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::Instant;
 
+use crate::config::FORM_DEADLINE;
 use crate::error::StartError;
 use crate::link::advertised::AdvertisedAddresses;
-use crate::link::gossip::Gossip;
 use crate::link::news::EventSink;
 use crate::link::release::{OLDEST_RELEASE, own_release, send_oldest};
+use crate::peering::control_side::{ControlSide, LostWorker, ShutdownSignals};
 use crate::peering::judge::Judge;
-use crate::peering::node::{ControlSide, LostWorker, Running, ShutdownSignals};
+use crate::peering::node::Running;
 use crate::peering::operator::Operators;
 use crate::peering::operator_requests::OperatorClass;
 use crate::peering::redial::ConnectedWorkers;
@@ -33,16 +34,17 @@ use crate::service::Service;
 use crate::setup::NodeContext;
 use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer, RevocationObserver};
 use crate::shared::cluster::{self, Ownership};
-use crate::shared::formation::{FORM_DEADLINE, FormationTracker};
+use crate::shared::formation::FormationTracker;
 use crate::shared::locations::{self, Locations};
 use crate::shared::metadata::PendingMetadata;
 use crate::shared::owned::Owned;
 use crate::shared::records::{PendingRecords, RecordObserver, RecordTable};
-use crate::shared::releases::Releases;
+use crate::shared::releases::{Capabilities, Releases};
 use crate::shared::state::{self, Discovered, StateOptions};
 use crate::shared::tables::{Mirror, TableSpec};
 use background::OwnershipTasks;
 use peer_discovery::PeerDiscovery;
+use phalanx_adapters::Gossip;
 
 /// The capacity of the queue of disconnected workers that wait to be redialled.
 const LOST_WORKERS_MAX: usize = 1_024;
@@ -70,6 +72,8 @@ pub struct ControlOptions {
     pub state_quota: Option<u64>,
     /// Whether the node waits for a cluster state while it has none, and creates only a strict one.
     pub strict_state: bool,
+    /// The prefixes of the keys in the cluster state that hold work for the services.
+    pub service_work: &'static [&'static str],
 }
 
 phalanx_base::opaque_debug!(ControlOptions);
@@ -86,6 +90,7 @@ impl Default for ControlOptions {
             refuses_shared_key: false,
             state_quota: None,
             strict_state: false,
+            service_work: &[],
         }
     }
 }
@@ -130,7 +135,7 @@ impl ControlContext {
         events: EventSink,
     ) -> Result<Self, StartError> {
         let advertised = AdvertisedAddresses::new(node.endpoint.local_addr(), options.addresses.clone());
-        let (gossip, addresses) = (Gossip::new(), advertised.subscribe().borrow().clone());
+        let (gossip, addresses) = (Gossip::default(), advertised.subscribe().borrow().clone());
         let membership = start_membership(&node, &options, addresses, gossip.clone())?;
         let served_before = cluster::served_before(node.environment.store.as_ref());
         let ControlOptions { expected_controls, form_deadline, refuses_shared_key, .. } = options;
@@ -157,10 +162,11 @@ impl ControlContext {
         let registry = CertificateRegistry::new(clock, sync_state, handle.status(), refuses_shared_key);
         let certificates = Certificates::new(&node, metadata.clone(), handle.clone(), registry.clone());
         let releases = Releases::new(
-            own_release(&node.endpoint),
+            Capabilities { release: own_release(&node.endpoint), has_services: node.has_services },
             handle.clone(),
-            state.status_changes(),
+            state.clone(),
             membership.view(),
+            options.service_work,
         );
         let control = ControlSide {
             releases,
@@ -298,7 +304,11 @@ impl ControlContext {
         node.control().state.opened().await;
         node.start_judge();
         node.spawn.spawn(Box::pin(node.clone().enforce_features()));
+        if !node.control().releases.has_services() {
+            node.spawn.spawn(Box::pin(node.clone().stop_if_services_are_needed()));
+        }
         node.spawn.spawn(Box::pin(node.control().releases.clone().record_members()));
+        node.spawn.spawn(Box::pin(node.control().releases.clone().follow_services()));
         node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
         background::publish_locations(node);
         node.spawn.spawn(Box::pin(metadata.run()));

@@ -11,9 +11,10 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
 use crate::peering::connectivity::ConnectivityReporter;
+use crate::peering::control_side::{LostWorker, ShutdownSignals};
 use crate::peering::discovery::{self, Discovery, DiscoveryView};
 use crate::peering::mesh::{Mesh, MeshOutputs};
-use crate::peering::node::{LostWorker, Node, ShutdownSignals};
+use crate::peering::node::Node;
 
 /// The inputs of a control node's discovery, dialling and announcement tasks.
 pub(super) struct PeerDiscovery {

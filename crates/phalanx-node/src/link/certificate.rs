@@ -17,6 +17,12 @@ use crate::runtime::store::{Store, StoreError};
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
 
+/// The close code for a link whose certificate is not valid. The close message says why, and what to do.
+pub(crate) const CERTIFICATE_INVALID: u16 = 4;
+
+/// The close code for a link that was authenticated with a retired secret. The detail text says what to do.
+pub(crate) const SECRET_RETIRED: u16 = 5;
+
 crate::builtin_class! {
     /// The class that delivers certificates. Only workers that joined with an invitation have it.
     pub(crate) CertificateClass = "phalanx.passport"

@@ -9,9 +9,9 @@ use phalanx_jobs::wire::Frame;
 use phalanx_transport::{Endpoint, Introduction, Link, WireRange};
 use tokio::time::timeout;
 
-use super::carrier::SERVICE_FRAME;
 use super::links::SharedLinks;
 use super::service_streams::open_service_stream;
+use phalanx_adapters::internal::SERVICE_FRAME;
 
 /// The first wire version whose control nodes have cluster state.
 pub(crate) const STATE_SINCE: u16 = 8;

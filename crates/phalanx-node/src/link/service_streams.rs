@@ -6,7 +6,7 @@ use phalanx_jobs::wire::Frame;
 use phalanx_jobs::{CarrierLost, Stream};
 use phalanx_transport::Link;
 
-use super::carrier::{SERVICE_FRAME, stream};
+use phalanx_adapters::internal::{SERVICE_FRAME, stream};
 
 /// The first wire version whose control nodes accept such streams.
 const SERVICE_STREAMS_SINCE: u16 = 9;

@@ -11,7 +11,7 @@ use crate::peering::node::Node;
 
 /// Adds the node's version, readiness, store, thread and operator metrics.
 pub(super) fn collect_node(families: &mut Families, node: &Node, is_ready: bool) {
-    let role = if node.control.is_some() { "control" } else { "worker" };
+    let role = if node.is_control() { "control" } else { "worker" };
     families.count(names::BUILD_INFO, &[env!("CARGO_PKG_VERSION"), role], 1);
     families.count(names::READY, &[], is_ready.into());
     families.number(names::START_TIME, &[], node.boot.generation.unix_ms() as f64 / 1_000.0);

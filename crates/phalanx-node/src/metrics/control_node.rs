@@ -10,7 +10,7 @@ use phalanx_membership::Liveness;
 
 use super::families::Families;
 use super::names;
-use crate::peering::node::ControlSide;
+use crate::peering::control_side::ControlSide;
 
 /// Adds the metrics of the calls that pass through this node, and of the workers that it hosts.
 pub(super) fn collect_calls(families: &mut Families, counts: &ControlCounts) {

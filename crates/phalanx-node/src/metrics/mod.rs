@@ -7,6 +7,7 @@
 #[cfg(feature = "prometheus-client-0_26")]
 mod collector;
 mod common;
+#[cfg(feature = "control")]
 mod control_node;
 mod families;
 mod names;
@@ -66,6 +67,7 @@ impl NodeMetrics {
         }
         common::collect_worker(&mut families);
         common::collect_links(&mut families, &node, &node.discovery.borrow().clone());
+        #[cfg(feature = "control")]
         if let Some(control) = &node.control {
             control_node::collect_calls(&mut families, &control.service.counts().await);
             control_node::collect_cluster(&mut families, control, &node.boot.node).await;
@@ -104,21 +106,23 @@ impl Node {
     /// service.
     pub fn metric_definitions(&self) -> impl Iterator<Item = &'static Definition> {
         let all = names::DEFINITIONS.iter().chain(self.services.iter().flat_map(|service| service.metrics()));
-        all.filter(|definition| self.control.is_some() || definition.nodes == ExportedBy::All)
+        all.filter(|definition| self.is_control() || definition.nodes == ExportedBy::All)
     }
 
     /// Whether the node is ready. A control node is ready once its cluster has formed and its metadata is in
     /// sync, until it drains. A worker is ready while a control node hosts it.
     fn is_ready(&self) -> bool {
-        let Some(control) = &self.control else {
-            let view = self.worker.view().borrow().clone();
-            return view.owner.is_some() && matches!(view.status, NodeStatus::Ready | NodeStatus::Standby);
-        };
-        let view = control.membership.view().borrow().clone();
-        let own = view.roster.entries().iter().find(|entry| entry.node == self.boot.node);
-        let is_leaving =
-            own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone));
-        let is_synced = control.records.sync_state().borrow().is_whole;
-        control.formation.borrow().is_formed() && is_synced && !is_leaving
+        #[cfg(feature = "control")]
+        if let Some(control) = &self.control {
+            let view = control.membership.view().borrow().clone();
+            let own = view.roster.entries().iter().find(|entry| entry.node == self.boot.node);
+            let is_leaving =
+                own.is_some_and(|own| matches!(own.state, RosterState::Draining | RosterState::Gone));
+            let is_synced = control.records.sync_state().borrow().is_whole;
+            return control.formation.borrow().is_formed() && is_synced && !is_leaving;
+        }
+
+        let view = self.worker.view().borrow().clone();
+        view.owner.is_some() && matches!(view.status, NodeStatus::Ready | NodeStatus::Standby)
     }
 }

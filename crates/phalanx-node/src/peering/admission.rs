@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::{Boot, NodeId, Role};
+#[cfg(feature = "control")]
 use phalanx_consensus::internal::Obstacle;
 use phalanx_jobs::{CallOptions, Spawn as _};
 use phalanx_transport::{CloseReason, Link, LinkLost};
@@ -16,8 +17,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::follower::OTHER_HISTORY;
 use super::node::Node;
+use crate::link::certificate::CERTIFICATE_INVALID;
 use crate::link::links::{Admission, CONFLICT_PROBE_TIMEOUT, retire};
-use crate::shared::certificates::{CERTIFICATE_INVALID, LinkRegistration};
 
 /// The close code for a peer that has another node's name. The detail text gives the locations of both.
 const NAME_CONFLICT: u16 = 3;
@@ -25,6 +26,9 @@ const NAME_CONFLICT: u16 = 3;
 /// A link that has stayed open for this long counts as admitted by the peer. If the peer refuses a link, it
 /// does so sooner.
 const ADMITTED_AFTER: Duration = Duration::from_secs(6);
+
+/// The entry of a link in the registry of certificates, which is removed when this is dropped.
+type Registration = Option<Box<dyn Send + Sync>>;
 
 impl Node {
     /// Adopts a worker's link once the control node has accepted its anchor.
@@ -58,46 +62,75 @@ impl Node {
     /// Starts serving a new link. The link is closed instead if a preferred link to the same peer already
     /// exists, or if another node already uses the peer's name.
     pub(crate) fn adopt(self: Arc<Self>, link: Link) {
-        if let Some(control) = &self.control
-            && (link.peer().role == Role::Worker || link.passport().is_some())
+        #[cfg(feature = "control")]
+        if self.is_control() {
+            return self.check_credential(link);
+        }
+
+        // The handshake never admits an operator to a worker.
+        if link.peer().role == Role::Operator {
+            return link.close(CloseReason::Violation);
+        }
+        self.check_name(link, None);
+    }
+
+    /// The first step of a control node's admission.
+    #[cfg(feature = "control")]
+    fn check_credential(self: Arc<Self>, link: Link) {
+        let control = self.control();
+        if (link.peer().role == Role::Worker || link.passport().is_some())
             && control.state.status_changes().borrow().obstacle == Some(Obstacle::NoState)
         {
             let detail = "this control node has no cluster state yet; run `phalanx doctor` there".to_owned();
             return link.close(CloseReason::Application { code: OTHER_HISTORY, detail });
         }
+
         // A node that has never caught up may not know that the peer's certificate is revoked.
-        if link.passport().is_some() && self.control.as_ref().is_some_and(|it| !it.registry.is_known()) {
+        if link.passport().is_some() && !control.registry.is_known() {
             return self.spawn.clone().spawn(Box::pin(async move {
                 if self.control().registry.hold(&link).await {
                     self.adopt(link);
                 }
             }));
         }
-        if link.peer().role == Role::Operator {
-            return self.serve_operator(link);
+
+        match link.peer().role {
+            Role::Operator => self.serve_operator(link),
+            Role::Control if !self.admit_release(&link) => {}
+            Role::Control if link.introduction().lacks_services => {
+                self.spawn.clone().spawn(Box::pin(async move {
+                    if self.admit_without_services(&link).await {
+                        self.register(link);
+                    }
+                }))
+            }
+            Role::Control | Role::Worker => self.register(link),
         }
-        if self.control.is_some() && link.peer().role == Role::Control && !self.admit_release(&link) {
-            return;
+    }
+
+    /// Checks the certificate before the name, so that an unauthorized worker cannot disturb the name's holder.
+    #[cfg(feature = "control")]
+    fn register(self: Arc<Self>, link: Link) {
+        match self.control().registry.admit(&link) {
+            Ok(registration) => self.check_name(link, Some(Box::new(registration))),
+            Err(why) => tracing::warn!(peer = %link.peer().boot, why, "refused a worker"),
         }
-        // Check the certificate before the name, so that an unauthorized worker cannot disturb the name's
-        // holder.
-        let registration = match self.control.as_ref().map(|control| control.registry.admit(&link)) {
-            Some(Err(why)) => return tracing::warn!(peer = %link.peer().boot, why, "refused a worker"),
-            Some(Ok(registration)) => registration,
-            None => None,
-        };
+    }
+
+    fn check_name(self: Arc<Self>, link: Link, registration: Registration) {
         let is_open = matches!(self.links.lock().admission(Instant::now(), &link), Admission::Open);
         if is_open && self.other_host(&link).is_none() {
             return self.accept_link(link, registration);
         }
+
         let spawn = self.spawn.clone();
         spawn.spawn(Box::pin(async move { self.resolve_name_conflict(link, registration).await }));
     }
 
-    fn accept_link(self: Arc<Self>, link: Link, registration: Option<LinkRegistration>) {
+    fn accept_link(self: Arc<Self>, link: Link, registration: Registration) {
         // Only control nodes close links to stale boots. A worker accepts any boot that responds to its dial,
         // because control nodes never dial it and it would otherwise not reconnect.
-        if self.control.is_some() && self.links.lock().is_stale(&link) {
+        if self.is_control() && self.links.lock().is_stale(&link) {
             tracing::debug!(peer = %link.peer().boot, "closing a link to an outdated process of this peer; it will learn of the newer process \
                  when it redials");
             return link.close(CloseReason::PresumedGone);
@@ -109,6 +142,7 @@ impl Node {
             Err(refused) => return refused.close(CloseReason::Duplicate),
         }
         // A feature may have come into use while the name of this peer was probed.
+        #[cfg(feature = "control")]
         self.close_if_outdated(&link);
 
         let spawn = self.spawn.clone();
@@ -118,7 +152,7 @@ impl Node {
         }));
     }
 
-    async fn resolve_name_conflict(self: Arc<Self>, link: Link, registration: Option<LinkRegistration>) {
+    async fn resolve_name_conflict(self: Arc<Self>, link: Link, registration: Registration) {
         let newcomer = describe_remote(link.remote());
         let mut is_gone_elsewhere = false;
         loop {
@@ -168,7 +202,7 @@ impl Node {
         let refused = &link.peer().boot;
         self.links.lock().block(Instant::now(), refused);
         self.name_conflicts.note(&refused.node, &details);
-        if self.control.is_some()
+        if self.is_control()
             && let Some(news) = self.name_conflicts.news(refused)
             && let Err(error) = self.news.publish(&news, details.clone().into())
         {
@@ -179,6 +213,7 @@ impl Node {
 
     /// If the peer is a worker, checks the location records for a different worker process with the same
     /// name. Returns the other control node that hosts that process, if there is one.
+    #[cfg(feature = "control")]
     fn other_host(&self, link: &Link) -> Option<NodeId> {
         let (peer, introduction) = (link.peer(), link.introduction());
         if peer.role != Role::Worker || introduction.is_empty() {
@@ -194,6 +229,7 @@ impl Node {
     ///
     /// A response from the newcomer itself does not count. That can happen if the newcomer dialled two
     /// control nodes, and the other node's location record has not arrived yet.
+    #[cfg(feature = "control")]
     async fn has_live_holder(&self, newcomer: &Boot) -> bool {
         let Some(control) = &self.control else { return false };
         let options = CallOptions {
@@ -231,6 +267,18 @@ impl Node {
             CERTIFICATE_INVALID => self.name_conflicts.handle_unauthorized(detail),
             _ => {}
         }
+    }
+}
+
+/// Only a control node knows of workers that are linked to other nodes.
+#[cfg(not(feature = "control"))]
+impl Node {
+    fn other_host(&self, _: &Link) -> Option<NodeId> {
+        None
+    }
+
+    async fn has_live_holder(&self, _: &Boot) -> bool {
+        false
     }
 }
 

@@ -9,7 +9,7 @@ use phalanx_base::{Address, AddressList, NodeId};
 use phalanx_discovery::Resolver;
 use phalanx_jobs::wire::Standby;
 use phalanx_jobs::{Dial, Dialled, Target, WorkerService};
-use phalanx_transport::{CloseReason, DialError};
+use phalanx_transport::{CloseReason, DialError, LinkLost};
 use tokio::sync::{SetOnce, watch};
 use tokio::time::{sleep, sleep_until};
 
@@ -17,7 +17,6 @@ use super::connectivity::{ConnectivityReporter, Dials};
 use super::dial_target::{DialTarget, resolve_targets};
 use super::discovery::{DiscoveryResults, DiscoveryView};
 use super::follower::Follower;
-use super::mesh::dial;
 use super::node::Node;
 use crate::error::ConnectError;
 use crate::runtime::environment::Environment;
@@ -31,6 +30,42 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// Replaces [`REPORT_INTERVAL`] once the worker has had an owner. Such a worker knows its standbys, and no startup
 /// error waits for the report.
 const FAILOVER_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Dials a node, and adopts the link. Returns the target with the name of that node.
+pub(crate) async fn dial(
+    node: Arc<Node>,
+    dial_target: DialTarget,
+    answered: &SetOnce<()>,
+) -> (DialTarget, Result<NodeId, DialError>) {
+    let dialled = dial_target.dial(&node.endpoint, answered).await;
+    node.links.counts().note_dialled(&dialled);
+    if let Err(DialError::Stale { known }) = &dialled {
+        node.end_as_stale(*known);
+    }
+    let link = match dialled {
+        Ok(link) => link,
+        Err(error) => return (dial_target, Err(error)),
+    };
+
+    let peer = link.peer().boot.node.clone();
+    let me = node.boot.node.clone();
+    let adopted = match node.is_control() {
+        #[cfg(feature = "control")]
+        true => {
+            let refusal = node.release_refusal(&link);
+            node.adopt(link);
+            refusal.map_or(Ok(()), |reason| Err(LinkLost::ClosedHere(reason)))
+        }
+        _ => node.follow(link).await,
+    };
+    if let Err(lost) = adopted {
+        return (dial_target, Err(DialError::Lost(lost)));
+    }
+
+    // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
+    let result = if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) };
+    (dial_target, result)
+}
 
 /// Logs a failed dial, as a warning if the peer refused for an unexpected reason and `is_new` is set, and
 /// otherwise at debug level. `is_new` means that this failure has not been reported before.
@@ -57,6 +92,7 @@ impl Node {
     /// Returns [`ConnectError`] if no link could be established.
     pub async fn connect(self: &Arc<Self>, address: &Address) -> Result<NodeId, ConnectError> {
         let peer = self.dial_address(address).await?;
+        #[cfg(feature = "control")]
         self.keep_connected(address, peer.clone());
         Ok(peer)
     }

@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::anchor::{Anchor, Verdict};
 use phalanx_base::{AddressList, Lane, Role};
-use phalanx_consensus::internal::{Anchor, Verdict};
 use phalanx_jobs::Stream;
 use phalanx_jobs::wire::Frame;
 use phalanx_transport::{CertificateKind, CloseReason, Link, Login};
@@ -16,12 +16,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::link::carrier::{ANCHOR_FRAME, stream};
 use crate::link::release::STATE_SINCE;
 use crate::runtime::environment::Environment;
 use crate::runtime::store::{Store, StoreError};
 use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
+use phalanx_adapters::internal::{ANCHOR_FRAME, stream};
 
 /// The close code for a link to a control node that has another history, or none.
 pub(crate) const OTHER_HISTORY: u16 = 7;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use phalanx_base::anchor::{Anchor, Verdict};
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_base::{AddressList, Generation, NodeId, Role, RosterState, Spawn};
-use phalanx_consensus::internal::{Anchor, Verdict};
 use phalanx_jobs::Stream;
 use phalanx_membership::ClusterView;
 use phalanx_transport::{CloseReason, Link};
@@ -17,8 +17,8 @@ use super::follower::{
     FIRST_MESSAGE_TIMEOUT, OTHER_HISTORY, Report, close_if_open, has_reports, receive, send,
 };
 use super::node::{FLUSH_TIMEOUT, Node};
-use crate::link::carrier::{Trust, stream};
 use crate::runtime::notice::Notice;
+use phalanx_adapters::internal::{Trust, stream};
 
 /// How long a control node waits before it demands a new epoch of the others, which learn of it a moment later.
 const ANCHOR_DELAY: Duration = Duration::from_secs(2);

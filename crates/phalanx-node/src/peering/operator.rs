@@ -23,12 +23,11 @@ use tokio::sync::{Mutex, SetOnce, mpsc};
 use super::dial_target::resolve_targets;
 use super::follower::Follower;
 use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
-use super::secrets::SECRET_RETIRED;
 use crate::error::{ConnectError, StartError};
-use crate::link::carrier::{self, Trust};
+use crate::link::certificate::{CERTIFICATE_INVALID, SECRET_RETIRED};
 use crate::runtime::environment::Environment;
 use crate::runtime::store::Store;
-use crate::shared::certificates::CERTIFICATE_INVALID;
+use phalanx_adapters::internal::Trust;
 
 /// The capacity of the queue of operator streams that wait to be accepted.
 const STREAMS_WAITING_MAX: usize = 16;
@@ -111,7 +110,7 @@ impl OperatorStream {
     #[must_use]
     pub fn into_frames(self) -> Stream {
         let Self { link, sender, receiver, .. } = self;
-        let Stream { sink, source } = carrier::stream(sender, receiver);
+        let Stream { sink, source } = phalanx_adapters::internal::stream(sender, receiver);
         Stream { sink: Box::new(SinkWithLink { sink, _link: link }), source }
     }
 

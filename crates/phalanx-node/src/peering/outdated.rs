@@ -1,4 +1,4 @@
-//! Keeps control nodes out of a cluster that uses a feature which they lack.
+//! Keeps control nodes out of a cluster that uses a feature or the services, if they lack those.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +10,9 @@ use phalanx_transport::{CloseReason, Link};
 use tokio::time::sleep;
 
 use super::node::Node;
+use crate::link::certificate::CERTIFICATE_INVALID;
 use crate::link::release::peer_release;
-use crate::shared::certificates::CERTIFICATE_INVALID;
+use crate::shared::releases::{Capabilities, MemberRelease};
 
 /// How long a refused link stays open and unused. A released node shows the reason only if it has begun to use the link.
 const REFUSAL_DELAY: Duration = Duration::from_secs(1);
@@ -24,35 +25,107 @@ fn advice(node: &NodeId, release: Release, feature: &Feature) -> String {
     )
 }
 
+/// How often a node without services checks whether the cluster state has work for them, while that state changes.
+const WORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+fn services_advice(node: &NodeId) -> String {
+    format!(
+        "the control node {node} was built without services, and the cluster has batches, schedules, jobs or data sets; \
+         build {node} with the crate `phalanx` instead of `phalanx-core`"
+    )
+}
+
+fn peer_capabilities(link: &Link) -> Capabilities {
+    Capabilities { release: peer_release(link), has_services: !link.introduction().lacks_services }
+}
+
+/// Returns why the control node `peer` cannot join a live `member`, if one has no services and the other is too old to know
+/// that. The old one would accept work that the ring then gives to the other.
+fn mismatch(peer: &NodeId, capabilities: Capabilities, member: &MemberRelease) -> Option<String> {
+    if !member.is_alive || member.node == *peer {
+        return None;
+    }
+
+    let (lacking, old) = if !capabilities.has_services && member.release? < Release::V0_1_16 {
+        (peer, &member.node)
+    } else if !member.has_services && capabilities.release < Release::V0_1_16 {
+        (&member.node, peer)
+    } else {
+        return None;
+    };
+    Some(format!(
+        "the control node {lacking} was built without services, which needs version 0.1.16 or later on all control nodes; \
+         upgrade {old}"
+    ))
+}
+
+/// Released nodes show the text of this close code as a notice, and back off.
+fn refusal(detail: String) -> CloseReason {
+    CloseReason::Application { code: CERTIFICATE_INVALID, detail }
+}
+
 impl Node {
-    /// Returns why this control node refuses the control node at the other end of `link`, if its release is too old.
+    /// Returns why this control node refuses the control node at the other end of `link`, if one of them is too old.
     pub(super) fn release_refusal(&self, link: &Link) -> Option<CloseReason> {
         let control = self.control.as_ref()?;
         if link.peer().role != Role::Control {
             return None;
         }
 
-        let release = peer_release(link);
-        let detail = if release < Release::V0_1_13 {
-            "control nodes before 0.1.13 cannot join this cluster; upgrade this node".to_owned()
-        } else {
-            let feature = control.releases.newest_in_use().filter(|feature| !feature.is_in(release))?;
-            advice(&link.peer().boot.node, release, &feature)
-        };
-
-        // Released nodes show the text of this code as a notice, and back off.
-        Some(CloseReason::Application { code: CERTIFICATE_INVALID, detail })
+        let peer = &link.peer().boot.node;
+        let capabilities = peer_capabilities(link);
+        let release = capabilities.release;
+        if release < Release::V0_1_13 {
+            return Some(refusal(
+                "control nodes before 0.1.13 cannot join this cluster; upgrade this node".to_owned(),
+            ));
+        }
+        if let Some(feature) = control.releases.newest_in_use().filter(|feature| !feature.is_in(release)) {
+            return Some(refusal(advice(peer, release, &feature)));
+        }
+        control.releases.members().iter().find_map(|member| mismatch(peer, capabilities, member)).map(refusal)
     }
 
-    /// Notes the release of the control node at the other end of a new link, and refuses the link if that release is too
-    /// old. Returns whether the link may be used.
+    /// Notes the capabilities of the control node at the other end of a new link, and refuses the link if one of the two
+    /// nodes is too old. Returns whether the link may be used.
     pub(super) fn admit_release(self: &Arc<Self>, link: &Link) -> bool {
-        let release = peer_release(link);
-        let is_first_link = self.control().releases.note(&link.peer().boot, release);
+        let is_first_link = self.control().releases.note(&link.peer().boot, peer_capabilities(link));
         let Some(reason) = self.release_refusal(link) else { return true };
         if is_first_link {
-            tracing::warn!(peer = %link.peer().boot, "refused a control node that is too old: {reason}");
+            tracing::warn!(peer = %link.peer().boot, "refused a control node because of a version: {reason}");
         }
+
+        self.refuse_control_node(link, reason);
+        false
+    }
+
+    /// Refuses the link to a control node without services if the cluster has work for them. Returns whether the link may
+    /// be used.
+    pub(super) async fn admit_without_services(self: &Arc<Self>, link: &Link) -> bool {
+        if !self.control().releases.has_service_work().await {
+            return true;
+        }
+
+        // The refused node logs the reason, and shows it as a notice.
+        self.refuse_control_node(link, refusal(services_advice(&link.peer().boot.node)));
+        false
+    }
+
+    /// Stops this node, which has no services, as soon as its replica holds work for them.
+    pub(crate) async fn stop_if_services_are_needed(self: Arc<Self>) {
+        let mut changes = self.control().state.key_changes();
+        while !self.control().releases.has_service_work().await {
+            changes.changed().await;
+            sleep(WORK_CHECK_INTERVAL).await;
+            changes.drain(|_| {});
+        }
+
+        tracing::error!("stopping: {}", services_advice(&self.boot.node));
+        self.end();
+    }
+
+    fn refuse_control_node(self: &Arc<Self>, link: &Link, reason: CloseReason) {
+        let release = peer_release(link);
 
         // The learner of a single-voter group would take over the state during the backoff that follows the reason.
         let may_take_over = self.control().state.local_status().mode == StateMode::SingleVoter;
@@ -62,8 +135,7 @@ impl Node {
 
         // A dismissed node must dial to learn that, and each repetition of the reason would renew its backoff.
         if self.links.lock().is_stale(link) {
-            link.close(CloseReason::PresumedGone);
-            return false;
+            return link.close(CloseReason::PresumedGone);
         }
 
         let node = self.clone();
@@ -77,7 +149,6 @@ impl Node {
                 node.dismiss(&link.peer().boot);
             }
         }));
-        false
     }
 
     /// Closes a link that has been admitted, if its peer lacks a feature that has come into use since.

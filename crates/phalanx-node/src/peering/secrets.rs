@@ -9,10 +9,8 @@ use phalanx_transport::{CloseReason, Credential, Endpoint, Link};
 use tokio::time::sleep;
 
 use super::node::Node;
+use crate::link::certificate::SECRET_RETIRED;
 use crate::runtime::notice::Notice;
-
-/// The close code for a link that was authenticated with a retired secret. The detail text says what to do.
-pub(super) const SECRET_RETIRED: u16 = 5;
 
 /// The delay between batches of closed links, so that one batch of workers can reconnect before the next is
 /// disconnected.

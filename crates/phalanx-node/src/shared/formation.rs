@@ -11,9 +11,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The default time that a control node waits for the others on a cluster's first start.
-pub(crate) const FORM_DEADLINE: Duration = Duration::from_secs(60);
-
 /// The longest time that a control node waits for the others when an existing cluster restarts. After that,
 /// it starts serving with the control nodes that are present.
 const REFORM_DEADLINE_MAX: Duration = Duration::from_secs(10);

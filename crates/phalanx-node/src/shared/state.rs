@@ -23,12 +23,12 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::formation::Formation;
 use super::sync_state::SyncState;
-use crate::link::carrier::{STATE_FRAME, stream};
-use crate::link::gossip::Gossip;
-use crate::peering::node::ControlSide;
+use crate::peering::control_side::ControlSide;
 use crate::runtime::store::{StateDisk, Store, StoreError, follow_disk};
 use crate::runtime::stored;
 use crate::setup::NodeContext;
+use phalanx_adapters::Gossip;
+use phalanx_adapters::internal::{STATE_FRAME, stream};
 
 /// The longest probe timeout of the membership presets for one site. A node that allows more is far from its peers,
 /// and doubles its Raft timeouts.

@@ -45,6 +45,8 @@ pub(crate) struct Authenticator {
     pub(crate) previous: OnceLock<Generation>,
     /// Set if this node compares histories of the cluster state.
     pub(crate) knows_anchors: OnceLock<()>,
+    /// Set if this node was built without the services.
+    pub(crate) lacks_services: OnceLock<()>,
     /// The wire versions that this node advertises.
     pub(crate) wire: WireRange,
     pub(crate) credential: Credential,
@@ -154,6 +156,7 @@ impl Authenticator {
             knows_passports: true,
             knows_anchors: self.knows_anchors.get().is_some(),
             release: Some(Release::CURRENT),
+            lacks_services: self.lacks_services.get().is_some(),
         }
     }
 

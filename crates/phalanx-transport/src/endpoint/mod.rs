@@ -104,6 +104,7 @@ impl Endpoint {
             local,
             previous: OnceLock::new(),
             knows_anchors: OnceLock::new(),
+            lacks_services: OnceLock::new(),
             wire,
             credential,
             links: LinkRegistry::default(),
@@ -132,6 +133,12 @@ impl Endpoint {
     #[doc(hidden)]
     pub fn announce_anchors(&self) {
         self.0.authenticator.knows_anchors.get_or_init(|| ());
+    }
+
+    /// Announces in all later handshakes that this node was built without the services.
+    #[doc(hidden)]
+    pub fn announce_no_services(&self) {
+        self.0.authenticator.lacks_services.get_or_init(|| ());
     }
 
     /// Makes an endpoint without a TCP listener accept ticket connections. Call this before the first

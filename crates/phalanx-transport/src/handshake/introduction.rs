@@ -19,6 +19,7 @@ const PREVIOUS: u8 = 2;
 const SEEN_AT: u8 = 3;
 const ANCHORS: u8 = 4;
 const RELEASE: u8 = 5;
+const NO_SERVICES: u8 = 6;
 
 /// Additional information that a peer sends in its hello. The handshake authenticates who sent it, but each
 /// value is self-reported.
@@ -41,6 +42,9 @@ pub struct Introduction {
     /// The peer's release, which peers announce since version 0.1.15.
     #[doc(hidden)]
     pub release: Option<Release>,
+    /// Whether the peer was built without the services, which is possible since version 0.1.16.
+    #[doc(hidden)]
+    pub lacks_services: bool,
 }
 
 impl Introduction {
@@ -60,6 +64,9 @@ impl Introduction {
         }
         if let Some(Release(numbers)) = self.release {
             write_entry(hello, RELEASE, numbers.map(u16::to_le_bytes).as_flattened());
+        }
+        if self.lacks_services {
+            write_entry(hello, NO_SERVICES, &[]);
         }
         if let Some(previous) = self.previous {
             write_entry(hello, PREVIOUS, &previous.as_u64().to_le_bytes());
@@ -86,6 +93,7 @@ impl Introduction {
                 }
                 ANCHORS => read.knows_anchors = true,
                 RELEASE => read.release = read.release.or_else(|| parse_release(content)),
+                NO_SERVICES => read.lacks_services = true,
                 PREVIOUS => read.previous = read.previous.or_else(|| parse_previous(content)),
                 SEEN_AT => read.seen_at = read.seen_at.or_else(|| parse_seen_at(content)),
                 _ => {}
@@ -161,6 +169,9 @@ mod tests {
         assert!(written(&empty).is_empty());
         let with_anchors = Introduction { knows_anchors: true, ..empty };
         assert_eq!((written(&with_anchors), read(&[4, 0, 0])), (vec![4, 0, 0], with_anchors));
+        let without_services = Introduction { lacks_services: true, ..empty };
+        assert_eq!(written(&without_services), [6, 0, 0]);
+        assert_eq!(read(&[6, 0, 0]), without_services);
         let with_release = Introduction { release: Some(Release([0, 1, 15])), ..empty };
         assert_eq!(written(&with_release), [5, 6, 0, 0, 0, 1, 0, 15, 0]);
         assert_eq!(read(&written(&with_release)), with_release);

@@ -25,12 +25,12 @@ use phalanx_transport::Link;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::gossip::Gossip;
 use super::links::SharedLinks;
 use crate::runtime::environment::WallClock;
 use crate::runtime::notice::NoticeRegistry;
 use machine::Machine;
 use observation::{Observation, Seen, WorkerRoute};
+use phalanx_adapters::Gossip;
 use problems::{Advertisement, Locality};
 use reporter::ProblemReporter;
 use selector::AddressSelector;

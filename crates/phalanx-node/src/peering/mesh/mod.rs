@@ -23,15 +23,16 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Address, NodeId, TransportKind, planted};
 use phalanx_discovery::Resolver;
 use phalanx_membership::{ClusterView, Liveness};
-use phalanx_transport::{CloseReason, DialError, LinkLost};
+use phalanx_transport::DialError;
 use tokio::sync::{SetOnce, mpsc, watch};
 use tokio::time::Instant;
 
 use super::connectivity::{ConnectivityReporter, Reasons};
-use super::dial::log_failure;
+use super::control_side::LostWorker;
+use super::dial::{dial, log_failure};
 use super::dial_target::{DialTarget, ip_target, resolve_targets};
 use super::discovery::{DiscoveryResults, DiscoveryView};
-use super::node::{LostWorker, Node};
+use super::node::Node;
 use sockets::{DIALS_MAX, Sockets};
 
 /// How often the mesh checks for missing links.
@@ -63,8 +64,6 @@ pub(crate) struct MeshOutputs {
     pub(crate) discovery: watch::Sender<Arc<DiscoveryView>>,
     pub(crate) connectivity: ConnectivityReporter,
 }
-
-pub(crate) type Dialled = (DialTarget, Result<NodeId, DialError>);
 
 impl Mesh {
     pub(crate) fn new(
@@ -258,29 +257,4 @@ async fn look_up(names: Vec<(Address, NodeId)>, resolver: Arc<dyn Resolver>) -> 
         resolved.extend(targets.into_iter().map(|dial_target| (dial_target, node.clone())));
     }
     resolved
-}
-
-pub(crate) async fn dial(node: Arc<Node>, dial_target: DialTarget, answered: &SetOnce<()>) -> Dialled {
-    let dialled = dial_target.dial(&node.endpoint, answered).await;
-    node.links.counts().note_dialled(&dialled);
-    if let Err(DialError::Stale { known }) = &dialled {
-        node.end_as_stale(*known);
-    }
-    let link = match dialled {
-        Ok(link) => link,
-        Err(error) => return (dial_target, Err(error)),
-    };
-    let (peer, me) = (link.peer().boot.node.clone(), node.boot.node.clone());
-    if node.control.is_some() {
-        let refusal = node.release_refusal(&link);
-        node.adopt(link);
-        if let Some(reason) = refusal {
-            return (dial_target, Err(DialError::Lost(LinkLost::ClosedHere(reason))));
-        }
-    } else if let Err(lost) = node.follow(link).await {
-        return (dial_target, Err(DialError::Lost(lost)));
-    }
-    // The peer has this node's name. Treat that as a failure, so that it is retried with backoff.
-    let result = if peer == me { Err(DialError::Refused(CloseReason::Duplicate)) } else { Ok(peer) };
-    (dial_target, result)
 }

@@ -11,9 +11,9 @@ use phalanx_transport::DialError;
 use tokio::time::Instant;
 
 use crate::peering::connectivity::reason;
+use crate::peering::control_side::LostWorker;
 use crate::peering::dial_target::DialTarget;
 use crate::peering::discovery::SocketView;
-use crate::peering::node::LostWorker;
 
 /// The initial backoff between dials of one socket. It grows up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(250);

@@ -1,12 +1,15 @@
 //! A node's persistent state: a few named values, each written atomically.
 
+#[cfg(feature = "control")]
 mod budget;
 mod file;
 mod format;
 mod held_file;
 mod permissions;
 mod reserve;
+#[cfg(feature = "control")]
 mod service_files;
+#[cfg(feature = "control")]
 mod state_disk;
 #[cfg(test)]
 mod tests;
@@ -16,9 +19,12 @@ use std::sync::{Mutex, PoisonError};
 
 use phalanx_base::sorted::SortedMap;
 
+#[cfg(feature = "control")]
 pub(crate) use budget::{follow_disk, quota_floor};
 pub use file::{FileStore, FileStoreError};
+#[cfg(feature = "control")]
 pub use service_files::ServiceFiles;
+#[cfg(feature = "control")]
 pub(crate) use state_disk::StateDisk;
 
 /// An error reading or writing a value in a [`Store`]. The previous value is unchanged.

@@ -43,7 +43,7 @@ pub(crate) use issuer::Issuer;
 pub use record::invitation_flags;
 use record::{CertificateStatus, InvalidReason, Record, Terms};
 pub use registry::CertificateRegistry;
-pub(crate) use registry::{CERTIFICATE_INVALID, LinkRegistration, RevocationObserver};
+pub(crate) use registry::RevocationObserver;
 pub use renewal::LOGIN_TERMS;
 pub(crate) use revocations::GOSSIPED;
 use token::OperatorToken;

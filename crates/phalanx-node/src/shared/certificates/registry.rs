@@ -18,13 +18,11 @@ use super::issued::Claims;
 use super::record::{InvalidReason, Record, has_been_revoked, shared_key_refused, validate};
 use super::revocations::{Revocations, key_of_name};
 use super::{CertificateChangeError, OperatorToken};
+use crate::link::certificate::CERTIFICATE_INVALID;
 use crate::runtime::environment::WallClock;
 use crate::shared::records::{RecordObserver, RecordsStatus};
 use crate::shared::sync_state::SyncState;
 use crate::shared::tables::Mirror;
-
-/// The close code for a link whose certificate is not valid. The close message says why, and what to do.
-pub(crate) const CERTIFICATE_INVALID: u16 = 4;
 
 /// The close code for a link whose certificate this node cannot check yet. The peer retries.
 const NOT_CAUGHT_UP: u16 = 6;

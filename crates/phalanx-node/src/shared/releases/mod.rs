@@ -5,6 +5,9 @@
 //!
 //! Each fact has a key of its own, and every node that writes it writes the same value. So a merge or a restore keeps the
 //! features of both sides, and reports no conflict.
+//!
+//! The record also shows which nodes were built without the services. The ring would give such a node batches or jobs that it
+//! cannot run, so the cluster has either such a node or such work, and refuses whichever comes second.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +16,14 @@ use phalanx_base::release::{Feature, Release};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, NodeId};
 use phalanx_consensus::StateStatus;
+use phalanx_consensus::internal::Consensus;
 use phalanx_membership::{ClusterView, Liveness};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::records::{RecordError, RecordTable, Records, Write};
 
-/// The release of each member, by its name.
+/// The [`Capabilities`] of each member, by its name.
 const MEMBERS: RecordTable = RecordTable::new("node-releases");
 
 /// The first release that has each feature in use, by the feature's name.
@@ -41,6 +45,31 @@ fn encode(release: Release) -> Vec<u8> {
 
 fn decode(value: &[u8]) -> Option<Release> {
     postcard::from_bytes::<(u8, Release)>(value).ok().map(|(_, release)| release)
+}
+
+/// The byte that follows the release of a member without the services.
+const NO_SERVICES: u8 = 1;
+
+/// What a control node can do.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Capabilities {
+    pub(crate) release: Release,
+    pub(crate) has_services: bool,
+}
+
+impl Capabilities {
+    fn encode(self) -> Vec<u8> {
+        let mut value = encode(self.release);
+        if !self.has_services {
+            value.push(NO_SERVICES);
+        }
+        value
+    }
+
+    fn decode(value: &[u8]) -> Option<Self> {
+        let ((_, release), rest) = postcard::take_from_bytes::<(u8, Release)>(value).ok()?;
+        Some(Self { release, has_services: rest.first() != Some(&NO_SERVICES) })
+    }
 }
 
 /// Returns the feature that an entry of the cluster state records as in use, if it is such an entry.
@@ -75,6 +104,13 @@ pub enum FeatureError {
     )]
     #[expect(missing_docs, reason = "the message describes the fields")]
     Joining { node: NodeId, feature: Feature },
+    /// A member was built without the services.
+    #[error(
+        "the control node {node} was built without services, so the cluster cannot run batches, jobs or data sets; build it \
+         with the crate `phalanx` instead of `phalanx-core`, or run `phalanx remove {node}`"
+    )]
+    #[expect(missing_docs, reason = "the message describes the field")]
+    NoServices { node: NodeId },
     /// The first use could not be recorded.
     #[error(transparent)]
     Record(#[from] RecordError),
@@ -87,16 +123,18 @@ pub struct MemberRelease {
     pub node: NodeId,
     /// The release with which the node was last seen, if any node of 0.1.16 or later has seen it.
     pub release: Option<Release>,
+    /// False if the node is known to have been built without the services.
+    pub has_services: bool,
     /// Whether the node is alive.
     pub is_alive: bool,
 }
 
-/// The release that another control node has announced in its latest handshake with this one.
+/// The capabilities that another control node has announced in its latest handshake with this one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Announced {
     generation: Generation,
-    release: Release,
-    /// Whether the record has had this release since. If it differs now, another node has met a later process.
+    capabilities: Capabilities,
+    /// Whether the record has had these capabilities since. If it differs now, another node has met a later process.
     is_recorded: bool,
 }
 
@@ -107,26 +145,139 @@ pub struct Releases(Arc<Inner>);
 phalanx_base::opaque_debug!(Releases);
 
 struct Inner {
-    own: Release,
+    own: Capabilities,
     records: Records,
+    consensus: Consensus,
     state: watch::Receiver<StateStatus>,
     view: watch::Receiver<Arc<ClusterView>>,
     announced: watch::Sender<SortedMap<NodeId, Announced>>,
+    without_services: watch::Sender<SortedSet<NodeId>>,
+    /// The prefixes of the keys that hold work for the services.
+    service_work: &'static [&'static str],
+}
+
+/// The watches on everything from which the members and their capabilities follow.
+struct Inputs {
+    records: watch::Receiver<u64>,
+    state: watch::Receiver<StateStatus>,
+    view: watch::Receiver<Arc<ClusterView>>,
+    announced: watch::Receiver<SortedMap<NodeId, Announced>>,
+}
+
+impl Inputs {
+    /// Waits for a change. Returns false if the node has stopped.
+    async fn changed(&mut self) -> bool {
+        tokio::select! {
+            biased;
+            changed = self.records.changed() => changed.is_ok(),
+            Ok(()) = self.state.changed() => true,
+            Ok(()) = self.view.changed() => true,
+            Ok(()) = self.announced.changed() => true,
+        }
+    }
 }
 
 impl Releases {
     pub(crate) fn new(
-        own: Release,
+        own: Capabilities,
         records: Records,
-        state: watch::Receiver<StateStatus>,
+        consensus: Consensus,
         view: watch::Receiver<Arc<ClusterView>>,
+        service_work: &'static [&'static str],
     ) -> Self {
-        Self(Arc::new(Inner { own, records, state, view, announced: watch::Sender::default() }))
+        Self(Arc::new(Inner {
+            own,
+            records,
+            state: consensus.status_changes(),
+            consensus,
+            view,
+            announced: watch::Sender::default(),
+            without_services: watch::Sender::default(),
+            service_work,
+        }))
     }
 
     /// Returns this node's release.
     pub(crate) fn own(&self) -> Release {
-        self.0.own
+        self.0.own.release
+    }
+
+    /// Returns whether this node runs the services.
+    pub(crate) fn has_services(&self) -> bool {
+        self.0.own.has_services
+    }
+
+    /// Returns a watch on the members that were built without the services.
+    #[must_use]
+    pub fn without_services(&self) -> watch::Receiver<SortedSet<NodeId>> {
+        self.0.without_services.subscribe()
+    }
+
+    /// Returns whether the local replica is known to hold work for the services.
+    pub(crate) async fn has_service_work(&self) -> bool {
+        let prefixes = self.0.service_work;
+        let found = self.0.consensus.local_view(move |view| {
+            for prefix in prefixes {
+                if view.seek(prefix, prefix)?.is_some() {
+                    return Ok(true);
+                }
+            }
+            Ok(false)
+        });
+        found.await == Ok(Some(true))
+    }
+
+    /// Returns whether `key` of the cluster state holds work for the services.
+    #[must_use]
+    pub fn is_service_work(&self, key: &str) -> bool {
+        self.0.service_work.iter().any(|prefix| key.starts_with(prefix))
+    }
+
+    /// Checks that every member has the services, whether it is up or not.
+    ///
+    /// # Errors
+    /// Returns [`FeatureError::NoServices`] with the first member that does not.
+    pub fn check_services(&self) -> Result<(), FeatureError> {
+        match self.0.without_services.borrow().first() {
+            Some(node) => Err(FeatureError::NoServices { node: node.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that the cluster may take more work for the services. Once it has some, it refuses the members without them.
+    ///
+    /// # Errors
+    /// See [`check_services`](Self::check_services).
+    pub async fn admit_service_work(&self) -> Result<(), FeatureError> {
+        match self.check_services() {
+            Err(error) if !Box::pin(self.has_service_work()).await => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Updates the watch on the members without services, until the node stops.
+    pub(crate) async fn follow_services(self) {
+        let mut inputs = self.inputs();
+        loop {
+            let lacking = self.members().into_iter().filter(|member| !member.has_services);
+            let lacking: SortedSet<NodeId> = lacking.map(|member| member.node).collect();
+            self.0
+                .without_services
+                .send_if_modified(|known| std::mem::replace(known, lacking.clone()) != lacking);
+
+            if !inputs.changed().await {
+                return;
+            }
+        }
+    }
+
+    fn inputs(&self) -> Inputs {
+        Inputs {
+            records: self.0.records.changes(),
+            state: self.0.state.clone(),
+            view: self.0.view.clone(),
+            announced: self.0.announced.subscribe(),
+        }
     }
 
     /// Returns the newest of the features that the local replica records as in use.
@@ -158,7 +309,7 @@ impl Releases {
     /// Returns the oldest release that a member is known to have, not counting those that are refused.
     pub(crate) fn oldest(&self) -> Release {
         let oldest = self.members().into_iter().filter_map(|member| member.release).min();
-        oldest.unwrap_or(self.0.own).max(self.minimum())
+        oldest.unwrap_or(self.own()).max(self.minimum())
     }
 
     /// Returns whether the cluster already refuses the control nodes that lack `feature`.
@@ -178,7 +329,7 @@ impl Releases {
 
         let mut down = None;
         let mut joining = None;
-        for MemberRelease { node, release, is_alive } in self.members() {
+        for MemberRelease { node, release, is_alive, .. } in self.members() {
             let feature = feature.clone();
             match release {
                 Some(release) if feature.is_in(release) => {}
@@ -236,19 +387,20 @@ impl Releases {
 
         let describe = |node: NodeId| {
             let is_alive = view.is_alive(&node);
-            let announced = self.announced(&view, &node).map(|it| it.release);
-            let recorded = self.recorded(&node);
+            let announced = self.announced(&view, &node).map(|it| it.capabilities);
+            let recorded = self.recorded_capabilities(&node);
 
             // The record lags behind a node that has just restarted with another release.
-            let release = if is_alive { announced.or(recorded) } else { recorded.or(announced) };
-            MemberRelease { node, release, is_alive }
+            let known = if is_alive { announced.or(recorded) } else { recorded.or(announced) };
+            let has_services = known.is_none_or(|it| it.has_services);
+            MemberRelease { node, release: known.map(|it| it.release), has_services, is_alive }
         };
         names.into_iter().map(describe).collect()
     }
 
-    /// Notes the release with which a control node has connected, even if it is refused. Returns false if this process of
+    /// Notes the capabilities with which a control node has connected, even if it is refused. Returns false if this process of
     /// the node has connected before.
-    pub(crate) fn note(&self, peer: &Boot, release: Release) -> bool {
+    pub(crate) fn note(&self, peer: &Boot, capabilities: Capabilities) -> bool {
         let view = self.0.view.borrow().clone();
         self.0.announced.send_if_modified(|all| {
             if all.len() >= ANNOUNCED_MAX {
@@ -257,7 +409,7 @@ impl Releases {
 
             let is_new = all.get(&peer.node).is_none_or(|known| known.generation != peer.generation);
             if is_new {
-                let announced = Announced { generation: peer.generation, release, is_recorded: false };
+                let announced = Announced { generation: peer.generation, capabilities, is_recorded: false };
                 all.insert(peer.node.clone(), announced);
             }
             is_new
@@ -270,7 +422,7 @@ impl Releases {
             // This node knows its own release best, and so corrects the record at any time.
             return Some(Announced {
                 generation: view.local.generation,
-                release: self.0.own,
+                capabilities: self.0.own,
                 is_recorded: false,
             });
         }
@@ -280,20 +432,16 @@ impl Releases {
         if has_restarted { None } else { Some(announced) }
     }
 
-    fn recorded(&self, node: &NodeId) -> Option<Release> {
-        decode(&self.0.records.get(MEMBERS, node.as_str())?.value)
+    fn recorded_capabilities(&self, node: &NodeId) -> Option<Capabilities> {
+        Capabilities::decode(&self.0.records.get(MEMBERS, node.as_str())?.value)
     }
 
     /// Keeps the members' releases in the record up to date, until the node stops.
     pub(crate) async fn record_members(self) {
-        let mut changes = self.0.records.changes();
-        let mut state = self.0.state.clone();
-        let mut view = self.0.view.clone();
-        let mut announced = self.0.announced.subscribe();
-
+        let mut inputs = self.inputs();
         loop {
             // A write without a leader would fail, or would create the state of a cluster that has no use for it.
-            let has_leader = state.borrow_and_update().leader.is_some();
+            let has_leader = inputs.state.borrow_and_update().leader.is_some();
             if has_leader && !self.corrections().is_empty() {
                 let prepare = || Ok::<_, RecordError>((self.corrections(), ()));
                 if let Err(error) = self.0.records.update(prepare).await {
@@ -305,14 +453,8 @@ impl Releases {
                 continue;
             }
 
-            tokio::select! {
-                biased;
-                changed = changes.changed() => if changed.is_err() {
-                    return;
-                },
-                Ok(()) = state.changed() => {}
-                Ok(()) = view.changed() => {}
-                Ok(()) = announced.changed() => {}
+            if !inputs.changed().await {
+                return;
             }
         }
     }
@@ -327,12 +469,12 @@ impl Releases {
         let mut write = Write::new();
         for node in &members {
             let Some(announced) = self.announced(&view, node) else { continue };
-            let is_needed = match self.recorded(node) {
-                Some(recorded) => recorded != announced.release && !announced.is_recorded,
+            let is_needed = match self.recorded_capabilities(node) {
+                Some(recorded) => recorded != announced.capabilities && !announced.is_recorded,
                 None => true,
             };
             if is_needed {
-                write = write.put(MEMBERS, node.as_str(), encode(announced.release));
+                write = write.put(MEMBERS, node.as_str(), announced.capabilities.encode());
             }
         }
 
@@ -358,7 +500,7 @@ impl Releases {
     fn mark_recorded(&self) {
         self.0.announced.send_if_modified(|all| {
             for (node, announced) in all.iter_mut() {
-                announced.is_recorded |= self.recorded(node) == Some(announced.release);
+                announced.is_recorded |= self.recorded_capabilities(node) == Some(announced.capabilities);
             }
             false
         });

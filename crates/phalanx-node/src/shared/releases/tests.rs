@@ -11,6 +11,12 @@ use crate::link::release::{ControlFeatures, STATE_SINCE};
 use crate::peering::node::Running;
 use crate::testing::{control, secret, setup, wait_for, worker};
 
+impl Releases {
+    fn recorded(&self, node: &NodeId) -> Option<Release> {
+        Some(self.recorded_capabilities(node)?.release)
+    }
+}
+
 fn feature() -> Feature {
     Feature::recorded("waves".to_owned(), Release::V0_1_15)
 }
@@ -44,6 +50,12 @@ async fn mixed_pair(secret: &Secret) -> (Arc<Running>, Arc<Running>) {
 fn format_1_is_stable_and_can_be_extended() {
     assert_eq!(encode(Release::V0_1_15), [1, 0, 1, 15]);
     assert_eq!(decode(&[2, 0, 1, 15, 7]), Some(Release::V0_1_15));
+
+    for (has_services, value) in [(true, &[1, 0, 1, 16][..]), (false, &[1, 0, 1, 16, 1])] {
+        let capabilities = Capabilities { release: Release::V0_1_16, has_services };
+        assert_eq!(capabilities.encode(), value);
+        assert_eq!(Capabilities::decode(value), Some(capabilities));
+    }
 
     assert_eq!(recorded_feature("core/used-features/waves", &[1, 0, 1, 15]), Some(feature()));
     assert_eq!(MEMBERS.name_in("core/node-releases/a").as_deref(), Some("a"));
@@ -176,4 +188,31 @@ async fn earlier_use_is_recorded_although_a_member_is_down_with_an_unknown_relea
     releases.adopt(&feature()).await.unwrap();
     releases.enable(&feature()).await.unwrap();
     a.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_without_services_and_an_old_node_refuse_each_other_whichever_comes_second() {
+    let secret = secret();
+    let start_core = async |peer: &Running| {
+        let mut setup = setup(&secret, "core");
+        setup.has_services = false;
+        setup.discover(StaticPeers::new([peer.endpoint.local_addr()]));
+        control(setup).await
+    };
+    let shows_advice = |node: &Running| {
+        let has_advice = |it: &Notice| it.to_string().contains("or later on all control nodes; upgrade b");
+        node.notices.read().borrow().iter().any(has_advice)
+    };
+
+    let (a, b) = mixed_pair(&secret).await;
+    let core = start_core(&a).await;
+    until("the core node shows the advice", async || shows_advice(&core)).await;
+    assert_eq!(a.control().releases.check_services(), Ok(()));
+    drop((a, b, core));
+
+    let a = start(&secret, "a", false, None).await;
+    let _core = start_core(&a).await;
+    until("the core node has joined", async || a.control().releases.check_services().is_err()).await;
+    let b = start(&secret, "b", true, Some(&a)).await;
+    until("the old node shows the advice", async || shows_advice(&b)).await;
 }

@@ -84,7 +84,9 @@ impl fmt::Display for MemberVersionView {
 impl From<FeatureError> for ApiError {
     fn from(error: FeatureError) -> Self {
         match error {
-            FeatureError::TooOld { .. } | FeatureError::Down { .. } => Self::new(Code::Unsupported, error),
+            FeatureError::TooOld { .. } | FeatureError::Down { .. } | FeatureError::NoServices { .. } => {
+                Self::new(Code::Unsupported, error)
+            }
             FeatureError::Record(RecordError::State(error)) => error.into(),
             FeatureError::Joining { .. } | FeatureError::Record(_) => Self::new(Code::Unreachable, error),
         }

@@ -201,9 +201,15 @@ impl ApiOperation for StageSnapshot {
             None => consensus.start_restore((!self.force).then(|| control.cluster_name().to_owned()))?,
         };
 
-        let check = |key: &str, value: &[u8]| match required_feature(key, value) {
+        let check_feature = |key: &str, value: &[u8]| match required_feature(key, value) {
             Some(feature) => control.releases().check(&feature).map_err(|error| error.to_string()),
             None => Ok(()),
+        };
+        let check = |key: &str, value: &[u8]| {
+            if control.releases().is_service_work(key) {
+                control.releases().check_services().map_err(|error| error.to_string())?;
+            }
+            check_feature(key, value)
         };
         Ok(StagedSnapshot { cursor: consensus.stage_snapshot(cursor, &bytes, check).await?.to_string() })
     }

@@ -66,6 +66,7 @@ fn authenticator(
         local,
         previous: OnceLock::new(),
         knows_anchors: OnceLock::new(),
+        lacks_services: OnceLock::new(),
         wire: WireRange::SUPPORTED,
         credential: credential.into(),
         links: LinkRegistry::default(),
