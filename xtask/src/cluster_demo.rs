@@ -29,17 +29,24 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
 fn cargo_arguments(manifest: &str, at_a_terminal: bool, arguments: &[String]) -> Vec<String> {
     let quiet = if at_a_terminal { &[][..] } else { &["--quiet"][..] };
     let fixed = ["run", "--profile", "demo", "--package", "cluster-demo", "--manifest-path", manifest];
-    let features: Vec<String> = features(arguments).iter().map(|name| format!("--features={name}")).collect();
+    let features = features(arguments).into_iter().map(|name| format!("--features={name}"));
+    let features = std::iter::once("--no-default-features".to_owned()).chain(features);
     let fixed = fixed.iter().chain(quiet).map(|argument| (*argument).to_owned()).chain(features);
     fixed.chain(["--".to_owned()]).chain(arguments.iter().cloned()).collect()
 }
 
-/// Returns the features to build the demo with. The WebAssembly compiler and the Docker client are included
-/// only if `--with` asks for them. The demo itself reports invalid arguments.
+/// Returns the features to build the demo with. The services, the WebAssembly compiler and the Docker client are
+/// included only if `--with` asks for them. The demo itself reports invalid arguments.
 fn features(arguments: &[String]) -> Vec<&'static str> {
     let values = arguments.iter().zip(arguments.iter().skip(1)).filter(|(option, _)| *option == "--with");
     let scenarios: Vec<&str> = values.flat_map(|(_, value)| value.split(',')).collect();
-    ["wasm", "docker"].into_iter().filter(|name| scenarios.contains(name)).collect()
+    let is_needed = |feature: &&str| match *feature {
+        "services" => {
+            ["batches", "dashboard", "jobs", "topics", "data"].iter().any(|name| scenarios.contains(name))
+        }
+        feature => scenarios.contains(&feature),
+    };
+    ["services", "wasm", "docker"].into_iter().filter(is_needed).collect()
 }
 
 #[cfg(test)]
@@ -71,7 +78,7 @@ mod tests {
             flags.join(" ")
         };
         assert_eq!(flags("--with all --seconds 9"), "");
-        assert_eq!(flags("--with kill --with docker,jobs"), "--features=docker");
+        assert_eq!(flags("--with kill --with docker,jobs"), "--features=services --features=docker");
         assert_eq!(flags("--with docker,wasm --with"), "--features=wasm --features=docker");
     }
 

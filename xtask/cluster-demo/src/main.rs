@@ -5,6 +5,9 @@
 //! JSON lines over the nodes' stdin and stdout. A node exits when its stdin closes, so no node outlives the
 //! parent. In a terminal, the parent shows a live view of the cluster and takes keyboard commands.
 
+// A build without services needs only parts of the modules that it has.
+#![cfg_attr(not(feature = "services"), allow(dead_code, unused_imports, unused_mut, unused_variables))]
+
 mod checks;
 mod cluster;
 mod demo;

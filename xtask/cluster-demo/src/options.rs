@@ -12,7 +12,7 @@ pub(crate) const USAGE: &str = "cargo xtask cluster-demo [OPTIONS]
   --input DIR      let the workers process the files in this directory (default: this repository); uses the
                    files that git tracks, or outside a repository everything except .git and target
   --seconds N      run for at least this many seconds (default 10)
-  --seed N         seed for the order of the files in each batch (default 1)
+  --seed N         seed for the order of the files in each pass (default 1)
   --with SCENARIO  also run this scenario; may be repeated
                      kill     kill a control node and a worker (default, unless --no-faults is given)
                      join     add a control node and a worker (default, unless --no-faults is given)
@@ -20,6 +20,9 @@ pub(crate) const USAGE: &str = "cargo xtask cluster-demo [OPTIONS]
                      pause    freeze a control node for 20 s, then resume it (needs 3 control nodes)
                      silence  freeze a worker and a control node until they are declared dead, then kill them
                      all      all of the above
+                     batches  process the files in durable batches, instead of sending each to a task
+                     dashboard
+                              serve the web dashboard, and add a recording of it to the report
                      jobs     keep 3 instances of a job running while a worker is killed and another joins
                      topics   publish and subscribe with applications and MQTT clients on all control nodes,
                               and verify that every acknowledged message reaches every subscriber
@@ -33,7 +36,7 @@ pub(crate) const USAGE: &str = "cargo xtask cluster-demo [OPTIONS]
   --headless       print plain lines instead of the live view (default if stdout is not a terminal)
   --script         in the live view, first run the scenarios as a headless run does
   --json FILE      write the results to this file
-  --report FILE    write a recording of the dashboard, with plots, to this file (default demo-report.html)
+  --report FILE    write the results, with plots, to this file (default demo-report.html)
   --help           print this help
 
 In a terminal, a live view shows the cluster until you quit:
@@ -48,11 +51,19 @@ pub(crate) enum Scenario {
     Pause,
     Leave,
     Silence,
+    Batches,
+    Dashboard,
     Jobs,
     Topics,
     Data,
     Wasm,
     Docker,
+}
+
+impl Scenario {
+    pub(crate) fn needs_services(self) -> bool {
+        matches!(self, Self::Batches | Self::Dashboard | Self::Jobs | Self::Topics | Self::Data)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -153,14 +164,16 @@ fn parse_scenarios(name: &str) -> Result<&'static [Scenario], String> {
         "leave" => Ok(&[Scenario::Leave]),
         "silence" => Ok(&[Scenario::Silence]),
         "all" => Ok(&[Scenario::Kill, Scenario::Join, Scenario::Pause, Scenario::Leave, Scenario::Silence]),
+        "batches" => Ok(&[Scenario::Batches]),
+        "dashboard" => Ok(&[Scenario::Dashboard]),
         "jobs" => Ok(&[Scenario::Jobs]),
         "topics" => Ok(&[Scenario::Topics]),
         "data" => Ok(&[Scenario::Data]),
         "wasm" => Ok(&[Scenario::Wasm]),
         "docker" => Ok(&[Scenario::Docker]),
         other => Err(format!(
-            "invalid value {other:?} for --with: expected kill, join, leave, pause, silence, all, jobs, \
-             topics, data, wasm or docker"
+            "invalid value {other:?} for --with: expected kill, join, leave, pause, silence, all, batches, \
+             dashboard, jobs, topics, data, wasm or docker"
         )),
     }
 }

@@ -61,7 +61,7 @@ fn finish(options: &Options, report: &Report, page: &str) -> Result<bool, AnyErr
     std::fs::write(&options.report, page)
         .map_err(|error| format!("cannot write {}: {error}", options.report.display()))?;
     let path = std::path::absolute(&options.report)?;
-    println!("\nreport with the recorded dashboard and plots: {}", path.display());
+    println!("\nreport: {}", path.display());
     let failures = report.failures(options);
     if failures.is_empty() {
         println!("\neverything holds");

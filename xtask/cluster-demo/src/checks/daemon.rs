@@ -9,7 +9,7 @@ use bollard::query_parameters::{
     ListContainersOptionsBuilder, RemoveContainerOptionsBuilder, RemoveImageOptionsBuilder,
 };
 use bollard::{API_DEFAULT_VERSION, Docker as Api};
-use phalanx::{Entropy, SystemEntropy};
+use phalanx_core::{Entropy, SystemEntropy};
 use test_kit::docker::{self, BUSYBOX, Engine};
 
 use crate::protocol::{DockerAccess, IMAGE};

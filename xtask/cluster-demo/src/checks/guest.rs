@@ -27,7 +27,7 @@ pub(crate) fn make() -> Result<Guest, String> {
     use crate::protocol::{MODULE, VERSIONS};
     use phalanx_drivers::wasm::Signer;
 
-    let (signer, _) = Signer::generate(&phalanx::SystemEntropy::new());
+    let (signer, _) = Signer::generate(&phalanx_core::SystemEntropy::new());
     let sign = |at: usize| {
         let bytes = wat::parse_str(source(SEPARATES[at])).map_err(|error| error.to_string())?;
         let module = signer.sign(MODULE, VERSIONS[at], bytes.clone()).map_err(|error| error.to_string())?;

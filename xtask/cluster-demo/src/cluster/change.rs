@@ -57,8 +57,15 @@ pub(crate) struct Snapshot {
     pub(crate) label: String,
     /// Each control node's share of the partitions, from 0 to 1.
     pub(crate) shares: BTreeMap<String, f64>,
-    /// The number of workers that each control node hosts.
-    pub(crate) workers: BTreeMap<String, usize>,
+    /// The control node that hosts each worker.
+    pub(crate) hosts: BTreeMap<String, String>,
+}
+
+impl Snapshot {
+    /// Returns the number of workers that `control` hosts.
+    pub(crate) fn workers_of(&self, control: &str) -> usize {
+        self.hosts.values().filter(|host| *host == control).count()
+    }
 }
 
 /// A change after which the cluster has not settled yet.
@@ -83,12 +90,11 @@ impl Changes {
         if self.snapshots.len() > CHANGES_MAX {
             return;
         }
-        let mut workers: BTreeMap<String, usize> =
-            cluster.controls.iter().map(|control| (control.clone(), 0)).collect();
-        for host in cluster.placed().into_values() {
-            *workers.entry(host).or_default() += 1;
-        }
-        self.snapshots.push(Snapshot { label: label.to_owned(), shares: cluster.shares(), workers });
+        self.snapshots.push(Snapshot {
+            label: label.to_owned(),
+            shares: cluster.shares(),
+            hosts: cluster.placed(),
+        });
     }
 
     /// Starts measuring a change. Must be called before `node` is removed from the cluster state. A previous
@@ -141,7 +147,7 @@ impl Changes {
 mod tests {
     use std::time::Instant;
 
-    use phalanx::NodeStatus;
+    use phalanx_core::NodeStatus;
 
     use super::*;
     use crate::protocol::Notice;
@@ -178,6 +184,6 @@ mod tests {
             None,
             "the next change began before this one settled"
         );
-        assert_eq!(changes.snapshots[0].workers["c3"], 1);
+        assert_eq!(changes.snapshots[0].workers_of("c3"), 1);
     }
 }

@@ -99,7 +99,7 @@ impl Condition {
 #[cfg(test)]
 #[allow(clippy::disallowed_methods)]
 mod tests {
-    use phalanx::NodeStatus;
+    use phalanx_core::NodeStatus;
 
     use super::*;
     use crate::protocol::Notice;

@@ -3,6 +3,7 @@
 
 mod change;
 mod condition;
+pub(crate) mod ring;
 mod samples;
 mod state;
 mod tally;

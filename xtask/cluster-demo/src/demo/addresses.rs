@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
 use std::ops::Range;
 
-use phalanx::Entropy;
+use phalanx_core::Entropy;
 
 /// The range to pick ports from. It is below the default ephemeral ranges of Linux, macOS and Windows, so a
 /// picked port is still free when its node starts.
@@ -45,7 +45,7 @@ pub(super) fn free_addresses(count: usize, entropy: &impl Entropy) -> std::io::R
 mod tests {
     use std::collections::BTreeSet;
 
-    use phalanx::SystemEntropy;
+    use phalanx_core::SystemEntropy;
 
     use super::*;
 

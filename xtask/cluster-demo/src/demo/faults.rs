@@ -31,7 +31,7 @@ impl Demo {
         self.cluster.available_controls().max_by_key(|control| self.cluster.hosted_by(control).len()).cloned()
     }
 
-    /// Returns the worker that runs the most batch items.
+    /// Returns the worker that runs the most tasks or batch items.
     pub(crate) fn busy_worker(&self) -> Option<String> {
         let work = self.work.borrow();
         self.cluster.workers.iter().max_by_key(|worker| work.running.get(*worker)).cloned()

@@ -1,35 +1,38 @@
 //! The running demo: its processes, their reported state, and the event loop that drives them.
 
 mod addresses;
+#[cfg(feature = "services")]
+mod connector;
+#[cfg(feature = "services")]
+mod dashboard;
 mod faults;
 mod journal;
 mod live;
 mod process;
 mod scenarios;
 mod script;
+mod workload;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use phalanx::{Secret, SystemEntropy};
-use phalanx_web::Record;
+use phalanx_core::{Secret, SystemEntropy};
 use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use self::addresses::free_addresses;
 use self::journal::{Journal, Tone};
-use self::live::Dashboard;
 use self::process::{NodeMessage, Processes};
+use self::workload::Workload;
 use crate::AnyError;
 use crate::checks::{Daemon, Data, Fleet, Job, Operations, Topics};
 use crate::cluster::{Changes, ClusterState, Condition, Counts, WAIT_TIMEOUT, Watch};
 use crate::protocol::{Drivers, NodeOptions, Notice, Order, Tcp};
 use crate::report::Findings;
-use crate::work::{Progress, Work};
+use crate::work::Progress;
 
 pub(crate) use journal::Mark;
 pub(crate) use live::Screen;
@@ -64,9 +67,11 @@ pub(crate) struct Demo {
     pub(crate) leaves: BTreeMap<String, Leave>,
     pub(crate) screen: Option<Screen>,
     /// The web dashboard, which is started once the cluster has formed.
-    pub(crate) dashboard: Option<Dashboard>,
+    #[cfg(feature = "services")]
+    pub(crate) dashboard: Option<dashboard::Dashboard>,
     /// A recording of the dashboard, taken at the end of the workload.
-    pub(crate) record: Option<Record>,
+    #[cfg(feature = "services")]
+    pub(crate) record: Option<phalanx_web::Record>,
     pub(crate) operations: Operations,
     /// The Docker daemon, with `--with docker`.
     pub(crate) daemon: Option<Daemon>,
@@ -84,15 +89,17 @@ pub(crate) struct Demo {
     pub(crate) unexplained_failures: usize,
     /// The time of the last change to the cluster.
     pub(crate) changed_at: Instant,
-    /// The task that submits the batches, while the workload runs.
-    submitter: JoinSet<()>,
+    workload: Workload,
+    /// The control node that has last hosted each worker, and when the worker moved there from another one.
+    pub(crate) hosts: BTreeMap<String, (String, Option<Instant>)>,
     /// The last logged reason why the workload is stalled.
     stall: Option<String>,
     /// The number of tasks that were ordered to emit events.
     tasks_ordered: usize,
     /// Whether key presses can change the cluster. False while the script runs.
     pub(crate) accepts_keys: bool,
-    pub(crate) peers: Vec<String>,
+    /// The addresses of all control nodes that were started.
+    pub(crate) peers: watch::Sender<Vec<String>>,
     /// The TCP transports that nodes listen on.
     pub(crate) tcp: Tcp,
     /// The number of killed control nodes, which still count as members of the roster.
@@ -142,7 +149,9 @@ impl Demo {
             findings: Findings::default(),
             leaves: BTreeMap::new(),
             screen,
+            #[cfg(feature = "services")]
             dashboard: None,
+            #[cfg(feature = "services")]
             record: None,
             operations: Operations::default(),
             daemon: None,
@@ -154,11 +163,12 @@ impl Demo {
             runs_operations: false,
             unexplained_failures: 0,
             changed_at: now(),
-            submitter: JoinSet::new(),
+            workload: Workload::Idle,
+            hosts: BTreeMap::new(),
             stall: None,
             tasks_ordered: 0,
             accepts_keys: false,
-            peers: Vec::new(),
+            peers: watch::Sender::default(),
             tcp: Tcp::default(),
             controls_killed: 0,
             departed: VecDeque::new(),
@@ -214,11 +224,12 @@ impl Demo {
     /// Starts a control node, which waits for `expected` control nodes unless it finds one that is serving.
     pub(crate) fn start_control(&mut self, expected: usize) -> std::io::Result<String> {
         let name = format!("control-{}", self.next_control);
-        if self.peers.len() < self.next_control {
-            self.peers.extend(free_addresses(1, &SystemEntropy::new())?);
+        if self.peers.borrow().len() < self.next_control {
+            let address = free_addresses(1, &SystemEntropy::new())?;
+            self.peers.send_modify(|peers| peers.extend(address));
         }
-        let listen = self.peers[self.next_control - 1].clone();
-        self.dashboard.iter().for_each(|dashboard| dashboard.set_controls(&self.peers));
+
+        let listen = self.peers.borrow()[self.next_control - 1].clone();
         self.next_control += 1;
         self.start(true, &name, &listen, expected)?;
         self.cluster.controls.insert(name.clone());
@@ -238,41 +249,13 @@ impl Demo {
             is_control,
             name: name.to_owned(),
             listen: listen.to_owned(),
-            peers: self.peers.join(","),
+            peers: self.peers.borrow().join(","),
             expected,
             store: self.directory().join(format!("{name}.redb")),
             tcp: self.tcp,
             drivers: self.drivers.clone(),
         };
         self.processes.start(&options, &self.secret)
-    }
-
-    /// Starts the workload and the dashboard. In live mode, also opens the dashboard in a browser.
-    async fn start_operators(&mut self, work: Work) -> std::io::Result<()> {
-        let dashboard = Dashboard::open(&self.secret, &self.peers).await?;
-        let connector = dashboard.connector.clone();
-        self.submitter.spawn(work.run(move || {
-            let connector = connector.clone();
-            async move { Ok(connector.client().await?) }
-        }));
-        if self.screen.is_some() {
-            self.log(&format!("dashboard: {}", dashboard.link));
-            // If no browser opens, the user can still follow the logged link.
-            let _ = dashboard.show(self.directory.path());
-        }
-        self.dashboard = Some(dashboard);
-        Ok(())
-    }
-
-    /// Stops the workload, so that no batch is removed meanwhile, and records the dashboard for the report.
-    async fn take_record(&mut self) -> Result<(), AnyError> {
-        self.submitter.shutdown().await;
-        let Some(taking) = self.dashboard.as_ref().map(Dashboard::record) else { return Ok(()) };
-        while !taking.is_finished() {
-            self.step().await?;
-        }
-        self.record = Some(taking.await?);
-        Ok(())
     }
 
     /// Sends the list of workers to every available control node.
@@ -327,6 +310,7 @@ impl Demo {
             }
         }
         self.cluster.samples.tick(self.elapsed());
+        self.note_moves();
         self.poll_watches();
         self.tend_workload().await?;
         self.run_operations().await?;
@@ -335,30 +319,18 @@ impl Demo {
         self.show().await
     }
 
-    /// Logs when the batches stall or resume, and keeps one task that emits events running per control node.
-    async fn tend_workload(&mut self) -> std::io::Result<()> {
-        if self.submitter.is_empty() {
-            return Ok(());
-        }
-        let stall = self.work.borrow().stall().map(str::to_owned);
-        if stall != self.stall {
-            match &stall {
-                Some(reason) => self.log_error(&format!("the files are not being processed: {reason}")),
-                None => self.log_success("the files are being processed again"),
+    /// Logs each worker that has a new host.
+    fn note_moves(&mut self) {
+        for (worker, host) in self.cluster.placed() {
+            match self.hosts.get(&worker) {
+                Some((last, _)) if *last == host => {}
+                Some((last, _)) => {
+                    self.log(&format!("{worker} moved from {last} to {host}"));
+                    self.hosts.insert(worker, (host, Some(now())));
+                }
+                None => drop(self.hosts.insert(worker, (host, None))),
             }
-            self.stall = stall;
         }
-        let cluster = &mut self.cluster;
-        let idle = cluster.available_controls().find(|control| !cluster.emitting.contains(*control));
-        let Some(control) = idle.cloned() else { return Ok(()) };
-        self.tasks_ordered += 1;
-        let workers = cluster.workers.iter().filter(|worker| cluster.host(worker).is_some());
-        let Some(worker) = workers.cycle().nth(self.tasks_ordered % cluster.workers.len().max(1)).cloned()
-        else {
-            return Ok(());
-        };
-        cluster.emitting.insert(control.clone());
-        self.processes.send(&control, &Order::Emit { worker }).await
     }
 
     fn measure(&mut self) {
@@ -378,6 +350,11 @@ impl Demo {
     async fn handle_message(&mut self, NodeMessage { node, notice }: NodeMessage) -> Result<(), AnyError> {
         match notice {
             Some(Notice::Done { number, result }) => self.operations.handle(number, result, &self.cluster),
+            Some(Notice::Uploaded { number, result }) => {
+                if let Workload::Uploads(uploads) = &mut self.workload {
+                    uploads.handle(number, result).await?;
+                }
+            }
             Some(Notice::JobApplied { result }) => {
                 if let Some(job) = &mut self.job {
                     job.applied = Some(result);

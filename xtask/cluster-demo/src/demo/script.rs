@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx::SystemEntropy;
+use phalanx_core::SystemEntropy;
 
 use super::addresses::free_addresses;
 use super::{Demo, Quit, millis, now};
@@ -26,7 +26,7 @@ impl Demo {
     /// Runs the demo from start to finish. In live mode, runs until the user quits.
     pub(crate) async fn perform(&mut self, options: &Options, work: Work) -> Result<(), AnyError> {
         self.form(options).await?;
-        self.start_operators(work).await?;
+        self.start_workload(options, work).await?;
         self.runs_operations = true;
         self.begin_job().await?;
         self.begin_topics().await?;
@@ -44,12 +44,12 @@ impl Demo {
         }
         let least = Duration::from_secs(options.seconds);
         self.run_until(least.saturating_sub(now() - working_since), |_| false).await?;
-        // The pass that ends here shows that the batches have survived the last fault.
+        // The pass that ends here shows that the workload has survived the last fault.
         let passes = self.work.borrow().passes;
         let has_passed = |work: &Progress| work.passes > passes && work.is_verified;
         self.run_until(DRAIN_TIMEOUT, |demo| has_passed(&demo.work.borrow())).await?;
         self.findings.batch_stalled.clone_from(&self.stall);
-        self.take_record().await?;
+        self.stop_workload().await?;
         self.drain(DRAIN_TIMEOUT).await
     }
 
@@ -84,7 +84,7 @@ impl Demo {
     }
 
     async fn form(&mut self, options: &Options) -> Result<(), AnyError> {
-        self.peers = free_addresses(options.controls, &SystemEntropy::new())?;
+        self.peers.send_replace(free_addresses(options.controls, &SystemEntropy::new())?);
         let since = now();
         for _ in 0..options.controls {
             self.start_control(options.controls)?;
@@ -136,7 +136,7 @@ impl Demo {
     pub(crate) async fn finish_after_quit(&mut self) -> Result<(), AnyError> {
         self.log("quitting: waiting for the work in flight; press q again to stop waiting");
         self.operations.close();
-        let result = match self.take_record().await {
+        let result = match self.stop_workload().await {
             Ok(()) => self.drain(QUIT_TIMEOUT).await,
             quit => quit,
         };

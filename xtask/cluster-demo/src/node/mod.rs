@@ -8,10 +8,11 @@ mod scenarios;
 
 use std::time::Duration;
 
-use phalanx::{
+use phalanx_core::{
     ClusterEvent, Config, Control, Environment, FileStore, MemberEvent, NodeId, Placement, Plan, Resources,
     Secret, StaticPeers, Worker,
 };
+#[cfg(feature = "services")]
 use phalanx_operator::Server;
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 use tokio::sync::watch;
@@ -20,11 +21,12 @@ use tokio::time::timeout;
 
 use crate::AnyError;
 use crate::protocol::{
-    Digest, Moves, NodeOptions, Notice, Operation, Order, PublishPlan, SECRET_VARIABLE, Tcp,
+    Digest, Moves, NodeOptions, Notice, Operation, Order, PublishPlan, SECRET_VARIABLE, Tcp, Upload,
 };
-use digest::Digester;
+use digest::{Digester, upload};
 use parent::notify;
 use probes::{EventReporter, Probe, Responder, emit_events, probe_workers};
+#[cfg(feature = "services")]
 use scenarios::{data, jobs, topics};
 
 pub(crate) const CLUSTER: &str = "demo";
@@ -58,6 +60,7 @@ async fn run_worker(options: NodeOptions, secret: &Secret, environment: Environm
         .config(config(&options))
         .resources(Resources::new().cores(WORKER_CORES))
         .job::<Digest>(Digester)
+        .job::<Upload>(Digester)
         .job::<Probe>(Responder)
         .environment(environment);
     let worker = scenarios::register(builder, &options).await?.start().await?;
@@ -84,19 +87,21 @@ async fn run_control(
         .environment(environment)
         .start()
         .await?;
-    // The dashboard and the workload connect as operators.
-    let operators = Server::start(control.clone(), None);
+    #[cfg(feature = "services")]
+    let operators = options.drivers.has_operators.then(|| Server::start(control.clone(), None));
     notify(&Notice::Ready);
     let (workers, watched) = watch::channel(Vec::new());
     tokio::spawn(report_events(control.clone()));
     tokio::spawn(report_cluster(control.clone()));
     tokio::spawn(report_owners(control.clone(), watched.clone()));
     let probing = tokio::spawn(probe_workers(control.clone(), watched));
+    #[cfg(feature = "services")]
     if options.drivers.has_job {
         tokio::spawn(jobs::report_job(control.clone()));
     }
     let plan = watch::Sender::new(PublishPlan::default());
     let writes_data = watch::Sender::new(false);
+    #[cfg(feature = "services")]
     if options.drivers.has_topics {
         tokio::spawn(topics::run(control.clone(), plan.subscribe()));
     }
@@ -110,14 +115,21 @@ async fn run_control(
                 workers.send_replace(ids?);
             }
             Order::Emit { worker } => drop(calls.spawn(emit_events(control.clone(), worker))),
+            Order::Upload { number, worker, path } => {
+                drop(calls.spawn(upload(control.clone(), number, worker, path)))
+            }
             Order::Operate { number, worker, operation } => {
                 calls.spawn(run_operation(control.clone(), number, worker, operation));
             }
+            #[cfg(feature = "services")]
             Order::Job { count } => apply_job(&control, count).await,
             Order::Topics(changed) => {
                 plan.send_replace(changed);
             }
+            #[cfg(feature = "services")]
             Order::Data(order) => data::run(control.clone(), order, &writes_data).await,
+            #[cfg(not(feature = "services"))]
+            Order::Job { .. } | Order::Data(_) => return Err("this build has no services".into()),
             Order::Leave => {
                 probing.abort();
                 writes_data.send_replace(false);
@@ -130,7 +142,10 @@ async fn run_control(
         }
     }
     probing.abort();
-    operators.close().await;
+    #[cfg(feature = "services")]
+    if let Some(operators) = operators {
+        operators.close().await;
+    }
     control.shutdown().await;
     Ok(())
 }
@@ -140,6 +155,7 @@ async fn run_operation(control: Control, number: u64, worker: String, operation:
     notify(&Notice::Done { number, result });
 }
 
+#[cfg(feature = "services")]
 async fn apply_job(control: &Control, count: u32) {
     let result = jobs::apply(control, count).await.map_err(|error| error.to_string());
     notify(&Notice::JobApplied { result });

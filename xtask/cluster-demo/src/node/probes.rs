@@ -1,13 +1,14 @@
 //! The small requests and tasks that each control node continuously sends to the workers. The tasks are the
-//! source of the events that the demo checks, because batch items emit none.
+//! source of the events that the demo checks.
 //!
 //! Requests are sent at a fixed rate, without waiting for earlier responses. Otherwise one unresponsive
 //! worker would hide the latency of the others, and the requests that were due in the meantime would not be
 //! counted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use phalanx::{
+use phalanx_core::{
     CallError, CallOptions, Control, EventContext, EventHandler, JobHandler, NodeId, Ownership, Reason,
     RequestContext, TaskContext, TaskError,
 };
@@ -34,7 +35,7 @@ const EVENTS_PER_TASK: u64 = 10;
 /// The interval between a task's events.
 const EVENT_INTERVAL: Duration = Duration::from_millis(20);
 
-phalanx::job_class! {
+phalanx_core::job_class! {
     /// A request returns its number, and a task emits the given number of events.
     pub(crate) struct Probe = "probe", version 1 {
         request: u64 => u64,
@@ -107,7 +108,7 @@ type ProbeResult = Result<u64, (NodeId, CallError<String>)>;
 /// Sends requests to the workers in turn, and reports the latencies to the parent. Runs until it is aborted.
 ///
 /// Starts once this node owns partitions. Before that, the node knows no workers, so its failures would say
-/// nothing about the cluster.
+/// nothing about the cluster. For the same reason, it skips a new worker until that has connected.
 pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec<NodeId>>) {
     let owns = |seen: &Ownership| seen.placement().owner_nodes().contains(control.id());
     if control.ownership().wait_for(owns).await.is_err() {
@@ -117,6 +118,8 @@ pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let mut reports = interval(REPORT_INTERVAL);
     let (mut in_flight, mut latencies_us, mut turn) = (JoinSet::new(), Vec::new(), 0_u64);
+    let mut connected = BTreeSet::new();
+
     loop {
         tokio::select! {
             biased;
@@ -131,7 +134,9 @@ pub(crate) async fn probe_workers(control: Control, workers: watch::Receiver<Vec
             _ = ticks.tick(), if in_flight.len() < IN_FLIGHT_MAX => {
                 turn += 1;
                 let workers = workers.borrow();
-                if let Some(worker) = workers.get(turn as usize % workers.len().max(1)) {
+                let Some(worker) = workers.get(turn as usize % workers.len().max(1)) else { continue };
+                if connected.contains(worker) || control.location_of(worker).is_some() {
+                    connected.insert(worker.clone());
                     in_flight.spawn(probe(control.clone(), worker.clone(), turn));
                 }
             }

@@ -1,5 +1,4 @@
-//! The HTML report: a single file with a recording of the dashboard, plus a page with the demo's plots and
-//! results.
+//! The HTML report: a single file with the demo's results and plots, and with `--with dashboard` a recording of that.
 
 mod plot;
 
@@ -16,8 +15,12 @@ color:#111;background:#fff}h1{font-size:1.5em}h2{font-size:1.15em;margin:1.6em 0
 font-size:12px}text{fill:#374151}.left{text-anchor:end}.right{text-anchor:start}.number,.inside{text-anchor:middle}\
 .inside{fill:#fff}.grid{stroke:#e5e7eb}.mark{stroke:#dc2626;stroke-dasharray:3 3}.failed{fill:#dc2626}polyline{fill:\
 none;stroke-width:2}.p50{stroke:#0e7490}.p99{stroke:#b45309}.p50-text{fill:#0e7490}.p99-text{fill:#b45309}\
-table{border-collapse:collapse}td,th{text-align:left;padding:.15em 1em .15em 0}ol{columns:2;font-size:.9em}\
+path{fill:none;stroke-width:22}table{border-collapse:collapse}td,th{text-align:left;padding:.15em 1em .15em 0}ol{columns:2;font-size:.9em}\
 .good{color:#15803d}.bad{color:#dc2626;font-weight:bold}i{display:inline-block;width:.8em;height:.8em;margin:0 .3em}";
+
+/// Makes the recorded dashboard open on the results, unless the URL names another page.
+const OPEN_RESULTS: &str =
+    r##"<script>location.hash || history.replaceState(null, "", "#/report")</script>"##;
 
 /// The data that the report page shows.
 struct Page<'a> {
@@ -29,8 +32,7 @@ struct Page<'a> {
     changes: &'a [Change],
 }
 
-/// Renders the HTML report. If the user quit before the dashboard was recorded, it contains only the results
-/// page.
+/// Renders the HTML report, which opens on the results.
 pub(crate) fn write(demo: &Demo, report: &Report, options: &Options) -> String {
     let results = render_results(&Page {
         report,
@@ -40,12 +42,17 @@ pub(crate) fn write(demo: &Demo, report: &Report, options: &Options) -> String {
         snapshots: &demo.changes.snapshots,
         changes: &demo.changes.settled,
     });
-    demo.record.as_ref().map_or_else(|| standalone(&results), |record| record.page(&results))
+
+    #[cfg(feature = "services")]
+    if let Some(record) = &demo.record {
+        return record.page(&results).replacen("</head>", &format!("{OPEN_RESULTS}</head>"), 1);
+    }
+    standalone(&results)
 }
 
 /// Wraps the results in an HTML document without the dashboard.
 fn standalone(results: &str) -> String {
-    let head = "<head><meta charset=\"utf-8\"/><title>Phalanx demo results</title></head>";
+    let head = "<head><meta charset=\"utf-8\"/><meta name=\"viewport\" content=\"width=device-width\"/><title>Phalanx demo results</title></head>";
     format!("<!DOCTYPE html>\n<html lang=\"en\">{head}<body>{results}</body></html>\n")
 }
 
@@ -53,6 +60,14 @@ fn standalone(results: &str) -> String {
 fn render_results(page: &Page<'_>) -> String {
     let mut html = format!("<style>{STYLE}</style><h2>Demo results</h2>");
     verdict(&mut html, page);
+
+    html.push_str(
+        "<h2>The ring</h2><p>Each control node (c) owns a share of the ring's partitions, which is drawn as one arc, and \
+         hosts the workers (w) beside it. A worker that has just moved has a rim in the colour of its former host.</p>",
+    );
+    html.push_str(&plot::rings(page.snapshots));
+    shares_table(&mut html, page.snapshots);
+
     html.push_str(
         "<h2>Requests</h2><p>Median and 99th percentile latency per second. A red dot marks a second \
          with failed requests, and a dashed line marks a change to the cluster.</p>",
@@ -62,12 +77,8 @@ fn render_results(page: &Page<'_>) -> String {
     for mark in page.marks {
         add(&mut html, format_args!("<li>{:.1} s: {}</li>", mark.at.as_secs_f64(), escaped(&mark.text)));
     }
-    html.push_str(
-        "</ol><h2>Partition ownership</h2><p>Each control node's share of the partitions, and the \
-         number of workers (w) that it hosts.</p>",
-    );
-    html.push_str(&plot::ownership(page.snapshots));
-    shares_table(&mut html, page.snapshots);
+    html.push_str("</ol>");
+
     html.push_str(
         "<h2>Moves compared with the ideal</h2><p>The ideal is the minimum that any placement must \
          move: everything that a departing node owned, or everything that a new node now owns.</p>",
@@ -121,7 +132,7 @@ fn shares_table(html: &mut String, snapshots: &[Snapshot]) {
     for snapshot in snapshots {
         add(html, format_args!("<tr><th>{}</th>", escaped(&snapshot.label)));
         for (control, share) in &snapshot.shares {
-            let workers = snapshot.workers.get(control).copied().unwrap_or(0);
+            let workers = snapshot.workers_of(control);
             let (fill, control, percent) = (colour(control), escaped(control), 100.0 * share);
             add(
                 html,

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use crate::cluster::{Change, Second, Snapshot};
+use crate::cluster::{Change, Second, Snapshot, ring};
 use crate::demo::Mark;
 
 /// The width of every plot, in SVG user units. `LEFT` and `RIGHT` are the margins for labels.
@@ -24,6 +24,11 @@ const CEILING_US: f64 = 10_000_000.0;
 /// The height of a row in a bar chart. `BAR` is the height of the bar in it.
 const ROW: f64 = 30.0;
 const BAR: f64 = 20.0;
+
+/// The rings are drawn in square cells.
+const RINGS_PER_ROW: usize = 3;
+const RING_CELL: f64 = WIDTH / RINGS_PER_ROW as f64;
+const RING_RADIUS: f64 = 86.0;
 
 /// The colours that distinguish control nodes, indexed by node number.
 const COLOURS: [&str; 8] =
@@ -179,29 +184,50 @@ fn draw_line(
     }
 }
 
-/// Plots one stacked bar of partition shares per snapshot, labelled with the number of workers that each
-/// control node hosted.
-pub(crate) fn ownership(snapshots: &[Snapshot]) -> String {
-    let mut svg = Svg::new(ROW * snapshots.len() as f64 + 6.0, "shares of the control nodes");
-    let all = WIDTH - LEFT - RIGHT;
-    for (row, snapshot) in snapshots.iter().enumerate() {
-        let y = ROW * row as f64 + 4.0;
-        svg.text((LEFT - 8.0, y + 14.0), "left", &snapshot.label);
-        let mut x = LEFT;
-        for (control, share) in &snapshot.shares {
-            let width = share * all;
-            svg.bar((x, y), width, colour(control));
-            let workers = snapshot.workers.get(control).copied().unwrap_or(0);
-            // Narrow bars get no label. The page's table has the same numbers.
-            if width > 110.0 {
-                let name = control.trim_start_matches("control-");
-                let caption = format!("{name}: {:.1} %, {workers} w", 100.0 * share);
-                svg.text((x + width / 2.0, y + 14.0), "inside", &caption);
-            }
-            x += width;
-        }
+/// Draws the ring of each snapshot, and highlights the workers that have moved since the one before.
+pub(crate) fn rings(snapshots: &[Snapshot]) -> String {
+    let rows = snapshots.len().div_ceil(RINGS_PER_ROW);
+    let mut svg = Svg::new(RING_CELL * rows as f64, "the ring after each change");
+
+    for (at, snapshot) in snapshots.iter().enumerate() {
+        let x = RING_CELL * ((at % RINGS_PER_ROW) as f64 + 0.5);
+        let y = RING_CELL * ((at / RINGS_PER_ROW) as f64 + 0.5);
+        draw_ring(&mut svg, (x, y), snapshot, &snapshots[at.saturating_sub(1)]);
     }
     svg.end()
+}
+
+fn draw_ring(svg: &mut Svg, centre: (f64, f64), snapshot: &Snapshot, before: &Snapshot) {
+    let place = |position, radius| {
+        let (x, y) = ring::point(position, radius);
+        (centre.0 + x, centre.1 - y)
+    };
+    svg.text((centre.0, centre.1 + 4.0), "number", &snapshot.label);
+
+    for segment in ring::segments(&snapshot.shares, &snapshot.hosts) {
+        let fill = colour(segment.control);
+        let middle = (segment.from + segment.to) / 2.0;
+
+        // Two halves, because an arc whose ends coincide is not drawn.
+        let [(x0, y0), (x1, y1), (x2, y2)] =
+            [segment.from, middle, segment.to].map(|at| place(at, RING_RADIUS));
+        let arc = format!("A{RING_RADIUS} {RING_RADIUS} 0 0 1");
+        svg.add(format_args!(
+            "<path d=\"M{x0:.1} {y0:.1}{arc} {x1:.1} {y1:.1}{arc} {x2:.1} {y2:.1}\" stroke=\"{fill}\"/>"
+        ));
+        svg.text((x1, y1 + 4.0), "inside", &ring::short_name(segment.control));
+
+        for (worker, position) in segment.workers {
+            let (x, y) = place(position, RING_RADIUS + 32.0);
+            let former = before.hosts.get(worker).filter(|host| *host != segment.control);
+            let outline = former.map_or(fill, |host| colour(host));
+            let width = if former.is_some() { 6 } else { 0 };
+            svg.add(format_args!(
+                "<circle cx=\"{x:.1}\" cy=\"{y:.1}\" r=\"15\" fill=\"{fill}\" stroke=\"{outline}\" stroke-width=\"{width}\"/>"
+            ));
+            svg.text((x, y + 4.0), "inside", &ring::short_name(worker));
+        }
+    }
 }
 
 /// Plots how many workers and partitions each cluster change moved, next to the ideal (minimum) number.

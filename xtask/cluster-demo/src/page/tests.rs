@@ -35,7 +35,7 @@ fn fixtures() -> (Report, Vec<Second>, Vec<Mark>, Vec<Snapshot>, Vec<Change>) {
     let snapshot = |label: &str| Snapshot {
         label: label.into(),
         shares: [("control-1".to_owned(), 0.96), ("control-2".to_owned(), 0.04)].into(),
-        workers: [("control-1".to_owned(), 5)].into(),
+        hosts: [("worker-5".to_owned(), "control-1".to_owned())].into(),
     };
     let change = Change {
         kind: Kind::Joined,
@@ -74,6 +74,7 @@ fn page_is_well_formed_and_shows_the_results() {
         "5.0 s: started control node control-4",
         "&lt;script&gt;",
         "control-2 4.0 %, 0 w",
+        ">w5<",
         "2 workers",
         "1 ideal",
         "21999 partitions",

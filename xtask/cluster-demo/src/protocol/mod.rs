@@ -10,8 +10,9 @@ mod summary;
 mod topics;
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 
-use phalanx::NodeStatus;
+use phalanx_core::NodeStatus;
 use serde::{Deserialize, Serialize};
 
 #[cfg(all(feature = "docker", unix))]
@@ -24,7 +25,7 @@ pub(crate) use modules::{FUNCTION, MODULE};
 pub(crate) use modules::{ModuleOperation, ModuleOutcome, Signed, VERSIONS};
 pub(crate) use operation::{Operation, Outcome};
 pub(crate) use start::{DockerAccess, Drivers, NodeOptions, SECRET_VARIABLE, Tcp};
-pub(crate) use summary::{Digest, Summary};
+pub(crate) use summary::{Counter, Digest, Summary, Upload};
 pub(crate) use topics::{PublishPlan, Published, Run, TopicsNotice, extend};
 
 /// A command from the parent to a control node.
@@ -35,6 +36,8 @@ pub(crate) enum Order {
     Workers(Vec<String>),
     /// Runs a task on `worker` that emits events.
     Emit { worker: String },
+    /// Starts a task on `worker`, and transfers a file to it.
+    Upload { number: u64, worker: String, path: OsString },
     /// Runs a WebAssembly or container operation on `worker`.
     Operate { number: u64, worker: String, operation: Operation },
     /// Applies the demo's job with `count` instances.
@@ -66,6 +69,8 @@ pub(crate) enum Notice {
     Owners { acting: BTreeMap<String, String>, shares: BTreeMap<String, usize>, moves: Moves },
     /// The task of `Order::Emit` on `worker` has returned its output, or the call has failed.
     Emitted { worker: String, is_done: bool },
+    /// The result of `Order::Upload`.
+    Uploaded { number: u64, result: Result<Summary, String> },
     /// The control node that sends this notice has handled a task's event or the end of a task.
     Handled(Handled),
     /// A range of a task's events was lost because the worker's outbox was full.

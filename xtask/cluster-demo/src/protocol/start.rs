@@ -36,6 +36,8 @@ pub(crate) struct NodeOptions {
 /// The node settings of the optional scenarios.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Drivers {
+    /// Whether control nodes accept operators, as which the batches and the dashboard connect.
+    pub(crate) has_operators: bool,
     /// Whether the job scenario is enabled.
     pub(crate) has_job: bool,
     /// Whether control nodes publish and subscribe.

@@ -6,9 +6,14 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-phalanx::job_class! {
+phalanx_core::job_class! {
     /// The class of the batch items. An item is a file's path, because all nodes share this machine's disk.
     pub(crate) struct Digest = "digest", version 1 { task: OsString => Summary, error: String }
+}
+
+phalanx_core::job_class! {
+    /// The class of the tasks that receive a file as a transfer.
+    pub(crate) struct Upload = "upload", version 1 { task: () => Summary, error: String }
 }
 
 /// The size, line count, word count and hash of a file.
@@ -41,7 +46,7 @@ impl Summary {
 
 /// Computes a `Summary` incrementally.
 #[derive(Default)]
-struct Counter {
+pub(crate) struct Counter {
     hasher: blake3::Hasher,
     lines: u64,
     words: u64,
@@ -49,7 +54,7 @@ struct Counter {
 }
 
 impl Counter {
-    fn add(&mut self, bytes: &[u8]) {
+    pub(crate) fn add(&mut self, bytes: &[u8]) {
         self.hasher.update(bytes);
         for byte in bytes {
             self.lines += u64::from(*byte == b'\n');
@@ -59,7 +64,7 @@ impl Counter {
         }
     }
 
-    fn summary(&self) -> Summary {
+    pub(crate) fn summary(&self) -> Summary {
         let blake3 = self.hasher.finalize().to_hex().to_string();
         Summary { bytes: self.hasher.count(), lines: self.lines, words: self.words, blake3 }
     }

@@ -169,7 +169,7 @@ pub(crate) struct Findings {
     pub(crate) rss_bytes_max: u64,
     /// The peak sum of the processes' proportional set sizes, which counts a shared page once.
     pub(crate) pss_bytes_max: u64,
-    /// The reason why no batch results were arriving at the end of a headless run.
+    /// The reason why no results were arriving at the end of a headless run.
     pub(crate) batch_stalled: Option<String>,
     /// Whether the script ran to completion.
     pub(crate) script_done: bool,
@@ -232,7 +232,7 @@ impl Findings {
                 );
                 must(docker.left == 0, "a worker that stops gracefully leaves no container behind");
             }
-            Scenario::Kill | Scenario::Join | Scenario::Pause | Scenario::Leave | Scenario::Silence => {}
+            _ => {}
         }
     }
 }
@@ -285,7 +285,7 @@ impl Report {
             return failures;
         }
         must(self.verified, "every file yields the correct result");
-        must(findings.batch_stalled.is_none(), "the batches survive every fault");
+        must(findings.batch_stalled.is_none(), "files are processed after every fault");
         must(self.requests > 0, "requests are answered");
         for scenario in &options.scenarios {
             match scenario {
@@ -316,6 +316,7 @@ impl Report {
                         "a frozen control node is declared dead, and its workers fail over",
                     );
                 }
+                Scenario::Batches | Scenario::Dashboard => {}
                 Scenario::Jobs | Scenario::Topics | Scenario::Data | Scenario::Wasm | Scenario::Docker => {
                     findings.check_scenario(*scenario, &mut must)
                 }

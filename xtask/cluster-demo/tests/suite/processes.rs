@@ -8,7 +8,6 @@ use crate::common::{assert_has_findings, assert_passed, demo, input, page};
 use serde_json::Value;
 
 #[test]
-#[ignore = "slow: keeps a core busy for up to a minute"]
 fn small_cluster_processes_every_file() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
@@ -22,7 +21,7 @@ fn small_cluster_processes_every_file() {
 fn cluster_survives_a_killed_control_node_and_worker() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
-    let only = ["--no-faults", "--with", "kill,topics"];
+    let only = ["--no-faults", "--with", "kill,topics,batches"];
     let run =
         demo(directory.path(), &[&["--workers", "4", "--seed", "7", "--input", &input], &only[..]].concat());
     assert_passed(&run);
@@ -42,12 +41,15 @@ fn control_node_and_worker_join_under_load() {
     assert_has_findings(&run, &["joined_control", "joined_worker"]);
 }
 
+#[cfg(feature = "services")]
 #[test]
 fn graceful_leave_appears_in_the_report() {
     let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let input = input(directory.path());
-    let run =
-        demo(directory.path(), &["--workers", "3", "--no-faults", "--with", "leave", "--input", &input]);
+    let run = demo(
+        directory.path(),
+        &["--workers", "3", "--no-faults", "--with", "leave,batches,dashboard", "--input", &input],
+    );
     assert_passed(&run);
     let stdout = String::from_utf8_lossy(&run.0.stdout);
     let left = &run.1["left_control"];

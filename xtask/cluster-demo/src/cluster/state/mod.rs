@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use phalanx::NodeStatus;
+use phalanx_core::NodeStatus;
 
 use super::samples::Samples;
 use super::tally::{Seen, Tally};

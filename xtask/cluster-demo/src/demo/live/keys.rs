@@ -4,7 +4,7 @@ use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 
 /// An action that the user can trigger with a key or a dashboard button.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Action {
+pub(crate) enum Action {
     KillControl,
     KillWorker,
     AddControl,
@@ -14,7 +14,7 @@ pub(super) enum Action {
 }
 
 /// The key bindings, each with its label for the help line and the dashboard button.
-pub(super) const KEYS: [(char, Action, &str); 6] = [
+pub(crate) const KEYS: [(char, Action, &str); 6] = [
     ('k', Action::KillControl, "kill control"),
     ('w', Action::KillWorker, "kill worker"),
     ('c', Action::AddControl, "add control"),

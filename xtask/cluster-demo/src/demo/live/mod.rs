@@ -3,9 +3,8 @@
 //! `draw` is a pure function of the model, and `keys` is a pure function of the key event. Only this file
 //! touches the terminal, and it restores the terminal however the demo ends.
 
-mod dashboard;
 mod draw;
-mod keys;
+pub(super) mod keys;
 mod model;
 
 use std::time::{Duration, Instant};
@@ -17,7 +16,6 @@ use crate::AnyError;
 use crate::cluster::Condition;
 use crate::demo::{Demo, Quit, now};
 use crate::options::NODES_MAX;
-pub(crate) use dashboard::Dashboard;
 use keys::Action;
 use model::Model;
 
@@ -82,7 +80,8 @@ impl Demo {
     pub(crate) async fn show(&mut self) -> Result<(), AnyError> {
         let Some(mut screen) = self.screen.take() else { return Ok(()) };
         let mut actions = screen.actions()?;
-        actions.extend(self.dashboard.iter_mut().flat_map(Dashboard::actions));
+        #[cfg(feature = "services")]
+        actions.extend(self.dashboard.iter_mut().flat_map(|dashboard| dashboard.actions()));
         let is_due = screen.drawn_at.is_none_or(|at| now() - at >= DRAW_INTERVAL);
         if is_due {
             screen.drawn_at = Some(now());

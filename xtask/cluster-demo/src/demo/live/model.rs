@@ -14,6 +14,9 @@ const LINES_SHOWN_MAX: usize = 100;
 /// How long an exited node stays in the tables.
 const DEPARTED_SHOWN: Duration = Duration::from_secs(30);
 
+/// How long a worker is highlighted after a move.
+const MOVE_SHOWN: Duration = Duration::from_secs(5);
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Model {
     pub(super) elapsed: Duration,
@@ -50,6 +53,8 @@ pub(super) struct WorkerRow {
     pub(super) state: String,
     pub(super) owner: Option<String>,
     pub(super) tasks: usize,
+    /// Whether the worker has just moved to its owner from another one.
+    pub(super) has_moved: bool,
 }
 
 impl Model {
@@ -119,6 +124,7 @@ fn worker_rows(demo: &Demo) -> Vec<WorkerRow> {
         state,
         owner: cluster.host(name).cloned(),
         tasks: work.running.get(name).map_or(0, |count| *count as usize),
+        has_moved: demo.hosts.get(name).and_then(|(_, at)| *at).is_some_and(|at| now() - at < MOVE_SHOWN),
     };
     let status_of =
         |name: &str| cluster.status(name).map_or("starting".to_owned(), |status| status.to_string());

@@ -24,7 +24,13 @@ impl Demo {
     /// Fails if a prerequisite is missing, with a message that says what to install. No node has been started
     /// at that point.
     pub(crate) async fn prepare_scenarios(&mut self, options: &Options) -> Result<(), AnyError> {
+        if !cfg!(feature = "services") && options.scenarios.iter().any(|scenario| scenario.needs_services()) {
+            return Err("these scenarios need the services: build the demo with --features services".into());
+        }
+
         self.tcp = options.tcp;
+        self.drivers.has_operators =
+            [Scenario::Batches, Scenario::Dashboard].iter().any(|it| options.scenarios.contains(it));
         if options.scenarios.contains(&Scenario::Jobs) {
             self.job = Some(Job::default());
             self.drivers.has_job = true;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use phalanx::{NodeId, SystemEntropy, WorkerBuilder, WorkerHandle};
+use phalanx_core::{NodeId, SystemEntropy, WorkerBuilder, WorkerHandle};
 use phalanx_drivers::docker::{
     Container, Containers, Docker, Exec, Policy, Pull, Run, load_bytes, run as start,
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use phalanx::{
+use phalanx_core::{
     AnyError as Words, Control, Copies, DataPolicy, DataServer, DataSet, Engine, RecordServer, RecordSet,
     Records, ReplicaStoreConfig, SetName, Stamped, SystemWallClock, WallClock, WorkerBuilder,
 };

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use phalanx::{
+use phalanx_core::{
     Control, Count, JobClass, JobHandler, JobSpec, Jobs, LostPolicy, Nothing, RestartPolicy, Signal,
     TaskContext,
 };

@@ -3,20 +3,24 @@
 
 #[cfg(all(feature = "docker", unix))]
 mod containers;
+#[cfg(feature = "services")]
 pub(super) mod data;
+#[cfg(feature = "services")]
 pub(super) mod jobs;
 #[cfg(feature = "wasm")]
 mod modules;
+#[cfg(feature = "services")]
 pub(super) mod topics;
 
 use std::time::Duration;
 
-use phalanx::{Control, NodeId, WorkerBuilder, WorkerHandle};
+use phalanx_core::{Control, NodeId, WorkerBuilder, WorkerHandle};
 use tokio::time::timeout;
 
 use super::CLUSTER;
 use crate::AnyError;
 use crate::protocol::{NodeOptions, Operation, Outcome};
+#[cfg(feature = "services")]
 use jobs::{Idle, IdleHandler};
 
 /// The timeout of one operation. A container can take seconds to start on a slow disk.
@@ -27,9 +31,11 @@ pub(crate) async fn register(
     mut builder: WorkerBuilder,
     options: &NodeOptions,
 ) -> Result<WorkerBuilder, AnyError> {
+    #[cfg(feature = "services")]
     if options.drivers.has_job {
         builder = builder.job::<Idle>(IdleHandler);
     }
+    #[cfg(feature = "services")]
     if options.drivers.has_data {
         builder = data::register(builder, CLUSTER, &options.store)?;
     }

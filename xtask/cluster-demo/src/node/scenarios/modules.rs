@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use phalanx::{CallError, CallOptions, WorkerBuilder, WorkerHandle};
+use phalanx_core::{CallError, CallOptions, WorkerBuilder, WorkerHandle};
 use phalanx_drivers::wasm::{
     Entry, SignedModule, Wasm, WasmClient, WasmError, WasmHost, WasmLimits, WasmPolicy,
 };

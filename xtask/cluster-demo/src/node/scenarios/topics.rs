@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use phalanx::{Control, Mqtt, Ownership, Topic, TopicSubscriber, Topics};
+use phalanx_core::{Control, Mqtt, Ownership, Topic, TopicSubscriber, Topics};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval};
 

@@ -1,5 +1,7 @@
 //! Renders a frame of the live view from the model alone.
 
+mod ring;
+
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Modifier, Style};
@@ -13,6 +15,9 @@ use crate::demo::journal::{Line, Tone};
 /// The smallest terminal size that fits the live view.
 const COLUMNS_MIN: u16 = 80;
 const ROWS_MIN: u16 = 24;
+
+/// The minimum width of the tables of nodes.
+const TABLE_COLUMNS_MIN: u16 = 42;
 
 /// The minimum width of the worker table for full owner names. A narrower table shows only the owner's
 /// number, in the same colour.
@@ -47,18 +52,20 @@ pub(super) fn draw(frame: &mut Frame<'_>, model: &Model) {
         );
         return frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: true }), area);
     }
-    let rows = [
-        Constraint::Length(1),
-        Constraint::Length(4),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Length(1),
-    ];
-    let [head, ring, nodes, below, keys] = Layout::vertical(rows).areas(area);
-    let [controls, workers] = Layout::horizontal([Constraint::Length(38), Constraint::Fill(1)]).areas(nodes);
+
+    let rows = [Constraint::Length(1), Constraint::Fill(2), Constraint::Fill(1), Constraint::Length(1)];
+    let [head, above, below, keys] = Layout::vertical(rows).areas(area);
+
+    // The ring grows with the screen, as long as the tables fit beside it.
+    let left = Constraint::Length((2 * above.height + 6).clamp(38, area.width - TABLE_COLUMNS_MIN));
+    let [ring, nodes] = Layout::horizontal([left, Constraint::Fill(1)]).areas(above);
     let [requests, events] = Layout::horizontal([Constraint::Length(38), Constraint::Fill(1)]).areas(below);
+    let control_rows = u16::try_from(model.controls.len() + 3).unwrap_or(u16::MAX).min(nodes.height / 2);
+    let [controls, workers] =
+        Layout::vertical([Constraint::Length(control_rows), Constraint::Fill(1)]).areas(nodes);
+
     frame.render_widget(Paragraph::new(heading(model)), head);
-    draw_ring(frame, ring, model);
+    ring::draw(frame, ring, model);
     draw_controls(frame, controls, model);
     draw_workers(frame, workers, model);
     draw_requests(frame, requests, model);
@@ -89,24 +96,6 @@ fn heading(model: &Model) -> TextLine<'static> {
         Span::raw(summary),
         Span::styled(format!("{} wrong", model.mismatches), wrong),
     ])
-}
-
-/// Draws a stacked bar of the control nodes' partition shares, with the percentages below it.
-fn draw_ring(frame: &mut Frame<'_>, area: Rect, model: &Model) {
-    let block = Block::bordered().title(" partition ownership ");
-    let columns = usize::from(block.inner(area).width);
-    let (mut bar, mut numbers) = (Vec::new(), Vec::new());
-    let (mut owned, mut drawn) = (0.0, 0);
-    for (control, share) in &model.shares {
-        owned += share;
-        let until = ((owned * columns as f64).round() as usize).min(columns);
-        bar.push(Span::styled("█".repeat(until - drawn), Style::new().fg(colour(control))));
-        drawn = until;
-        let number = format!("{control} {:.1} %  ", 100.0 * share);
-        numbers.push(Span::styled(number, Style::new().fg(colour(control))));
-    }
-    let lines = vec![TextLine::from(bar), TextLine::from(numbers)];
-    frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
 fn draw_controls(frame: &mut Frame<'_>, area: Rect, model: &Model) {

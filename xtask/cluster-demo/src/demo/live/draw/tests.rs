@@ -22,6 +22,7 @@ fn model() -> Model {
             state: "ready".into(),
             owner: Some("control-1".into()),
             tasks: 3,
+            has_moved: true,
         }],
         shares: [("control-1".to_owned(), 0.25), ("control-2".to_owned(), 0.75)].into(),
         tasks_running: 6,
@@ -70,8 +71,8 @@ fn model_fits_the_smallest_screen() {
     let shown = |words: &[&str]| assert!(has_row(&rows, words), "{words:?} in\n{}", rows.join("\n"));
     shown(&["events · job 3/3 · 40 wasm calls"]);
     shown(&["01:23", "6 tasks running", "42 files", "2.5 MB", "0 wrong"]);
-    shown(&["control-1 25.0 %", "control-2 75.0 %"]);
-    shown(&["control-1", "4711", "running", "25%", "worker-1", "4713", "ready", "1", "3"]);
+    shown(&["control-1", "4711", "running", "25%"]);
+    shown(&["worker-1", "4713", "ready", "1", "3"]);
     shown(&["control-2", "gone", "75%"]);
     shown(&["150 answered/s", "7 failed/s"]);
     shown(&["p50 1.2 ms", "p99 10000.0 ms"]);
@@ -83,17 +84,18 @@ fn model_fits_the_smallest_screen() {
 
 #[test]
 fn wide_screen_shows_full_owner_names() {
-    let rows = rows(&frame(&model(), 100, 30));
+    let rows = rows(&frame(&model(), 110, 30));
     assert!(has_row(&rows, &["worker-1   4713    ready         control-1  3"]), "{}", rows.join("\n"));
 }
 
 #[test]
-fn ring_bar_is_divided_by_shares() {
-    let buffer = frame(&model(), 82, 24);
-    let colour_at = |column| buffer[(column, 2)].fg;
-    assert_eq!((colour_at(1), colour_at(20)), (colour("control-1"), colour("control-1")));
-    assert_eq!((colour_at(21), colour_at(80)), (colour("control-2"), colour("control-2")));
-    assert_ne!(colour("control-1"), colour("control-2"));
+fn ring_shows_a_dead_control_node_and_a_worker_that_has_moved() {
+    let buffer = frame(&model(), 80, 24);
+    let cells = |symbol| buffer.content.iter().filter(move |cell| cell.symbol() == symbol);
+    assert!(cells("░").count() > 2 * cells("█").filter(|cell| cell.fg == colour("control-1")).count());
+
+    let is_highlighted = |cell: &ratatui::buffer::Cell| cell.modifier.contains(Modifier::REVERSED);
+    assert!(cells("w").any(|cell| cell.fg == colour("control-1") && is_highlighted(cell)));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The web dashboard of the demo cluster, with buttons for the same actions as the keys.
 //!
 //! The dashboard connects as an ordinary operator, and fails over to another control node when one is killed.
-//! The report is a recording of the dashboard.
+//! The report includes a recording of the dashboard.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
@@ -14,18 +14,17 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use phalanx::{Address, Entropy, OperatorRole, Permissions, Secret, SystemEntropy};
-use phalanx_operator::forms::ApiError;
-use phalanx_operator::{Client, Visitor};
+use phalanx_core::{Entropy, OperatorRole, Permissions, SystemEntropy};
+use phalanx_operator::Visitor;
 use phalanx_web::{HttpServer, Record, Recorder, Web, bearer, is_same};
 use serde_json::json;
 use tokio::process::Command;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::sleep;
 
-use super::keys::{Action, KEYS};
-use crate::node::CLUSTER;
+use super::connector::Connector;
+use super::live::keys::{Action, KEYS};
 
 /// The maximum number of button presses that wait to be handled.
 const PRESSED_MAX: usize = 16;
@@ -38,17 +37,8 @@ pub(crate) struct Dashboard {
     /// The dashboard's URL, including the access token.
     pub(crate) link: String,
     pressed: mpsc::Receiver<Action>,
-    controls: watch::Sender<Vec<Address>>,
-    pub(crate) connector: Arc<Connector>,
     recorder: Arc<Recorder>,
     running: [AbortHandle; 2],
-}
-
-/// Connects operator clients to a live control node.
-pub(crate) struct Connector {
-    secret: Secret,
-    addresses: watch::Receiver<Vec<Address>>,
-    last: Mutex<Option<Client>>,
 }
 
 /// The shared state of the `/v1/demo` route, which serves the dashboard's buttons.
@@ -58,16 +48,13 @@ struct Buttons {
 }
 
 impl Dashboard {
-    pub(crate) async fn open(secret: &Secret, controls: &[String]) -> std::io::Result<Self> {
+    pub(crate) async fn open(connector: Arc<Connector>) -> std::io::Result<Self> {
         let server = HttpServer::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, 0))).await?;
         let token = format!("{:016x}", SystemEntropy::new().bits64());
         let link = format!("http://{}/#token={token}&demo", server.local_addr()?);
         let (press, pressed) = mpsc::channel(PRESSED_MAX);
-        let (controls, addresses) = watch::channel(parse_addresses(controls));
-        let connector = Arc::new(Connector { secret: secret.clone(), addresses, last: Mutex::default() });
-        let shared = connector.clone();
         let web = Web::through(move || {
-            let connector = shared.clone();
+            let connector = connector.clone();
             Box::pin(async move { connector.client().await })
         });
         let (access_token, user) =
@@ -80,7 +67,7 @@ impl Dashboard {
         let recorder = Arc::new(recorder);
         let serving = tokio::spawn(server.serve(router.merge(buttons))).abort_handle();
         let sampling = tokio::spawn(sample(recorder.clone())).abort_handle();
-        Ok(Self { link, pressed, controls, connector, recorder, running: [serving, sampling] })
+        Ok(Self { link, pressed, recorder, running: [serving, sampling] })
     }
 
     /// Spawns a task that records the dashboard's current state.
@@ -106,13 +93,8 @@ impl Dashboard {
         Ok(())
     }
 
-    /// Replaces the addresses of the control nodes that the dashboard connects to.
-    pub(crate) fn set_controls(&self, controls: &[String]) {
-        self.controls.send_replace(parse_addresses(controls));
-    }
-
     /// Returns the actions for the buttons pressed since the last call. Never blocks.
-    pub(super) fn actions(&mut self) -> Vec<Action> {
+    pub(crate) fn actions(&mut self) -> Vec<Action> {
         std::iter::from_fn(|| self.pressed.try_recv().ok()).take(PRESSED_MAX).collect()
     }
 }
@@ -127,26 +109,6 @@ async fn sample(recorder: Arc<Recorder>) {
     loop {
         recorder.look().await;
         sleep(SAMPLE_INTERVAL).await;
-    }
-}
-
-fn parse_addresses(addresses: &[String]) -> Vec<Address> {
-    addresses.iter().filter_map(|address| address.parse().ok()).collect()
-}
-
-impl Connector {
-    pub(crate) async fn client(&self) -> Result<Client, ApiError> {
-        let mut last = self.last.lock().await;
-        if let Some(known) = &*last
-            && let Ok(client) = known.another().await
-        {
-            return Ok(client);
-        }
-        let addresses = self.addresses.borrow().clone();
-        let client = Client::connect_network(CLUSTER, &self.secret, &addresses).await?;
-        let another = client.another().await?;
-        *last = Some(client);
-        Ok(another)
     }
 }
 
