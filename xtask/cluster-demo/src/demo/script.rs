@@ -44,13 +44,26 @@ impl Demo {
         }
         let least = Duration::from_secs(options.seconds);
         self.run_until(least.saturating_sub(now() - working_since), |_| false).await?;
-        // The pass that ends here shows that the workload has survived the last fault.
-        let passes = self.work.borrow().passes;
-        let has_passed = |work: &Progress| work.passes > passes && work.is_verified;
-        self.run_until(DRAIN_TIMEOUT, |demo| has_passed(&demo.work.borrow())).await?;
+        self.finish_pass().await?;
         self.findings.batch_stalled.clone_from(&self.stall);
         self.stop_workload().await?;
         self.drain(DRAIN_TIMEOUT).await
+    }
+
+    /// Waits for the end of the current pass, which shows that the workload has survived the last fault. A large input or a
+    /// busy machine gets more time, for as long as new files are verified.
+    async fn finish_pass(&mut self) -> Result<(), AnyError> {
+        let passes = self.work.borrow().passes;
+        let has_passed = |work: &Progress| work.passes > passes && work.is_verified;
+
+        loop {
+            let done = self.work.borrow().done;
+            let is_over = self.run_until(DRAIN_TIMEOUT, |demo| has_passed(&demo.work.borrow())).await?;
+            let work = self.work.borrow();
+            if is_over || work.done == done || work.passes > passes {
+                return Ok(());
+            }
+        }
     }
 
     async fn follow_script(&mut self, options: &Options) -> Result<(), AnyError> {
