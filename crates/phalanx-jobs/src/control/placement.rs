@@ -82,13 +82,10 @@ impl Proxy {
         if let Some(session) = &mut self.session {
             session.reopen(now);
         }
-
-        // A node without a majority may be the one that is cut off, so it takes only its built-in worker from a live owner.
-        let may_displace = owners.may_give() || owners.is_me(&self.worker);
         let attach = Attach {
             roster: owners.roster(),
             last_fence: self.last_fence,
-            sees_down: self.refused_for.clone().filter(|present| may_displace && owners.is_down(present)),
+            sees_down: self.refused_for.clone().filter(|present| owners.is_down(present)),
             handover_token: self.receiver.offer(now).map(|offer| offer.token.clone()),
             standbys: acting.to_dial(),
         };
@@ -153,11 +150,11 @@ impl Proxy {
         }
         self.last_fence = self.last_fence.max(fence);
 
-        let failover_target = self.failover_for.take();
+        // The worker no longer needs a fallback host, unless its owner is cut off.
+        let failover_target = if owners.is_down(&present) { None } else { self.failover_for.take() };
         if failover_target.is_some()
             && failover_target.as_ref() == self.acting.as_ref().map(|acting| &acting.node)
         {
-            // The worker no longer needs a fallback host.
             self.claim = Claim::Redirected;
             return;
         }

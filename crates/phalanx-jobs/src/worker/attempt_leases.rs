@@ -102,12 +102,21 @@ impl WorkerCore {
             return;
         }
 
-        match self.arbiter.present() {
-            Some(owner) if self.tasks.has_leases() => {
-                let standby = self.renewals.handle_timeout(now, &owner.control.node);
-                self.events.extend(standby.map(WorkerEvent::Redirected));
+        let has_doubtful_end =
+            self.renewals.has_doubtful_end(now, |task| self.outbox.last_sequence(task).is_some());
+        let Some(owner) = self.arbiter.present() else { return self.renewals.stop() };
+        if !has_doubtful_end && !self.tasks.has_leases() {
+            return self.renewals.stop();
+        }
+
+        let (next, dialled) = self.renewals.handle_timeout(now, &owner.control.node);
+        self.events.extend(next.map(WorkerEvent::Redirected));
+
+        // A standby that the worker has reached may only redirect it to one that it cannot reach.
+        for standby in dialled {
+            if !self.sessions.values().any(|session| session.peer().node == standby) {
+                self.report_stranded(&standby);
             }
-            _ => self.renewals.stop(),
         }
     }
 

@@ -385,6 +385,9 @@ impl WorkerCore {
     /// Handles the end of a task: answers the calls that wait for it, closes its event log, and starts any
     /// later attempt that was waiting.
     pub fn handle_task_end(&mut self, now: Instant, task: &TaskId, end: TaskEnd) {
+        if self.tasks.lease(task).is_some() {
+            self.renewals.handle_end(now, task);
+        }
         let Some(waiting) = self.tasks.end(now, task, end.clone()) else { return };
         self.accounts.release(now, task);
         // A task that is not pending may still have a `RunTask` in the queue, which needs the list.

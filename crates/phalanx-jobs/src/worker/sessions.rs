@@ -99,6 +99,9 @@ impl WorkerCore {
             }
             Message::Ack(ack) => {
                 self.outbox.ack(&ack.task, ack.through, ack.checkpoint);
+                if self.outbox.last_sequence(&ack.task).is_none() {
+                    self.renewals.handle_end_acknowledged(now, &ack.task);
+                }
                 self.events.push_back(WorkerEvent::Acknowledged(ack.task, ack.through));
                 self.send_events();
             }
@@ -115,10 +118,15 @@ impl WorkerCore {
         self.send(link, Nack { present: self.identity.boot.node.clone(), fence: Fence::default() });
     }
 
-    fn handle_attach(&mut self, now: Instant, link: LinkNumber, attach: Attach) {
+    fn handle_attach(&mut self, now: Instant, link: LinkNumber, mut attach: Attach) {
         let Some(session) = self.sessions.get(&link) else { return };
         let control = session.peer().clone();
         self.redirected_by.remove(&link);
+
+        // An owner through which leases are renewed has a quorum, whatever the claimant sees.
+        if self.renewals.is_current() {
+            attach.sees_down = None;
+        }
 
         let is_handover = self.has_valid_handover_token(&control, &attach);
         let is_given = is_handover || self.has_failed_owner(&attach);
@@ -140,7 +148,7 @@ impl WorkerCore {
                 }
                 self.tasks.on_connect();
                 self.renewals.set_controls(&attach.standbys);
-                if self.tasks.has_leases() {
+                if self.renewals.is_overdue() || self.tasks.has_leases() {
                     self.renewals.restart(now);
                 }
                 self.refused_claims.remove(&link);
@@ -230,9 +238,12 @@ impl WorkerCore {
     /// Reports to the other linked control nodes that the worker cannot reach `owner`, so that one of them
     /// hosts the worker in the meantime.
     pub fn handle_out_of_reach(&mut self, owner: &NodeId) {
-        if self.arbiter.present().is_some() {
-            return;
+        if self.arbiter.present().is_none() {
+            self.report_stranded(owner);
         }
+    }
+
+    pub(super) fn report_stranded(&mut self, owner: &NodeId) {
         let others = self.sessions.values().filter(|session| session.peer().node != *owner);
         let links: Vec<LinkNumber> = others.map(Session::link).collect();
         for link in links {

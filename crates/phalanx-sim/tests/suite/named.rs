@@ -167,11 +167,18 @@ fn isolate(nodes: &[&str]) -> Fault {
     Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
 }
 
+fn cut(from: &[&str], to: &[&str]) -> Fault {
+    let [from, to] = [from, to].map(|nodes| nodes.iter().map(ToString::to_string).collect());
+    Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
+}
+
+fn peers_of(control: &str) -> Vec<&'static str> {
+    ["control-1", "control-2", "control-3"].into_iter().filter(|node| *node != control).collect()
+}
+
 /// Returns a partition between a control node and the other two, which no worker notices.
 fn cut_from_peers(control: &str) -> Fault {
-    let all = ["control-1", "control-2", "control-3"].map(str::to_owned);
-    let (from, to) = all.into_iter().partition(|node| node == control);
-    Fault::Network { effect: Effect::Cut, from, to, both_ways: true }
+    cut(&[control], &peers_of(control))
 }
 
 #[test]
@@ -373,6 +380,55 @@ fn worker_leaves_an_owner_that_is_cut_off_and_stays_with_the_majority() {
             }
         });
     }
+}
+
+#[test]
+fn worker_of_a_cut_off_owner_finds_the_only_standby_that_it_can_reach() {
+    for unreachable in 0..2 {
+        Controller::default().cluster().run(async |cluster| {
+            let Lobby { task, worker, owner, control, .. } = open(&cluster, 0).await;
+            cluster.fault(cut(&[&worker], &[peers_of(&owner)[unreachable]]), 2 * FREED_WITHIN);
+            cluster.fault(cut_from_peers(&owner), 2 * FREED_WITHIN);
+
+            cluster.sleep(FREED_WITHIN).await;
+            assert_eq!(lobby(&control).get_or_start(0).await.unwrap().id(), task.id());
+        });
+    }
+}
+
+#[test]
+fn worker_finds_the_quorum_in_an_even_split() {
+    Controller::default().cluster().controls(4).run(async |cluster| {
+        let Lobby { task, owner, control, .. } = open(&cluster, 0).await;
+        let status = control.state().status().await;
+        let nodes = |is_voter| {
+            let others = status.members.iter().filter(|member| member.node.as_str() != owner);
+            others.filter(|member| member.is_voter == is_voter).map(|member| member.node.as_str()).collect()
+        };
+        let mut voters: Vec<&str> = nodes(true);
+        let mut with_owner: Vec<&str> = nodes(false);
+        with_owner.extend(voters.drain(2..));
+        with_owner.push(&owner);
+
+        cluster.during(cut(&with_owner, &voters), FREED_WITHIN).await;
+        task.command(0).await.unwrap();
+    });
+}
+
+#[test]
+fn end_at_an_owner_that_is_cut_off_frees_the_name_and_is_not_repeated() {
+    let controller = Controller::default();
+    controller.cluster().run(async |cluster| {
+        let Lobby { task, owner, control, .. } = open(&cluster, 2).await;
+        drop(tokio::spawn(async move { task.stop(10 * SECOND).await }));
+        cluster.sleep(SECOND).await;
+        cluster.fault(cut_from_peers(&owner), 2 * FREED_WITHIN);
+
+        cluster.sleep(25 * SECOND).await;
+        assert_eq!(names(&control).await, [""; 0]);
+        cluster.sleep(FREED_WITHIN).await;
+    });
+    assert_eq!(ends(&controller), ["ended lobby after 1: Ok(())"]);
 }
 
 #[test]
