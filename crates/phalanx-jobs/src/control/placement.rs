@@ -82,10 +82,13 @@ impl Proxy {
         if let Some(session) = &mut self.session {
             session.reopen(now);
         }
+
+        // A node in a minority is probably the one that is cut off, so it takes only its built-in worker from a live owner.
+        let may_displace = || owners.is_me(&self.worker) || !is_in_minority(owners);
         let attach = Attach {
             roster: owners.roster(),
             last_fence: self.last_fence,
-            sees_down: self.refused_for.clone().filter(|present| owners.is_down(present)),
+            sees_down: self.refused_for.clone().filter(|present| owners.is_down(present) && may_displace()),
             handover_token: self.receiver.offer(now).map(|offer| offer.token.clone()),
             standbys: acting.to_dial(),
         };
@@ -195,4 +198,11 @@ impl Proxy {
             session.retire(now);
         }
     }
+}
+
+/// Returns whether this node sees fewer than half of the control nodes. Either side of an even split may have the quorum.
+fn is_in_minority(owners: &dyn Owners) -> bool {
+    let controls = owners.controls();
+    let down = controls.iter().filter(|control| owners.is_down(control)).count();
+    !owners.may_give() && 2 * down > controls.len()
 }

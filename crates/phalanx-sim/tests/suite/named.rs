@@ -397,6 +397,22 @@ fn worker_of_a_cut_off_owner_finds_the_only_standby_that_it_can_reach() {
 }
 
 #[test]
+fn isolated_standby_does_not_take_the_worker_of_a_cut_off_owner() {
+    for standby in 0..4 {
+        Controller::default().cluster().controls(5).run(async |cluster| {
+            let Lobby { task, owner, .. } = open(&cluster, 0).await;
+            let mut others = vec!["control-1", "control-2", "control-3", "control-4", "control-5"];
+            others.retain(|node| *node != owner);
+            cluster.fault(cut(&[&owner], &others), 40 * SECOND);
+
+            let isolated = others.remove(standby);
+            cluster.during(cut(&[isolated], &others), 40 * SECOND).await;
+            task.command(0).await.unwrap();
+        });
+    }
+}
+
+#[test]
 fn worker_finds_the_quorum_in_an_even_split() {
     Controller::default().cluster().controls(4).run(async |cluster| {
         let Lobby { task, owner, control, .. } = open(&cluster, 0).await;
