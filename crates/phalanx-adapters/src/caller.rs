@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use phalanx_base::{AddressList, NodeId, NodeIdError, Role, RosterVersion, Spawn};
+use phalanx_base::{AddressList, NodeId, NodeIdError, Role, RosterVersion};
 use phalanx_jobs::{
     Acting, Config, ControlConfig, ControlService, EventHandlers, NoDirectory, Owners, WorkerHandle,
 };
@@ -44,10 +44,10 @@ impl Caller {
             handlers,
             owners: Arc::new(SoleOwner(node.boot.node.clone())),
             directory: Arc::new(NoDirectory),
-            spawn: node.clone(),
+            spawn: node.tasks.clone(),
         });
 
-        node.spawn(Box::pin(accept_links(node.clone(), service.clone())));
+        node.spawn(accept_links(node.clone(), service.clone()));
         Ok(Self { running, service })
     }
 
@@ -77,14 +77,22 @@ impl Caller {
     pub fn service(&self) -> &ControlService {
         &self.service
     }
+
+    /// Closes the links, and waits until the workers know that. Their tasks go on, and they dial again.
+    pub async fn shutdown(self) {
+        self.running.close().await;
+    }
 }
 
 async fn accept_links(node: Arc<Node>, service: ControlService) {
     while let Some(link) = node.endpoint.accept().await {
-        if link.peer().role == Role::Worker {
-            node.spawn(Box::pin(serve(link, service.clone())));
-        } else {
-            link.close(CloseReason::Violation);
+        if link.peer().role != Role::Worker {
+            node.refuse(
+                &link,
+                format!("{} is a caller, and only a worker can have it as a seed", node.boot.node),
+            );
+        } else if node.adopt(&link) {
+            node.spawn(serve(link, service.clone()));
         }
     }
 }

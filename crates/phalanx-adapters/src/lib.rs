@@ -5,6 +5,7 @@ mod carrier;
 mod gossip;
 mod member;
 mod node;
+mod peers;
 mod settings;
 mod worker;
 

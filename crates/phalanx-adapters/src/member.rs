@@ -9,11 +9,11 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use phalanx_base::sorted::SortedMap;
-use phalanx_base::{Address, Boot, Lane, NodeId, Role, RosterState, Spawn};
+use phalanx_base::{Address, Boot, Lane, NodeId, Role, RosterState};
 use phalanx_membership::driver::{MembershipHandle, drive};
 use phalanx_membership::{ClusterView, Config, LocalMember, MemberEvent, Membership};
 use phalanx_placement::Placement;
-use phalanx_transport::{CloseReason, DialError, FrameCaps, FrameReceiver, Link};
+use phalanx_transport::{DialError, FrameCaps, FrameReceiver, Link};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
@@ -85,15 +85,15 @@ impl Member {
         let core = Membership::new(Config::lan(), local, random(), Instant::now().into_std());
         let gossip = Gossip::default();
         let (membership, driver) = drive(core.expect("the preset and one address are valid"), gossip.clone());
-        node.spawn(Box::pin(driver));
+        node.spawn(driver);
 
         let tags =
             watch::Sender::new([(node.boot.node.clone(), (node.boot.clone(), tags))].into_iter().collect());
         let mesh = Arc::new(Mesh { node: node.clone(), gossip, membership, own_tags, tags });
         let (publisher, members) = watch::channel(mesh.members());
-        node.spawn(Box::pin(mesh.clone().publish(publisher)));
-        node.spawn(Box::pin(mesh.clone().accept_links()));
-        node.spawn(Box::pin(mesh.clone().dial_missing(seeds)));
+        node.spawn(mesh.clone().publish(publisher));
+        node.spawn(mesh.clone().accept_links());
+        node.spawn(mesh.clone().dial_missing(seeds));
         Ok(Self { running, mesh, members, placement: Mutex::default() })
     }
 
@@ -118,8 +118,8 @@ impl Member {
 
     /// Returns the live member that owns `key` on a consistent-hash ring. Members that list the same members agree on it.
     ///
-    /// The keys of a failed member go to their standbys. Returns `None` just after the start, and while the key's owner and
-    /// both standbys are down. Ownership is not exclusive: each side of a network partition has its own owners.
+    /// The keys of a failed member go to their standbys. Returns `None` just after the start.
+    /// Ownership is not exclusive: each side of a network partition has its own owners.
     #[must_use]
     pub fn owner_of(&self, key: impl AsRef<[u8]>) -> Option<NodeId> {
         let view = self.mesh.view();
@@ -127,7 +127,14 @@ impl Member {
         if placement.version() != view.roster.version() {
             *placement = Placement::compute(&view.roster);
         }
-        placement.owner_of_key(key)?.acting(|node| view.is_alive(node)).cloned()
+
+        let owner = placement.owner_of_key(key)?;
+        let is_alive = |node: &NodeId| view.is_alive(node);
+
+        // If the standbys are down too, the next live member by name serves the key until the ring drops them.
+        let after = placement.owner_nodes().iter().filter(|node| **node > owner.node);
+        let mut successors = after.chain(placement.owner_nodes());
+        owner.acting(is_alive).or_else(|| successors.find(|node| is_alive(node))).cloned()
     }
 
     /// Returns the handle of `phalanx-membership`, which has the full view and the events.
@@ -274,20 +281,29 @@ impl Mesh {
 
     /// Serves a new link. Two members that dial each other at once keep both links, and gossip over the later one.
     fn adopt(self: &Arc<Self>, link: Link) {
-        if link.peer().role != Role::Control || link.peer().boot.node == self.node.boot.node {
-            return link.close(CloseReason::Violation);
+        let name = &self.node.boot.node;
+        if link.peer().role != Role::Control {
+            return self
+                .node
+                .refuse(&link, format!("{name} is a member, and a worker needs a caller as its seed"));
+        }
+        if link.peer().boot.node == *name {
+            return self.node.refuse(&link, format!("two members have the name {name}; rename one"));
+        }
+        if !self.node.adopt(&link) {
+            return;
         }
 
         let mesh = self.clone();
-        self.node.spawn(Box::pin(async move {
+        self.node.spawn(async move {
             let peer = link.peer().boot.clone();
             let gossip = mesh.gossip.serve(link.clone(), |lane, _, receiver| {
                 if lane == Lane::Event {
-                    mesh.node.spawn(Box::pin(mesh.clone().receive_tags(peer.clone(), receiver)));
+                    mesh.node.spawn(mesh.clone().receive_tags(peer.clone(), receiver));
                 }
             });
             tokio::join!(gossip, mesh.send_tags(&link));
-        }));
+        });
     }
 
     /// An error means that the link is lost, and the next one sends the tags again.

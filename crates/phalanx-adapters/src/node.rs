@@ -1,5 +1,6 @@
 //! The endpoint and the background tasks that members, callers and workers have in common.
 
+use std::fmt::Display;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -7,11 +8,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use phalanx_base::sorted::SortedSet;
 use phalanx_base::{Address, Boot, Entropy, Generation, Role, Spawn, Work};
 use phalanx_transport::{
-    AdmitAll, CloseReason, DialError, Endpoint, EndpointConfig, Link, LocalNode, Seams, SystemEntropy,
+    CloseReason, DialError, Endpoint, EndpointConfig, Link, LinkLost, LocalNode, Seams, SystemEntropy,
 };
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
+use crate::peers::Peers;
 use crate::settings::{Settings, StartError};
 
 /// How long a graceful stop waits for the peers to receive pending data.
@@ -20,13 +22,22 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of addresses whose refusals are remembered, so that each is logged once.
 const REFUSALS_MAX: usize = 1_024;
 
+/// The close code for a peer of the wrong kind or name. The detail text says what to do.
+const REFUSED: u16 = 2;
+
 /// A bound endpoint, and the spawner of its node's tasks.
 pub(crate) struct Node {
     pub(crate) boot: Boot,
     pub(crate) endpoint: Endpoint,
+    pub(crate) tasks: Arc<Tasks>,
+    peers: Arc<Peers>,
+    refusals: Mutex<SortedSet<SocketAddr>>,
+}
+
+/// Spawns tasks that end with their node. It does not hold the socket, because handles that outlive the node hold it.
+pub(crate) struct Tasks {
     runtime: Handle,
     stopped: CancellationToken,
-    refusals: Mutex<SortedSet<SocketAddr>>,
 }
 
 /// The application's hold on a node. Dropping it closes the links, and cancels the tasks.
@@ -40,31 +51,69 @@ impl Running {
         let config =
             EndpointConfig { listen_tls: false, listen_websocket: false, ..EndpointConfig::default() };
         let local = LocalNode { cluster: settings.cluster, boot: boot.clone(), role };
+        let peers = Arc::new(Peers::default());
         let endpoint =
-            Endpoint::bind(config, local, settings.credential, listen, &Seams::real(), Arc::new(AdmitAll))?;
+            Endpoint::bind(config, local, settings.credential, listen, &Seams::real(), peers.clone())?;
 
         // Binding has failed if there is no runtime.
-        let runtime = Handle::current();
-        let stopped = CancellationToken::new();
-        Ok(Self(Arc::new(Node { boot, endpoint, runtime, stopped, refusals: Mutex::default() })))
+        let tasks = Arc::new(Tasks { runtime: Handle::current(), stopped: CancellationToken::new() });
+        Ok(Self(Arc::new(Node { boot, endpoint, tasks, peers, refusals: Mutex::default() })))
     }
 
     /// Closes the links in a way that tells the peers of a graceful stop.
     pub(crate) async fn close(&self) {
         self.0.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_TIMEOUT).await;
-        self.0.stopped.cancel();
+        self.0.stop();
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, self.0.endpoint.wait_idle()).await;
     }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        self.0.endpoint.close(CloseReason::Dropped);
-        self.0.stopped.cancel();
+        self.0.stop();
     }
 }
 
 impl Node {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.spawn(Box::pin(work));
+    }
+
+    /// Closes the links that are still open, and cancels the tasks.
+    fn stop(&self) {
+        self.endpoint.close(CloseReason::Dropped);
+        self.tasks.stopped.cancel();
+        self.peers.clear();
+    }
+
+    pub(crate) async fn stopped(&self) {
+        self.tasks.stopped.cancelled().await;
+    }
+
+    /// Registers a new link. Returns false if it leads to a process that a later one has replaced.
+    pub(crate) fn adopt(self: &Arc<Self>, link: &Link) -> bool {
+        if !self.peers.insert(link) {
+            return false;
+        }
+
+        let node = self.clone();
+        let link = link.clone();
+        self.spawn(async move {
+            let lost = link.closed().await;
+            node.peers.remove(&link);
+            if let LinkLost::ClosedByPeer(CloseReason::Application { code: REFUSED, detail }) = lost {
+                node.log_refusal(link.remote(), &detail);
+            }
+        });
+        true
+    }
+
+    /// Closes a link to a peer that does not belong here. Both ends log `reason`.
+    pub(crate) fn refuse(&self, link: &Link, reason: String) {
+        self.log_refusal(link.remote(), &reason);
+        link.close(CloseReason::Application { code: REFUSED, detail: reason });
+    }
+
     /// Dials the sockets of `address` in turn, until a member or a caller answers.
     pub(crate) async fn dial(&self, address: &Address) -> Result<Link, DialError> {
         let mut error = DialError::TimedOut;
@@ -73,12 +122,17 @@ impl Node {
                 Ok(link) => return Ok(link),
                 Err(error) => error,
             };
+            if matches!(error, DialError::Stale { .. }) {
+                tracing::error!(node = %self.boot.node, "stopping because a later process has this node's name");
+                self.stop();
+                break;
+            }
             self.log_failure(socket, &error);
         }
         Err(error)
     }
 
-    /// Warns once of each address that refuses this node, as for a wrong secret. A peer that is down is normal.
+    /// Logs a failed dial. A peer that is down is normal, and a refusal, as for a wrong secret, is not.
     fn log_failure(&self, socket: SocketAddr, error: &DialError) {
         let is_refusal = !matches!(
             error,
@@ -90,16 +144,24 @@ impl Node {
                 | DialError::Lost(_)
         );
 
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
-        if is_refusal && refusals.len() < REFUSALS_MAX && refusals.insert(socket) {
-            tracing::warn!(%socket, %error, "cannot connect; retrying");
+        if is_refusal {
+            self.log_refusal(Some(socket), error);
         } else {
             tracing::debug!(%socket, %error, "a dial failed");
         }
     }
+
+    /// Warns once for each address.
+    fn log_refusal(&self, socket: Option<SocketAddr>, reason: &dyn Display) {
+        let Some(socket) = socket else { return };
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        if refusals.len() < REFUSALS_MAX && refusals.insert(socket) {
+            tracing::warn!(%socket, "cannot connect: {reason}");
+        }
+    }
 }
 
-impl Spawn for Node {
+impl Spawn for Tasks {
     fn spawn(&self, work: Work) {
         self.runtime.spawn(self.stopped.clone().run_until_cancelled_owned(work));
     }

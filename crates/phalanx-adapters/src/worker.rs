@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use phalanx_base::{Labels, Role, Spawn};
+use phalanx_base::{Labels, Role};
 use phalanx_jobs::wire::Standby;
 use phalanx_jobs::{
     Accepted, Config, Dial, Dialled, FinderConfig, JobHandlers, NoObserver, Operation, Target,
@@ -56,7 +56,7 @@ impl Worker {
             identity,
             config: Config::default(),
             jobs,
-            spawn: node.clone(),
+            spawn: node.tasks.clone(),
             observer: Arc::new(NoObserver),
             finder: Some((
                 FinderConfig::default(),
@@ -66,12 +66,14 @@ impl Worker {
         });
 
         let worker = service.clone();
-        running.0.spawn(Box::pin(async move {
+        running.0.spawn(async move {
             worker.discovered(seeds).await;
             while let Some(link) = new_links.recv().await {
-                node.spawn(Box::pin(serve(link, node.clone(), worker.clone())));
+                if node.adopt(&link) {
+                    node.spawn(serve(link, node.clone(), worker.clone()));
+                }
             }
-        }));
+        });
         Ok(Self { running, service })
     }
 
@@ -79,6 +81,11 @@ impl Worker {
     #[must_use]
     pub fn service(&self) -> &WorkerService {
         &self.service
+    }
+
+    /// Waits until the worker has stopped because a later process has taken its name. Cancellation safe.
+    pub async fn stopped(&self) {
+        self.running.0.stopped().await;
     }
 
     /// Refuses new calls, finishes the requests, stops the tasks and delivers their last events, all within `limit`.
@@ -105,13 +112,13 @@ async fn serve(link: Link, node: Arc<Node>, worker: WorkerService) {
         let link = link.clone();
         let carrier = carrier.clone();
         let worker = worker.clone();
-        let spawner = node.clone();
-        node.spawn(Box::pin(async move {
+        let spawner = node.tasks.clone();
+        node.spawn(async move {
             let accepted = accept(&carrier, lane, stream(sender, receiver), &worker, None, &*spawner).await;
             if matches!(accepted, Accepted::Refused) {
                 link.close(CloseReason::Violation);
             }
-        }));
+        });
     }
 
     worker.link_lost(carrier.id()).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use phalanx_adapters::{Caller, Member, Secret, Settings, StartError, Worker};
 use phalanx_jobs::{JobHandlers, Signal, TaskContext, job_class, request_fn, task_fn};
-use test_kit::until;
+use test_kit::{soon, until};
 
 job_class! { struct Double = "double", version 1 { request: u64 => u64, task: () => bool } }
 
@@ -94,9 +94,10 @@ async fn worker_reconnects_to_a_restarted_caller() {
     let caller = Caller::start(settings(&secret, "caller")).unwrap();
     let address = caller.local_addr();
     let worker = Worker::start(settings(&secret, "worker").seed(address), jobs()).unwrap();
-    caller.worker("worker").await.unwrap();
 
-    drop(caller);
+    // A handle does not keep the socket of its caller.
+    let _handle = caller.worker("worker").await.unwrap();
+    caller.shutdown().await;
     worker.service().view().wait_for(|view| view.owner.is_none()).await.unwrap();
     let restart = || Caller::start(settings(&secret, "caller").listen(address));
     let mut caller = None;
@@ -104,6 +105,41 @@ async fn worker_reconnects_to_a_restarted_caller() {
 
     let handle = caller.as_ref().unwrap().as_ref().unwrap().worker("worker").await.unwrap();
     assert_eq!(handle.request::<Double>(21).await.unwrap(), 42);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn later_process_with_the_same_name_stops_the_earlier_one() {
+    let secret = Secret::random();
+    let anna = Member::join(settings(&secret, "anna"), [("zone", "a")]).unwrap();
+    let join =
+        |zone| Member::join(settings(&secret, "bela").seed(anna.local_addr()), [("zone", zone)]).unwrap();
+
+    let first = join("first");
+    until("the first has joined", async || listed(&anna) == ["anna a", "bela first"]).await;
+    let _second = join("second");
+    until("the first has stopped", async || first.members().has_changed().is_err()).await;
+    until("the second has joined", async || listed(&anna) == ["anna a", "bela second"]).await;
+
+    let caller = Caller::start(settings(&secret, "caller")).unwrap();
+    let start = || Worker::start(settings(&secret, "worker").seed(caller.local_addr()), jobs()).unwrap();
+    let first = start();
+    let handle = caller.worker("worker").await.unwrap();
+    let _second = start();
+    soon("the first stops", first.stopped()).await;
+    until("the second answers", async || handle.request::<Double>(1).await.is_ok()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn last_live_member_owns_every_key() {
+    let secret = Secret::random();
+    let anna = Member::join(settings(&secret, "anna"), [("zone", "a")]).unwrap();
+    let others = ["bela", "cleo", "dora"]
+        .map(|name| Member::join(settings(&secret, name).seed(anna.local_addr()), [("zone", "b")]).unwrap());
+    until("all have joined", async || listed(&anna).len() == 4).await;
+
+    drop(others);
+    until("the others have failed", async || listed(&anna).len() == 1).await;
+    assert!((0..100).all(|user| anna.owner_of(format!("user:{user}")).as_ref() == Some(anna.name())));
 }
 
 #[tokio::test]
