@@ -56,6 +56,7 @@ impl TlsProvider {
     /// uses SHA-256, which processors accelerate in hardware.
     #[must_use]
     pub fn ring() -> Self {
+        #[allow(deprecated, reason = "only the latest releases of rustls have the replacement")]
         let mut provider = rustls::crypto::ring::default_provider();
         provider
             .cipher_suites
