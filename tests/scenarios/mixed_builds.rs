@@ -135,9 +135,8 @@ async fn core_control_node_cannot_join_a_cluster_that_has_work_for_the_services(
         let name = format!("late-{kind}-core");
         let core = cluster.control_builder(&name).without_services().start().await.unwrap();
         let advice = format!("build {name} with the crate `phalanx`");
-        let shows_advice =
-            || core.notices().borrow().iter().any(|notice| notice.to_string().contains(&advice));
-        until("the core node shows the advice", async || shows_advice()).await;
+        soon("the core node stops", core.stopped()).await;
+        assert!(!logs().with(&["stopping", &advice]).is_empty());
 
         assert!(control.cluster().borrow().member(core.id()).is_none());
         assert_eq!(
@@ -147,6 +146,26 @@ async fn core_control_node_cannot_join_a_cluster_that_has_work_for_the_services(
         drop(core);
         cluster.shutdown().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batch_and_core_control_node_that_arrive_together_are_not_both_admitted() {
+    let mut cluster = Cluster::start(&["race-full"], &[]).await;
+    add_worker(&mut cluster, "race-worker", true).await;
+    let control = cluster.control("race-full").clone();
+
+    // The node asks to join after the batch has passed its check, and before it is stored.
+    control.releases().admit_service_work().await.unwrap();
+    let core = cluster.control_builder("race-core").without_services().start().await.unwrap();
+    match control.batch::<Square>(1..=2).name("kept").submit().await {
+        Ok(_) => {
+            soon("the core node stops", core.stopped()).await;
+            assert!(control.cluster().borrow().member(core.id()).is_none());
+        }
+        Err(error) => assert!(error.to_string().contains("race-core was built without services"), "{error}"),
+    }
+    drop(core);
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -151,6 +151,8 @@ impl Artifacts {
             }
             _ => error,
         })?;
+        self.catalog.admit_work().await?;
+
         let record = self.records.get(TABLE, name);
         let stored = match record.as_ref().map(|record| StoredArtifact::decode(&record.value)) {
             Some(Some(stored)) => StoredArtifact { len: len.or(stored.len), ..stored },

@@ -60,12 +60,15 @@ impl Catalog {
         }
     }
 
-    /// Catches up, which fails while the records of an older version await their import, and while a control node has no
-    /// services.
+    /// Catches up, which fails while the records of an older version await their import.
     pub(crate) async fn check_supported(&self) -> Result<(), BatchError> {
         self.0.records.catch_up().await.map_err(|error: RecordError| BatchError::unavailable(error))?;
-        self.0.releases.admit_service_work().await?;
         Ok(self.0.cache.update().await?)
+    }
+
+    /// Checks that every control node could run a new batch, or store its files.
+    pub(crate) async fn admit_work(&self) -> Result<(), BatchError> {
+        Ok(self.0.releases.admit_service_work().await?)
     }
 
     /// Returns the owner's incomplete submissions that a new batch or pipeline replaces. `id` is its own ID, if it has one.

@@ -222,7 +222,8 @@ impl Session {
             return Err(BatchError::invalid("a new batch cannot have a revision"));
         }
         self.may_submit(spec)?;
-        self.parts.catalog.check_supported().await
+        self.parts.catalog.check_supported().await?;
+        self.parts.catalog.admit_work().await
     }
 
     /// Checks that the cluster can run a new batch, and returns the warnings.

@@ -257,14 +257,18 @@ impl Node {
         }));
     }
 
-    /// Handles a lost link that a control node closed because of a name conflict or an invalid certificate.
-    /// Ignores other losses.
+    /// Handles a lost link that a control node closed because it refuses this node. Ignores other losses.
     pub(crate) fn note_refusal(&self, link: &Link, lost: &LinkLost) {
         let LinkLost::ClosedByPeer(CloseReason::Application { code, detail }) = lost else { return };
         match *code {
             _ if link.peer().role != Role::Control => {}
             NAME_CONFLICT => self.name_conflicts.handle_refused(detail),
             CERTIFICATE_INVALID => self.name_conflicts.handle_unauthorized(detail),
+            #[cfg(feature = "control")]
+            super::outdated::NEEDS_SERVICES => {
+                self.name_conflicts.handle_unauthorized(detail);
+                self.stop_if_newcomer_without_services(detail);
+            }
             _ => {}
         }
     }

@@ -28,6 +28,9 @@ fn advice(node: &NodeId, release: Release, feature: &Feature) -> String {
 /// How often a node without services checks whether the cluster state has work for them, while that state changes.
 const WORK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The close code for a control node that is refused because it has no services. The detail text says what to do.
+pub(super) const NEEDS_SERVICES: u16 = 8;
+
 fn services_advice(node: &NodeId) -> String {
     format!(
         "the control node {node} was built without services, and the cluster has batches, schedules, jobs or data sets; \
@@ -83,7 +86,11 @@ impl Node {
         if let Some(feature) = control.releases.newest_in_use().filter(|feature| !feature.is_in(release)) {
             return Some(refusal(advice(peer, release, &feature)));
         }
-        control.releases.members().iter().find_map(|member| mismatch(peer, capabilities, member)).map(refusal)
+
+        let detail =
+            control.releases.members().iter().find_map(|member| mismatch(peer, capabilities, member))?;
+        let code = if capabilities.has_services { CERTIFICATE_INVALID } else { NEEDS_SERVICES };
+        Some(CloseReason::Application { code, detail })
     }
 
     /// Notes the capabilities of the control node at the other end of a new link, and refuses the link if one of the two
@@ -95,6 +102,12 @@ impl Node {
             tracing::warn!(peer = %link.peer().boot, "refused a control node because of a version: {reason}");
         }
 
+        // An older cluster does not know that it must refuse this node.
+        let came_second = self.boot.generation > link.peer().boot.generation;
+        if came_second && let CloseReason::Application { detail, .. } = &reason {
+            self.stop_if_newcomer_without_services(detail);
+        }
+
         self.refuse_control_node(link, reason);
         false
     }
@@ -102,20 +115,44 @@ impl Node {
     /// Refuses the link to a control node without services if the cluster has work for them. Returns whether the link may
     /// be used.
     pub(super) async fn admit_without_services(self: &Arc<Self>, link: &Link) -> bool {
-        if !self.control().releases.has_service_work().await {
+        let peer = &link.peer().boot.node;
+        if self.control().releases.admit_without_services(peer).await {
             return true;
         }
 
-        // The refused node logs the reason, and shows it as a notice.
-        self.refuse_control_node(link, refusal(services_advice(&link.peer().boot.node)));
+        let detail = services_advice(peer);
+        tracing::warn!("refused a control node: {detail}");
+        self.refuse_control_node(link, CloseReason::Application { code: NEEDS_SERVICES, detail });
         false
     }
 
-    /// Stops this node, which has no services, as soon as its replica holds work for them.
+    /// Stops this node if it has no services, and cannot join a cluster for that `reason`. It would otherwise keep the workers
+    /// that reach it first. Nodes that share a cluster state keep running, so that a stray peer cannot stop a cluster.
+    pub(super) fn stop_if_newcomer_without_services(&self, reason: &str) {
+        let Some(control) = self.control.as_ref().filter(|control| !control.releases.has_services()) else {
+            return;
+        };
+
+        let has_state = control.state.local_status().mode != StateMode::Unformed;
+        let has_peers = control.releases.members().iter().any(|it| it.is_alive && it.node != self.boot.node);
+        if !(has_state && has_peers) {
+            tracing::error!("stopping: {reason}");
+            self.end();
+        }
+    }
+
+    /// Stops this node, which has no services, as soon as the cluster state holds work for them.
     pub(crate) async fn stop_if_services_are_needed(self: Arc<Self>) {
-        let mut changes = self.control().state.key_changes();
-        while !self.control().releases.has_service_work().await {
-            changes.changed().await;
+        let control = self.control();
+        let mut changes = control.state.key_changes();
+        loop {
+            if !control.releases.has_service_work().await {
+                changes.changed().await;
+            } else if control.records.catch_up().await.is_ok() && control.releases.has_service_work().await {
+                // The work was not removed while this node was down.
+                break;
+            }
+
             sleep(WORK_CHECK_INTERVAL).await;
             changes.drain(|_| {});
         }

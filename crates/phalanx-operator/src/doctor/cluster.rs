@@ -198,3 +198,21 @@ pub(super) fn held_back(facts: &Facts) -> Vec<Finding> {
     let remedy = "Start each with the newest version, or run `phalanx remove NODE` if it is gone for good.";
     vec![Finding::new("upgrade-held-back", nodes, description, remedy)]
 }
+
+/// Reports the control nodes without services, if others have them.
+#[cfg(feature = "json")]
+pub(super) fn without_services(facts: &Facts) -> Vec<Finding> {
+    let Some(versions) = &facts.versions else { return Vec::new() };
+    let lacking = versions.members.iter().filter(|member| !member.has_services);
+    let nodes: Vec<String> = lacking.map(|member| member.node.clone()).collect();
+    if nodes.is_empty() || nodes.len() == versions.members.len() {
+        return Vec::new();
+    }
+
+    let description = format!(
+        "These control nodes were built without services: {}. The cluster refuses batches, schedules, jobs and data sets.",
+        name_list(&nodes)
+    );
+    let remedy = "Restart each with a build on the crate `phalanx`, or run `phalanx remove NODE` if it is gone for good.";
+    vec![Finding::new("node-without-services", nodes, description, remedy)]
+}

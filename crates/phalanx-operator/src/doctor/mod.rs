@@ -62,6 +62,8 @@ const RULES: &[Rule] = &[
     cluster::versions,
     #[cfg(feature = "json")]
     cluster::held_back,
+    #[cfg(feature = "json")]
+    cluster::without_services,
     nodes::notices,
     nodes::disconnected,
     nodes::unresponsive,

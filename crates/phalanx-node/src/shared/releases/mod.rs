@@ -9,7 +9,7 @@
 //! The record also shows which nodes were built without the services. The ring would give such a node batches or jobs that it
 //! cannot run, so the cluster has either such a node or such work, and refuses whichever comes second.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use phalanx_base::release::{Feature, Release};
@@ -19,7 +19,7 @@ use phalanx_consensus::StateStatus;
 use phalanx_consensus::internal::Consensus;
 use phalanx_membership::{ClusterView, Liveness};
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::records::{RecordError, RecordTable, Records, Write};
 
@@ -38,6 +38,9 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of announcements at which a node forgets those of former members. It exceeds the size of any roster.
 const ANNOUNCED_MAX: usize = 1_024;
+
+/// The time that admitted work has to reach the cluster state, and an admitted node to reach the roster.
+const ADMISSION_TIME: Duration = Duration::from_secs(5);
 
 fn encode(release: Release) -> Vec<u8> {
     postcard::to_stdvec(&(FORMAT, release)).expect("numbers always encode")
@@ -107,7 +110,7 @@ pub enum FeatureError {
     /// A member was built without the services.
     #[error(
         "the control node {node} was built without services, so the cluster cannot run batches, jobs or data sets; build it \
-         with the crate `phalanx` instead of `phalanx-core`, or run `phalanx remove {node}`"
+         with the crate `phalanx` instead of `phalanx-core`, or run `phalanx remove {node}` if it is gone for good"
     )]
     #[expect(missing_docs, reason = "the message describes the field")]
     NoServices { node: NodeId },
@@ -154,6 +157,16 @@ struct Inner {
     without_services: watch::Sender<SortedSet<NodeId>>,
     /// The prefixes of the keys that hold work for the services.
     service_work: &'static [&'static str],
+    admissions: Mutex<Admissions>,
+}
+
+/// What this node has admitted, and the cluster state or the roster may not show yet.
+#[derive(Default)]
+struct Admissions {
+    /// When it last admitted work for the services.
+    work_at: Option<Instant>,
+    /// The latest node without services that has asked to join, and the time by which it will have joined.
+    newcomer: Option<(NodeId, Instant)>,
 }
 
 /// The watches on everything from which the members and their capabilities follow.
@@ -194,6 +207,7 @@ impl Releases {
             announced: watch::Sender::default(),
             without_services: watch::Sender::default(),
             service_work,
+            admissions: Mutex::default(),
         }))
     }
 
@@ -249,10 +263,50 @@ impl Releases {
     /// # Errors
     /// See [`check_services`](Self::check_services).
     pub async fn admit_service_work(&self) -> Result<(), FeatureError> {
-        match self.check_services() {
+        match self.check_services().and_then(|()| self.note_work()) {
             Err(error) if !Box::pin(self.has_service_work()).await => Err(error),
             _ => Ok(()),
         }
+    }
+
+    /// Notes that work is about to be stored, unless a node without services is about to join.
+    fn note_work(&self) -> Result<(), FeatureError> {
+        let now = Instant::now();
+        let mut admissions = self.admissions();
+        if let Some((node, until)) = &admissions.newcomer
+            && now < *until
+            && self.0.view.borrow().member(node).is_none()
+        {
+            return Err(FeatureError::NoServices { node: node.clone() });
+        }
+
+        admissions.work_at = Some(now);
+        Ok(())
+    }
+
+    /// Returns whether `peer`, which has no services, may link to this node.
+    pub(crate) async fn admit_without_services(&self, peer: &NodeId) -> bool {
+        // This replica may be behind, and may need the peer to catch up. A member stops by itself if it finds work.
+        if self.0.state.borrow().members.iter().any(|member| member.node == *peer) {
+            return true;
+        }
+        if self.has_service_work().await {
+            return false;
+        }
+
+        let now = Instant::now();
+        let stored_at = {
+            let mut admissions = self.admissions();
+            let stored_at = admissions.work_at.map_or(now, |at| now.max(at + ADMISSION_TIME));
+            admissions.newcomer = Some((peer.clone(), stored_at + ADMISSION_TIME));
+            stored_at
+        };
+        sleep_until(stored_at).await;
+        !self.has_service_work().await
+    }
+
+    fn admissions(&self) -> MutexGuard<'_, Admissions> {
+        self.0.admissions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Updates the watch on the members without services, until the node stops.

@@ -28,6 +28,15 @@ pub struct MemberVersionView {
     pub version: Option<String>,
     /// Whether the node is older than another member, or is down with an unknown version.
     pub holds_back: bool,
+    /// False if the node was built without the services, which keeps the cluster from running batches, jobs and data sets.
+    pub has_services: bool,
+}
+
+impl MemberVersionView {
+    /// Describes a node whose version is too old or unknown, in a cluster that has no record of versions.
+    pub(super) fn outdated(node: String, version: Option<String>) -> Self {
+        Self { node, version, holds_back: true, has_services: true }
+    }
 }
 
 impl VersionsView {
@@ -38,6 +47,7 @@ impl VersionsView {
             node: member.node.to_string(),
             version: member.release.map(|release| release.to_string()),
             holds_back: if member.release.is_some() { member.release < newest } else { !member.is_alive },
+            has_services: member.has_services,
         });
 
         let minimum = releases.minimum();

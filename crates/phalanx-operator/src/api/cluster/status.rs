@@ -180,7 +180,7 @@ pub(crate) async fn find_node_without(
         let version = metrics.as_deref().and_then(build_version);
         if !version.is_some_and(|version| has(version, feature)) {
             let version = version.map(str::to_owned);
-            return Ok(Some(MemberVersionView { node: node.to_string(), version, holds_back: true }));
+            return Ok(Some(MemberVersionView::outdated(node.to_string(), version)));
         }
     }
     Ok(None)
@@ -224,11 +224,7 @@ impl StatusView {
         match &self.versions {
             Some(versions) => versions.member_without(feature).cloned(),
             None if has(&self.version, feature) => None,
-            None => Some(MemberVersionView {
-                node: self.node.clone(),
-                version: Some(self.version.clone()),
-                holds_back: true,
-            }),
+            None => Some(MemberVersionView::outdated(self.node.clone(), Some(self.version.clone()))),
         }
     }
 }
