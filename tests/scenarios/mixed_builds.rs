@@ -169,6 +169,36 @@ async fn batch_and_core_control_node_that_arrive_together_are_not_both_admitted(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn node_that_returns_with_removed_work_admits_a_core_member() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&["stale-a", "stale-b"], &[]).await;
+    let start_returning = async |cluster: &mut Cluster| {
+        let store = phalanx::FileStore::open(directory.path().join("node")).unwrap();
+        let environment = phalanx::Environment::real().unwrap().with_store(store);
+        cluster.adopt_control(
+            cluster.control_builder("stale-c").environment(environment).start().await.unwrap(),
+        );
+        cluster.formed().await;
+    };
+    start_returning(&mut cluster).await;
+
+    let jobs = cluster.control("stale-c").jobs();
+    let name: phalanx::JobName = "kept".parse().unwrap();
+    jobs.apply(Jobs::spec::<Square>(name.clone(), &2, Count::Exactly(0)).unwrap()).await.unwrap();
+    drop(jobs);
+    cluster.take_control("stale-c").shutdown().await;
+
+    let control = cluster.control("stale-a").clone();
+    control.jobs().remove(&name).await.unwrap();
+    until("the job is gone", async || control.jobs().list().await.is_empty()).await;
+    add_core_control(&mut cluster, "stale-core").await;
+
+    start_returning(&mut cluster).await;
+    assert!(logs().with(&["refused a control node", "stale-core"]).is_empty());
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn control_node_that_is_rolled_back_to_the_core_stops() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&[], &[]).await;

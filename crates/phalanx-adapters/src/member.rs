@@ -118,10 +118,15 @@ impl Member {
 
     /// Returns the live member that owns `key` on a consistent-hash ring. Members that list the same members agree on it.
     ///
-    /// The keys of a failed member go to their standbys. Returns `None` just after the start.
+    /// The keys of a failed member go to their standbys. Returns `None` just after the start, and once this member has stopped.
     /// Ownership is not exclusive: each side of a network partition has its own owners.
     #[must_use]
     pub fn owner_of(&self, key: impl AsRef<[u8]>) -> Option<NodeId> {
+        let has_stopped = self.members.has_changed().is_err();
+        if has_stopped {
+            return None;
+        }
+
         let view = self.mesh.view();
         let mut placement = self.placement.lock().unwrap_or_else(PoisonError::into_inner);
         if placement.version() != view.roster.version() {

@@ -118,6 +118,7 @@ async fn later_process_with_the_same_name_stops_the_earlier_one() {
     until("the first has joined", async || listed(&anna) == ["anna a", "bela first"]).await;
     let _second = join("second");
     until("the first has stopped", async || first.members().has_changed().is_err()).await;
+    assert_eq!(first.owner_of("user:42"), None);
     until("the second has joined", async || listed(&anna) == ["anna a", "bela second"]).await;
 
     let caller = Caller::start(settings(&secret, "caller")).unwrap();

@@ -167,7 +167,7 @@ impl Node {
         // The learner of a single-voter group would take over the state during the backoff that follows the reason.
         let may_take_over = self.control().state.local_status().mode == StateMode::SingleVoter;
         if may_take_over && release >= Release::V0_1_13 {
-            self.dismiss(&link.peer().boot);
+            self.dismiss(link);
         }
 
         // A dismissed node must dial to learn that, and each repetition of the reason would renew its backoff.
@@ -183,7 +183,7 @@ impl Node {
             link.close(reason);
 
             if gets_reason && release >= Release::V0_1_13 {
-                node.dismiss(&link.peer().boot);
+                node.dismiss(&link);
             }
         }));
     }
@@ -200,8 +200,14 @@ impl Node {
     ///
     /// Released nodes stop only if a peer knows a later generation of them, so this node pretends to know one. A restarted
     /// process has a later generation still.
-    fn dismiss(&self, peer: &Boot) {
+    fn dismiss(&self, link: &Link) {
+        // A node without services knows its own close code, and decides by itself whether to stop.
+        if link.introduction().lacks_services {
+            return;
+        }
+
         // A node that has started apart from an older cluster must not stop that cluster.
+        let peer = &link.peer().boot;
         let view = self.control().membership.view().borrow().clone();
         if !view.majority || !view.roster.entries().iter().any(|entry| entry.node == peer.node) {
             return;

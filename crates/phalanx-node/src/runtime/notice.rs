@@ -118,7 +118,7 @@ impl fmt::Display for Notice {
             | Self::NameTwice { reason, .. }
             | Self::Provisioning { reason, .. }
             | Self::SecretsUnread { reason, .. } => f.write_str(reason),
-            Self::NotLetIn { reason, .. } => write!(f, "control nodes refuse this worker: {reason}"),
+            Self::NotLetIn { reason, .. } => write!(f, "control nodes refuse this node: {reason}"),
             Self::WorkersRefuse { workers, .. } => {
                 let names: Vec<_> = workers.iter().take(NAMES_MAX).map(NodeId::as_str).collect();
                 write!(

@@ -210,7 +210,8 @@ pub(super) fn without_services(facts: &Facts) -> Vec<Finding> {
     }
 
     let description = format!(
-        "These control nodes were built without services: {}. The cluster refuses batches, schedules, jobs and data sets.",
+        "These control nodes were built without services: {}. A cluster that has batches, schedules, jobs or data sets stops \
+         such nodes, and a cluster that has none refuses new ones.",
         name_list(&nodes)
     );
     let remedy = "Restart each with a build on the crate `phalanx`, or run `phalanx remove NODE` if it is gone for good.";

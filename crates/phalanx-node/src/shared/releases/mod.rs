@@ -291,7 +291,11 @@ impl Releases {
             return true;
         }
         if self.has_service_work().await {
-            return false;
+            // The work may have been removed while this node was down.
+            self.0.records.refresh().await;
+            if self.has_service_work().await {
+                return false;
+            }
         }
 
         let now = Instant::now();
