@@ -60,7 +60,7 @@ impl Running {
         Ok(Self(Arc::new(Node { boot, endpoint, tasks, peers, refusals: Mutex::default() })))
     }
 
-    /// Closes the links in a way that tells the peers of a graceful stop.
+    /// Flushes and closes the links, so that the peers see a graceful shutdown.
     pub(crate) async fn close(&self) {
         self.0.endpoint.close_flushed(CloseReason::Shutdown, FLUSH_TIMEOUT).await;
         self.0.stop();

@@ -135,7 +135,8 @@ impl ControlContext {
         events: EventSink,
     ) -> Result<Self, StartError> {
         let advertised = AdvertisedAddresses::new(node.endpoint.local_addr(), options.addresses.clone());
-        let (gossip, addresses) = (Gossip::default(), advertised.subscribe().borrow().clone());
+        let gossip = Gossip::default();
+        let addresses = advertised.subscribe().borrow().clone();
         let membership = start_membership(&node, &options, addresses, gossip.clone())?;
         let served_before = cluster::served_before(node.environment.store.as_ref());
         let ControlOptions { expected_controls, form_deadline, refuses_shared_key, .. } = options;

@@ -90,11 +90,12 @@ phalanx_base::opaque_debug!(ControlSide);
 impl ControlSide {
     /// Returns a tracker of the keys that this node owns. `ring_key` maps a key to its position on the ring.
     pub fn owned<K: Ord>(&self, ring_key: fn(&K) -> NodeId) -> Owned<K> {
-        let (view, state) = (self.membership.view(), self.state.status_changes());
+        let view = self.membership.view();
+        let state = self.state.status_changes();
         Owned::new(self.ownership.clone(), view, self.metadata.sync_state(), state, ring_key)
     }
 
-    /// Subscribes to the workers that operators tell the cluster to forget, at any control node.
+    /// Subscribes to requests to forget a worker, whichever control node has received them.
     pub fn subscribe_forgotten(&self) -> broadcast::Receiver<NodeId> {
         self.forgotten.subscribe()
     }

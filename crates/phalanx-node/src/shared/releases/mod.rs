@@ -53,7 +53,7 @@ fn decode(value: &[u8]) -> Option<Release> {
 /// The byte that follows the release of a member without the services.
 const NO_SERVICES: u8 = 1;
 
-/// What a control node can do.
+/// A control node's release, and whether it was built with the services.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Capabilities {
     pub(crate) release: Release,
@@ -160,7 +160,7 @@ struct Inner {
     admissions: Mutex<Admissions>,
 }
 
-/// What this node has admitted, and the cluster state or the roster may not show yet.
+/// Recent admissions by this node, which may not have reached the cluster state or the roster yet.
 #[derive(Default)]
 struct Admissions {
     /// When it last admitted work for the services.
