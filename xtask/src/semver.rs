@@ -23,6 +23,9 @@ const MOVED: [&str; 5] = [
     "phalanx_operator::DryRun",
 ];
 
+/// The crates that only re-export the crate whose name has the suffix `_core`.
+const FACADES: [&str; 2] = ["phalanx", "phalanx_node"];
+
 /// Runs the task. Checks all crates before it reports a failure.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let [revision] = arguments else { return Err("semver takes the commit of a release".to_owned()) };
@@ -30,7 +33,10 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let target = workspace.target.join("semver");
     let baseline = document(&crate::compat::files(&workspace, revision)?, &target, "baseline")?;
     let current = document(&workspace.root, &target, "current")?;
-    substitute_core(&current).map_err(|error| format!("cannot read the API of phalanx-core: {error}"))?;
+    for facade in FACADES {
+        let substituted = substitute_core(&current, facade);
+        substituted.map_err(|error| format!("cannot read the API of {facade}_core: {error}"))?;
+    }
 
     let mut broken = Vec::new();
     for package in workspace.libraries() {
@@ -59,11 +65,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     }
 }
 
-/// Replaces the facade's rustdoc JSON with that of the core, which defines the items that the facade re-exports. The `api` step
+/// Replaces a facade's rustdoc JSON with that of its core, which defines the items that the facade re-exports. The `api` step
 /// of `cargo xtask lint` checks that the facade has every released path.
-fn substitute_core(directory: &Path) -> std::io::Result<()> {
-    let core = fs::read_to_string(directory.join("phalanx_core.json"))?;
-    fs::write(directory.join("phalanx.json"), core.replace("\"phalanx_core\"", "\"phalanx\""))
+fn substitute_core(directory: &Path, facade: &str) -> std::io::Result<()> {
+    let core = fs::read_to_string(directory.join(format!("{facade}_core.json")))?;
+    let renamed = core.replace(&format!("\"{facade}_core\""), &format!("\"{facade}\""));
+    fs::write(directory.join(format!("{facade}.json")), renamed)
 }
 
 fn reports_only_moved_structs(report: &str) -> bool {

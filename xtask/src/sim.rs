@@ -27,7 +27,7 @@ const CONSENSUS: &str = "--package phalanx-consensus --lib";
 const DATA: &str = "--package phalanx-data --lib";
 const JOBS: &str = "--package phalanx-jobs --lib";
 const METADATA: &str = "--package phalanx-metadata --test suite";
-const NODE: &str = "--package phalanx-node --lib";
+const NODE: &str = "--package phalanx-node-core --lib";
 const SIMULATED_DISKS: &str = "--package phalanx-sim --lib";
 const SIMULATOR: &str = "--package phalanx-sim --test suite";
 

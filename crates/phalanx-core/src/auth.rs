@@ -20,12 +20,12 @@
 
 #[cfg(feature = "control")]
 #[doc(inline)]
-pub use phalanx_node::{
+pub use phalanx_node_core::{
     CertificateChangeError, CertificateStatus, Certificates, CredentialState, CredentialStatus, Operator,
     OperatorError, OperatorListener, OperatorQuestion, OperatorStream, OperatorToken,
 };
 #[doc(inline)]
-pub use phalanx_node::{OperatorCounts, kept_login};
+pub use phalanx_node_core::{OperatorCounts, kept_login};
 #[doc(inline)]
 pub use phalanx_transport::{
     Certificate, CertificateError, CertificateKey, CertificateKind, Login, LoginError, OperatorRole,

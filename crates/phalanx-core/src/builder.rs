@@ -1,6 +1,6 @@
 //! The settings that the builders of control nodes and workers share.
 
-use phalanx_node::internal::Setup;
+use phalanx_node_core::internal::Setup;
 use phalanx_transport::Credential;
 
 /// Returns the default settings of a node of this build.

@@ -35,9 +35,9 @@ pub use phalanx_membership::driver::RemoveFailed;
 pub use phalanx_membership::{ClusterView, Liveness, MemberEvent, MemberView};
 #[cfg(feature = "control")]
 #[doc(inline)]
-pub use phalanx_node::{Formation, Ownership, SyncState};
+pub use phalanx_node_core::{Formation, Ownership, SyncState};
 #[doc(inline)]
-pub use phalanx_node::{Notice, PublishError};
+pub use phalanx_node_core::{Notice, PublishError};
 #[doc(inline)]
 pub use phalanx_placement::{Placement, Plan};
 

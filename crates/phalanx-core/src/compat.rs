@@ -14,7 +14,7 @@ pub(crate) fn ended_by_worker_stop(end: &End) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use phalanx_node::internal::RecordError;
+    use phalanx_node_core::internal::RecordError;
 
     use crate::{
         CertificateChangeError, JobChangeError, JobEditError, LabelsChangeError, RuleChangeError,

@@ -13,6 +13,6 @@ pub use phalanx_discovery::{
     StrategyAddress, StrategyError,
 };
 #[doc(inline)]
-pub use phalanx_node::{DiscoveryView, SocketView, StrategyView};
+pub use phalanx_node_core::{DiscoveryView, SocketView, StrategyView};
 
 pub use crate::peers::IntoPeers;

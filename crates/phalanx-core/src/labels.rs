@@ -15,7 +15,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Labels, NodeId, NodeStatus};
 use phalanx_consensus::internal::StateFault;
 use phalanx_jobs::{ControlService, Nodes, WorkerChange};
-use phalanx_node::internal::{
+use phalanx_node_core::internal::{
     ControlContext, HostedChange, HostedChanges, RecordError, RecordObserver, RecordTable, Records, Service,
     Write, until,
 };

@@ -65,7 +65,7 @@ pub use phalanx_jobs::{
     TaskContext, event_fn, job_class, request_fn, task_fn,
 };
 #[doc(inline)]
-pub use phalanx_node::{Config, Environment, FileStore};
+pub use phalanx_node_core::{Config, Environment, FileStore};
 #[doc(inline)]
 pub use phalanx_transport::Secret;
 

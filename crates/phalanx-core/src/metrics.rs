@@ -13,6 +13,6 @@ pub use phalanx_base::{TraceParent, TraceParentError};
 #[doc(inline)]
 pub use phalanx_jobs::{Tracer, current_trace};
 #[doc(inline)]
-pub use phalanx_node::{
+pub use phalanx_node_core::{
     MetricFamily, MetricKind, MetricSeries, MetricValue, MetricsError, MetricsFormat, NodeMetrics,
 };

@@ -49,7 +49,7 @@ pub use phalanx_discovery::Resolver;
 #[doc(inline)]
 pub use phalanx_jobs::{NoObserver, Observation, Observer, Spawn};
 #[doc(inline)]
-pub use phalanx_node::{
+pub use phalanx_node_core::{
     ConnectError, FileStoreError, MemoryStore, Meter, ReadyError, SecretChangeError, StartError, Store,
     StoreError, SystemMeter, SystemWallClock, TokioSpawn, WallClock,
 };

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use phalanx_base::{Address, AddressList, AddressListError};
 use phalanx_discovery::StaticPeers;
-use phalanx_node::internal::Setup;
+use phalanx_node_core::internal::Setup;
 
 /// Addresses of control nodes: a socket address, an [`Address`], a string such as
 /// `"10.0.0.1:7000, control-2"`, or a list of any of these.

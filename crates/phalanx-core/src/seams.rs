@@ -30,4 +30,4 @@ pub use phalanx_transport::{
 };
 
 #[doc(inline)]
-pub use phalanx_node::{Meter, Store, StoreError, WallClock};
+pub use phalanx_node_core::{Meter, Store, StoreError, WallClock};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use phalanx_base::{Boot, Labels, NodeId, NodeStatus, Role};
 use phalanx_jobs::{Operation, OperationReply, StopProgress};
-use phalanx_node::internal::{Running, Setup};
-use phalanx_node::{DiscoveryView, NodeMetrics, Notice, OperatorCounts, ReadyError, StartError};
+use phalanx_node_core::internal::{Running, Setup};
+use phalanx_node_core::{DiscoveryView, NodeMetrics, Notice, OperatorCounts, ReadyError, StartError};
 use phalanx_transport::{Credential, Login};
 use tokio::sync::watch;
 

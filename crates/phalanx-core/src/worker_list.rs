@@ -14,7 +14,7 @@ use phalanx_jobs::internal::{HostReply, Refreshed, WorkerFeed};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, Directory, NodeSummary, Nodes};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, Locations, NodeSpawn, Service};
+use phalanx_node_core::internal::{ControlContext, Locations, NodeSpawn, Service};
 use phalanx_placement::{Assignees, Preferences, Requirements};
 use tokio::sync::{SetOnce, broadcast, watch};
 use tokio::time::{Instant, sleep};

@@ -1,10 +1,10 @@
-//! Checks the boundary between the kernel and the services: no identifier in `phalanx-node` names a service.
+//! Checks the boundary between the kernel and the services: no identifier in `phalanx-node-core` names a service.
 //! The `layers` rule keeps the services out of the kernel's dependencies.
 
 use super::Violation;
 use super::source::{Source, Sources};
 
-const KERNEL: &str = "crates/phalanx-node/src/";
+const KERNEL: &str = "crates/phalanx-node-core/src/";
 
 /// The beginnings of the words that name a service or its objects.
 const STEMS: &[&str] = &["topic", "mqtt", "broker", "retained", "supervis", "provision", "repair"];
@@ -69,17 +69,18 @@ mod tests {
     #[test]
     fn service_names_in_the_kernel_are_reported() {
         for name in ["topics", "serve_mqtt", "DataSets", "JobSupervisor", "DATA_BYTES", "spawn_topics"] {
-            let found = found("crates/phalanx-node/src/a.rs", &format!("//! A.\nfn f() {{ {name}() }}\n"));
+            let found =
+                found("crates/phalanx-node-core/src/a.rs", &format!("//! A.\nfn f() {{ {name}() }}\n"));
             assert_eq!(found.len(), 1, "{name}");
-            assert_eq!(found[0].location, "crates/phalanx-node/src/a.rs:2");
+            assert_eq!(found[0].location, "crates/phalanx-node-core/src/a.rs:2");
         }
     }
 
     #[test]
     fn other_words_comments_released_names_and_other_crates_pass() {
         for (path, text) in [
-            ("crates/phalanx-node/src/a.rs", "// topics\nfn metadata(datagram: Datagram) {}"),
-            ("crates/phalanx-node/src/runtime/spawn.rs", "fn spawn_topics() {}"),
+            ("crates/phalanx-node-core/src/a.rs", "// topics\nfn metadata(datagram: Datagram) {}"),
+            ("crates/phalanx-node-core/src/runtime/spawn.rs", "fn spawn_topics() {}"),
             ("crates/phalanx-broker/src/a.rs", "fn topics() {}"),
         ] {
             assert_eq!(found(path, text), [], "{text}");

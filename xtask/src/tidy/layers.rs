@@ -45,7 +45,10 @@ const BELOW_SUPERVISION: &[&str] = &[BASE, "phalanx-placement"];
 /// The crate that connects the `SIBLINGS`.
 const ADAPTERS: &str = "phalanx-adapters";
 
-/// The kernel of a node. It may depend on `BASE`, `SIBLINGS` and `ADAPTERS`, and so on no service.
+/// The code of the kernel. It may depend on `BASE`, `SIBLINGS` and `ADAPTERS`, and so on no service.
+const KERNEL_CORE: &str = "phalanx-node-core";
+
+/// The kernel with its control side, on which the services are built.
 const KERNEL: &str = "phalanx-node";
 
 /// The crate that runs topics and the MQTT server on the kernel.
@@ -172,6 +175,7 @@ fn is_known(name: &str) -> bool {
 fn is_library_below_facade(name: &str) -> bool {
     [BASE, ADAPTERS, CORE, SUPERVISION, MQTT, DATA, KERNEL, BROKER, VAULT, BATCH, COMMANDS, ORCHESTRATOR]
         .contains(&name)
+        || name == KERNEL_CORE
         || SIBLINGS.contains(&name)
         || UPPER.contains(&name)
 }
@@ -189,7 +193,8 @@ fn may_use(from: &str, to: &str) -> bool {
         MQTT => BELOW_MQTT.contains(&to),
         DATA => BELOW_DATA.contains(&to),
         ADAPTERS => to == BASE || SIBLINGS.contains(&to),
-        KERNEL => [BASE, ADAPTERS].contains(&to) || SIBLINGS.contains(&to),
+        KERNEL => to == KERNEL_CORE,
+        KERNEL_CORE => [BASE, ADAPTERS].contains(&to) || SIBLINGS.contains(&to),
         BROKER => BELOW_BROKER.contains(&to) || SIBLINGS.contains(&to),
         VAULT => [BASE, KERNEL].contains(&to) || SIBLINGS.contains(&to),
         BATCH => [BASE, KERNEL, DATA, VAULT].contains(&to) || SIBLINGS.contains(&to),
@@ -229,7 +234,7 @@ mod tests {
             ("phalanx-topics", "phalanx-metadata"),
             ("phalanx-telemetry", "phalanx-jobs"),
             ("phalanx", "phalanx-topics"),
-            ("phalanx-node", "phalanx-transport"),
+            ("phalanx-node-core", "phalanx-transport"),
             ("phalanx-broker", "phalanx-node"),
             ("phalanx", "phalanx-broker"),
             ("phalanx-sim", "phalanx"),
@@ -262,12 +267,12 @@ mod tests {
             ("phalanx-drivers", "phalanx-topics"),
             ("phalanx-drivers", "phalanx-transport"),
             ("phalanx-telemetry", "phalanx"),
-            ("phalanx-node", "phalanx-data"),
-            ("phalanx-node", "phalanx-supervision"),
-            ("phalanx-node", "phalanx-topics"),
-            ("phalanx-node", "phalanx-mqtt"),
-            ("phalanx-node", "phalanx-broker"),
-            ("phalanx-node", "phalanx"),
+            ("phalanx-node-core", "phalanx-data"),
+            ("phalanx-node-core", "phalanx-supervision"),
+            ("phalanx-node-core", "phalanx-topics"),
+            ("phalanx-node-core", "phalanx-mqtt"),
+            ("phalanx-node-core", "phalanx-broker"),
+            ("phalanx-node-core", "phalanx"),
             ("phalanx-data", "phalanx-node"),
             ("phalanx-broker", "phalanx"),
             ("phalanx", "phalanx-sim"),

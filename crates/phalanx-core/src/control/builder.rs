@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use phalanx_base::{Address, AddressList, Role};
 use phalanx_jobs::{EventHandler, JobClass};
-use phalanx_node::StartError;
-use phalanx_node::internal::{ControlContext, ControlOptions, Setup};
+use phalanx_node_core::StartError;
+use phalanx_node_core::internal::{ControlContext, ControlOptions, Setup};
 use phalanx_transport::Credential;
 
 use super::Control;
@@ -147,7 +147,7 @@ impl ControlBuilder {
         WorkerList::start(&mut cx, missing, objects);
         crate::named::start_on_control(&mut cx);
 
-        let changes = phalanx_node::internal::HostedChanges::new(cx.control.service.clone());
+        let changes = phalanx_node_core::internal::HostedChanges::new(cx.control.service.clone());
         let control = Control { node: cx.run().await };
         super::temporary_workers::start(&control, changes);
         Ok(control)

@@ -25,8 +25,8 @@ use phalanx_jobs::{
     TaskEnding, TaskHandle, Tasks, WorkerHandle, WorkerInfo,
 };
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{Owned, Records, Running};
-use phalanx_node::{
+use phalanx_node_core::internal::{Owned, Records, Running};
+use phalanx_node_core::{
     Certificates, ConnectError, DiscoveryView, Formation, MetricFamily, MetricsError, NodeMetrics, Notice,
     OperatorCounts, OperatorListener, Ownership, PublishError, ReadyError, SyncState,
 };
@@ -375,7 +375,7 @@ impl Control {
 
     #[doc(hidden)]
     #[must_use]
-    pub fn releases(&self) -> &phalanx_node::internal::Releases {
+    pub fn releases(&self) -> &phalanx_node_core::internal::Releases {
         &self.node.control().releases
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::Reason;
-use phalanx_node::internal::{HostedChange, HostedChanges, Running};
+use phalanx_node_core::internal::{HostedChange, HostedChanges, Running};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Control;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use phalanx_base::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_data::{KnownSet, Orders, Part, Places, PlacesNumber, Policy, SetName};
-use phalanx_node::internal::{ControlContext, Record, RecordObserver, RecordTable, Records, Write};
+use phalanx_node_core::internal::{ControlContext, Record, RecordObserver, RecordTable, Records, Write};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 

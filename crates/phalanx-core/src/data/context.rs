@@ -14,8 +14,8 @@ use phalanx_data::maintenance::{self, Reply, Request};
 use phalanx_data::wire::{CopyAnswer, CopyQuestion, CopyReport, NAMES_MAX};
 use phalanx_data::{Cluster, Copies, Keeper, KnownSet, NoAnswer, PARTS, ReplicaStates, SetName, ask};
 use phalanx_jobs::{ControlService, JobClass, WorkerHandle};
-use phalanx_node::WallClock;
-use phalanx_node::internal::{Records, Releases};
+use phalanx_node_core::WallClock;
+use phalanx_node_core::internal::{Records, Releases};
 
 use super::catalog::SetCatalog;
 use super::stats::SharedRepairStats;

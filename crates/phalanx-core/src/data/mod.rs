@@ -37,7 +37,7 @@ use phalanx_data::sets::PartStatus;
 use phalanx_data::{
     Cluster, Keeper, KnownSet, Orders, OrphanedSet, Part, Policy, ReplicaHealth, SetHealth, Stamp,
 };
-use phalanx_node::internal::{RecordError, Write};
+use phalanx_node_core::internal::{RecordError, Write};
 
 use self::catalog::{put_policy, put_replica_sets};
 use self::context::{DataContext, is_replica_class};

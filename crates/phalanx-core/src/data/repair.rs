@@ -14,7 +14,7 @@ use phalanx_data::wire::CopyError;
 use phalanx_data::{DataWorker, Keeper, KnownSet, NoAnswer, SetName, Step};
 use phalanx_jobs::Nodes;
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, Owned, hashed_key, until};
+use phalanx_node_core::internal::{ControlContext, Owned, hashed_key, until};
 use phalanx_placement::Metrics;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -3,7 +3,7 @@
 use std::future::ready;
 
 use futures_util::future::BoxFuture;
-use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
+use phalanx_node_core::internal::{Definition, Families, Service, metric_definitions};
 
 metric_definitions! {
     DATA_DAMAGED "phalanx_data_damaged_objects" Gauge All []

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use phalanx_data::sets::{SETS_MAX, SetAnswer, SetQuestion, SetReply, SetRequest};
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
-use phalanx_node::internal::builtin_class;
+use phalanx_node_core::internal::builtin_class;
 
 use super::{DataSets, SetChangeError};
 

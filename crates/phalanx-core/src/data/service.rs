@@ -4,7 +4,7 @@ use std::future::ready;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use phalanx_node::internal::{ControlContext, Definition, Families, Service, metric_definitions};
+use phalanx_node_core::internal::{ControlContext, Definition, Families, Service, metric_definitions};
 
 use super::DataSets;
 use super::catalog::SetCatalog;

@@ -11,7 +11,7 @@ use phalanx_data::{
     Cluster, Comparison, Given, KnownSet, NoAnswer, Orders, Part, PartOf, Places, Released, SetName, ask,
     is_filling,
 };
-use phalanx_node::internal::{RecordError, Write};
+use phalanx_node_core::internal::{RecordError, Write};
 
 use super::catalog::put_replica_sets;
 use super::context::DataContext;

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use phalanx_base::Generation;
 use phalanx_base::sorted::SortedMap;
 use phalanx_membership::MemberEvent;
-use phalanx_node::WallClock;
-use phalanx_node::internal::EventSink;
+use phalanx_node_core::WallClock;
+use phalanx_node_core::internal::EventSink;
 use phalanx_supervision::{InstanceState, JobEvent, JobName};
 use tokio::sync::watch;
 

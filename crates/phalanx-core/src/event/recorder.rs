@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::{WorkerChange, WorkerView};
 use phalanx_membership::driver::Events;
-use phalanx_node::internal::{Definition, Families, Node, Service, metric_definitions};
+use phalanx_node_core::internal::{Definition, Families, Node, Service, metric_definitions};
 use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;

@@ -2,7 +2,7 @@
 
 use phalanx_base::NodeId;
 use phalanx_batch::internal::JobTables;
-use phalanx_node::internal::Records;
+use phalanx_node_core::internal::Records;
 use phalanx_supervision::InstanceRecord;
 
 use super::quotas::reservations;

@@ -15,7 +15,7 @@ use futures_util::{FutureExt, StreamExt};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, planted};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{Record, RecordError, Records, Write};
+use phalanx_node_core::internal::{Record, RecordError, Records, Write};
 use phalanx_supervision::{InstanceName, InstanceRecord, JobName, JobRecord};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};

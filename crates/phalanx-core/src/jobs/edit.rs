@@ -8,7 +8,7 @@ use phalanx_base::fields::{self, FieldError};
 use phalanx_batch::internal::retain_artifacts;
 use phalanx_consensus::StateError;
 use phalanx_consensus::internal::StateFault;
-use phalanx_node::internal::{RecordError, Write};
+use phalanx_node_core::internal::{RecordError, Write};
 use phalanx_supervision::{InstanceRecord, JobName, JobSpec, UpdateState};
 use serde::{Deserialize, Serialize};
 

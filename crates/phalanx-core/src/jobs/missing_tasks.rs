@@ -6,7 +6,7 @@ use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::MISSED_TASKS_MAX;
 use phalanx_jobs::wire::{ClassId, Instance};
-use phalanx_node::internal::Records;
+use phalanx_node_core::internal::Records;
 use phalanx_supervision::{Attempt, InstanceRecord, InstanceState};
 
 use super::records::{self, instance_text};

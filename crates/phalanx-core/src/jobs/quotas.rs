@@ -2,7 +2,7 @@
 
 use phalanx_batch::BatchError;
 use phalanx_batch::internal::{JobDemand, JobReservation};
-use phalanx_node::internal::{Records, Write};
+use phalanx_node_core::internal::{Records, Write};
 use phalanx_supervision::{Count, InstanceState, JobSpec};
 
 use super::records::{self, StoredJob};

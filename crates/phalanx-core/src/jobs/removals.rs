@@ -12,7 +12,7 @@ use phalanx_base::NodeId;
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::wire::{Instance, TaskId};
 use phalanx_jobs::{ControlService, TaskState, Tasks, WorkerHandle};
-use phalanx_node::internal::{Record, RecordError, RecordTable, Write};
+use phalanx_node_core::internal::{Record, RecordError, RecordTable, Write};
 use phalanx_supervision::{JobName, JobSpec};
 use tokio::time::sleep;
 

@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::sorted::SortedMap;
-use phalanx_node::internal::{ControlContext, Definition, Families, Service, hashed_key, metric_definitions};
+use phalanx_node_core::internal::{
+    ControlContext, Definition, Families, Service, hashed_key, metric_definitions,
+};
 use phalanx_supervision::{InstanceState, JobName, JobState};
 use phalanx_vault::internal::Vault;
 

@@ -15,7 +15,7 @@ use phalanx_jobs::internal::{Refreshed, WorkerFeed};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{Cap, ControlService, Nodes, Reason};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{
+use phalanx_node_core::internal::{
     CertificateRegistry, ControlContext, Owned, Record, RecordObserver, Records, Write, until,
 };
 use phalanx_supervision::{

@@ -9,7 +9,7 @@ use phalanx_jobs::{
     CallError, ENDED_TASKS_MAX, EndSummary, EndedTask, JobClass, NodeInfo, OperationError, Reason,
     TaskDetails, TaskEnding, TaskError, TaskQuestions, TaskState, WorkerHandle,
 };
-use phalanx_node::internal::Records;
+use phalanx_node_core::internal::Records;
 use phalanx_placement::Class;
 use phalanx_supervision::{
     Attempt, End, EndKind, Found, JobName, Listing, StartFailure, StartFailureKind, Tag, TaskName,

@@ -20,7 +20,7 @@ use phalanx_base::{Fence, Generation, Labels, NodeId};
 use phalanx_jobs::wire::{ClassId, Instance, TaskId};
 use phalanx_jobs::{MISSED_TASKS_MAX, MissedWorker};
 use phalanx_metadata::{Key, Rule};
-use phalanx_node::internal::{
+use phalanx_node_core::internal::{
     ControlContext, Definition, Families, MetadataHandle, Service, StopPhase, TableSpec, metric_definitions,
     table,
 };

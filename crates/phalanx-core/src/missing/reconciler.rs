@@ -8,11 +8,11 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, NodeId};
 use phalanx_jobs::{ControlService, Directory};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{
+use phalanx_node_core::internal::{
     ControlContext, HostedChange, HostedChanges, Locations, MetadataHandle, Owned, Records, StoreWriter,
     is_implausible, until,
 };
-use phalanx_node::{Ownership, WallClock};
+use phalanx_node_core::{Ownership, WallClock};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;

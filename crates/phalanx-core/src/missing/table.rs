@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use phalanx_base::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_metadata::Entry;
-use phalanx_node::internal::Mirror;
+use phalanx_node_core::internal::Mirror;
 use tokio::sync::Notify;
 
 use super::{KEPT_MS, MISSING_MAX, MissingWorker};

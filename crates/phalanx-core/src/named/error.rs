@@ -3,7 +3,7 @@
 use phalanx_base::NodeId;
 use phalanx_consensus::StateError;
 use phalanx_jobs::{CallError, Reason};
-use phalanx_node::internal::{FeatureError, RecordError};
+use phalanx_node_core::internal::{FeatureError, RecordError};
 use phalanx_placement::NeverPlaceable;
 
 /// An error from a method of [`Named`](super::Named). `E` is the error type of the job class.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use phalanx_jobs::internal::{LEASE_SLACK, Progress};
 use phalanx_jobs::{CallError, JobClass, Reason, TaskHandle};
-use phalanx_node::internal::ControlContext;
+use phalanx_node_core::internal::ControlContext;
 use phalanx_placement::Requirements;
 
 pub use self::error::NamedError;

@@ -29,7 +29,7 @@ use phalanx_jobs::internal::{Progress, RecordedStart, WorkerTime};
 use phalanx_jobs::wire::TaskId;
 use phalanx_jobs::{CallOptions, ControlService, DISCONNECT_GRACE, Directory, WorkerHandle};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, Locations, Owned, RecordError, Write};
+use phalanx_node_core::internal::{ControlContext, Locations, Owned, RecordError, Write};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 

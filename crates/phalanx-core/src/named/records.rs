@@ -12,7 +12,7 @@ use phalanx_base::{NodeId, Spawn};
 use phalanx_jobs::internal::{NameRecords, RecordedStart};
 use phalanx_jobs::wire::{ClassId, TaskId};
 use phalanx_jobs::{CallOptions, EventContext};
-use phalanx_node::internal::{NodeSpawn, Record, RecordError, RecordTable, Records, Service, Write};
+use phalanx_node_core::internal::{NodeSpawn, Record, RecordError, RecordTable, Records, Service, Write};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;

@@ -11,7 +11,7 @@ use phalanx_base::NodeId;
 use phalanx_consensus::StateStatus;
 use phalanx_jobs::{ControlService, JobHandler, Nothing, RequestContext};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, builtin_class};
+use phalanx_node_core::internal::{ControlContext, builtin_class};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

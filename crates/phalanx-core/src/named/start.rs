@@ -5,7 +5,7 @@ use phalanx_consensus::StateError;
 use phalanx_jobs::internal::{NameRecords, NamedStart, RecordedStart};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{CallError, EncodedTask, JobClass, Reason, TaskHandle, WorkerHandle};
-use phalanx_node::internal::{FeatureError, RecordError, Write};
+use phalanx_node_core::internal::{FeatureError, RecordError, Write};
 use phalanx_placement::Preferences;
 
 use super::records::{NameKey, NamedTask, Names};

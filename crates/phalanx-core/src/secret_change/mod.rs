@@ -1,6 +1,6 @@
 //! Secret rotation on a running node.
 
-use phalanx_node::SecretChangeError;
+use phalanx_node_core::SecretChangeError;
 
 use phalanx_transport::Credential;
 

@@ -1,6 +1,6 @@
 //! Replaces `optional` in a build without the feature `services`.
 
-use phalanx_node::internal::NodeContext;
+use phalanx_node_core::internal::NodeContext;
 
 #[derive(Default)]
 pub(crate) struct ControlSettings {}
@@ -10,7 +10,7 @@ pub(crate) struct WorkerSettings {}
 
 #[cfg(feature = "control")]
 pub(super) fn start_on_control(
-    _: &mut phalanx_node::internal::ControlContext,
+    _: &mut phalanx_node_core::internal::ControlContext,
     _: crate::event::event_log::EventLog,
     _: ControlSettings,
 ) -> Option<Box<dyn crate::locality::ObjectStore>> {

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use phalanx_base::{NodeId, RosterState};
 use phalanx_jobs::{CallOptions, ControlService, JobHandler, Nothing, RequestContext};
 use phalanx_membership::ClusterView;
-use phalanx_node::internal::{ControlContext, Service, builtin_class};
+use phalanx_node_core::internal::{ControlContext, Service, builtin_class};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{broadcast, watch};
 use tokio::time::sleep;

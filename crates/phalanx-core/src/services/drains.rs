@@ -2,7 +2,7 @@
 
 use phalanx_base::{Generation, NodeId, NodeStatus};
 use phalanx_jobs::{ControlService, DrainKind, NodeSummary, WorkerHandle};
-use phalanx_node::internal::{RecordError, RecordTable, Records, Write};
+use phalanx_node_core::internal::{RecordError, RecordTable, Records, Write};
 use serde::{Deserialize, Serialize};
 
 use crate::log;

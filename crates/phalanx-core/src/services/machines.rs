@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use phalanx_base::NodeId;
-use phalanx_node::internal::{RecordError, RecordTable, Records, Write};
+use phalanx_node_core::internal::{RecordError, RecordTable, Records, Write};
 
 /// The table of machines, keyed by the name of each machine's worker. The values are empty.
 pub(super) const TABLE: RecordTable = RecordTable::new("machines");

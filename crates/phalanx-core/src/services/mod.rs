@@ -17,8 +17,8 @@ mod tests;
 use std::sync::Arc;
 
 #[cfg(feature = "control")]
-use phalanx_node::internal::ControlContext;
-use phalanx_node::internal::NodeContext;
+use phalanx_node_core::internal::ControlContext;
+use phalanx_node_core::internal::NodeContext;
 
 pub(crate) use self::optional::{ControlSettings, WorkerSettings};
 use crate::event::event_log::EventLog;

@@ -2,7 +2,7 @@
 
 use phalanx_broker::internal::Remote;
 use phalanx_mqtt::ClientSettings;
-use phalanx_node::internal::{ControlContext, NodeContext};
+use phalanx_node_core::internal::{ControlContext, NodeContext};
 
 use crate::data::{DataSets, ReplicaMetrics};
 use crate::event::event_log::EventLog;

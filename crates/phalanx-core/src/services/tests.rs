@@ -4,7 +4,7 @@ use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use phalanx_node::internal::{Definition, ExportedBy};
+use phalanx_node_core::internal::{Definition, ExportedBy};
 
 use tokio::time::timeout;
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use phalanx_base::{Entropy, Generation, NodeId, TraceParent};
 use phalanx_jobs::wire::ClassId;
 use phalanx_jobs::{ControlService, JobClass, Reason, WorkerHandle};
-use phalanx_node::internal::NodeSpawn;
+use phalanx_node_core::internal::NodeSpawn;
 use phalanx_placement::NeverPlaceable;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};

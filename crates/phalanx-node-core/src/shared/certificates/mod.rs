@@ -131,7 +131,7 @@ impl From<SetError> for CertificateChangeError {
 ///
 /// ```
 /// # use phalanx_base::NodeId;
-/// # async fn example(certificates: phalanx_node::Certificates) -> Result<(), Box<dyn std::error::Error>> {
+/// # async fn example(certificates: phalanx_node_core::Certificates) -> Result<(), Box<dyn std::error::Error>> {
 /// // Revoke the access of an operator who has left the team.
 /// certificates.revoke(&NodeId::new("alice")?).await?;
 ///

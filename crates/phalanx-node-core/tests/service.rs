@@ -10,11 +10,11 @@ use phalanx_base::{NodeId, Role};
 use phalanx_discovery::StaticPeers;
 use phalanx_jobs::{JobHandler, Nothing, RequestContext};
 use phalanx_metadata::{Key, Rule};
-use phalanx_node::internal::{
+use phalanx_node_core::internal::{
     ControlContext, ControlOptions, Definition, Families, MetadataHandle, Owned, Running, Service, Setup,
     StopPhase, TableSpec, builtin_class, hashed_key, metric_definitions, table,
 };
-use phalanx_node::{Config, MetricValue};
+use phalanx_node_core::{Config, MetricValue};
 use phalanx_transport::Secret;
 use test_kit::until;
 

@@ -13,7 +13,7 @@ pub(crate) const FORM_DEADLINE: Duration = Duration::from_secs(60);
 /// # Examples
 ///
 /// ```
-/// # use phalanx_node::Config;
+/// # use phalanx_node_core::Config;
 /// // Start from a preset, then change individual settings.
 /// let mut config = Config::wan();
 /// config.jobs.tasks_max = 64;

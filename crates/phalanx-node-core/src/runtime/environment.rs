@@ -41,7 +41,7 @@ impl WallClock for SystemWallClock {
 /// # Examples
 ///
 /// ```
-/// # use phalanx_node::{Environment, FileStore};
+/// # use phalanx_node_core::{Environment, FileStore};
 /// # fn example() -> Result<(), Box<dyn std::error::Error>> {
 /// // Persist the node's state across restarts. The default store is in memory.
 /// let store = FileStore::open("/var/lib/shop/control.store")?;

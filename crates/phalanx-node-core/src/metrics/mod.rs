@@ -34,7 +34,7 @@ use crate::peering::node::Node;
 /// `Worker::metrics`. Cheap to clone. It does not keep the node running.
 ///
 /// ```no_run
-/// # use phalanx_node::{MetricsFormat, NodeMetrics};
+/// # use phalanx_node_core::{MetricsFormat, NodeMetrics};
 /// # async fn example(metrics: NodeMetrics) {
 /// let families = metrics.read().await;
 /// println!("{}", MetricsFormat::Prometheus.write(&families));
