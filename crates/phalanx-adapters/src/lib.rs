@@ -26,4 +26,5 @@ pub mod internal {
     pub use crate::carrier::{
         ANCHOR_FRAME, SERVICE_FRAME, STATE_FRAME, Trust, link_id, stream, trusted_carrier, unread,
     };
+    pub use crate::node::is_refusal;
 }

@@ -132,19 +132,8 @@ impl Node {
         Err(error)
     }
 
-    /// Logs a failed dial. A peer that is down is normal, and a refusal, as for a wrong secret, is not.
     fn log_failure(&self, socket: SocketAddr, error: &DialError) {
-        let is_refusal = !matches!(
-            error,
-            DialError::Unreachable { .. }
-                | DialError::TimedOut
-                | DialError::Closed
-                | DialError::Myself
-                | DialError::Busy
-                | DialError::Lost(_)
-        );
-
-        if is_refusal {
+        if is_refusal(error) {
             self.log_refusal(Some(socket), error);
         } else {
             tracing::debug!(%socket, %error, "a dial failed");
@@ -173,6 +162,22 @@ impl Spawn for Tasks {
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         self.runtime.spawn_blocking(work);
     }
+}
+
+/// Returns whether a failed dial deserves a warning. A peer that is down is normal, and a refusal, as for a wrong secret,
+/// is not.
+#[must_use]
+pub fn is_refusal(error: &DialError) -> bool {
+    !matches!(
+        error,
+        DialError::Unreachable { .. }
+            | DialError::TimedOut
+            | DialError::Closed
+            | DialError::Myself
+            | DialError::Busy
+            | DialError::Lost(_)
+            | DialError::Refused(CloseReason::Duplicate | CloseReason::Shutdown | CloseReason::Dropped)
+    )
 }
 
 async fn resolve(address: &Address) -> Vec<SocketAddr> {

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use phalanx_adapters::internal::is_refusal;
 use phalanx_base::{Address, AddressList, NodeId};
 use phalanx_discovery::Resolver;
 use phalanx_jobs::wire::Standby;
@@ -70,18 +71,10 @@ pub(crate) async fn dial(
 /// Logs a failed dial, as a warning if the peer refused for an unexpected reason and `is_new` is set, and
 /// otherwise at debug level. `is_new` means that this failure has not been reported before.
 pub(crate) fn log_failure(dial_target: DialTarget, error: &DialError, is_new: bool) {
-    match error {
-        _ if !is_new => tracing::debug!(%dial_target, %error, "a dial failed"),
-        DialError::Unreachable { .. }
-        | DialError::TimedOut
-        | DialError::Closed
-        | DialError::Myself
-        | DialError::Busy
-        | DialError::Lost(_)
-        | DialError::Refused(CloseReason::Duplicate | CloseReason::Shutdown | CloseReason::Dropped) => {
-            tracing::debug!(%dial_target, %error, "a dial failed");
-        }
-        _ => tracing::warn!(%dial_target, %error, "a dial was refused"),
+    if is_new && is_refusal(error) {
+        tracing::warn!(%dial_target, %error, "a dial was refused");
+    } else {
+        tracing::debug!(%dial_target, %error, "a dial failed");
     }
 }
 
