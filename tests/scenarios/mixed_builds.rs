@@ -1,9 +1,11 @@
 //! Nodes with and without the services share a cluster, and no work is accepted that one of them would strand.
 
+use std::path::Path;
+
 use phalanx::prelude::*;
 use phalanx::{
-    BatchErrorKind, Count, DataPolicy, Jobs, Requirements, SetName, Topic, TopicPublishError,
-    TopicSubscribeError,
+    BatchErrorKind, ControlBuilder, Count, DataPolicy, Environment, FileStore, Jobs, Requirements, SetName,
+    Topic, TopicPublishError, TopicSubscribeError, Transaction,
 };
 use tests::{Cluster, logs, soon, until};
 
@@ -16,6 +18,11 @@ async fn add_worker(cluster: &mut Cluster, name: &str, has_services: bool) {
     let builder = if has_services { builder } else { builder.without_services() };
     cluster.adopt_worker(builder.start().await.unwrap());
     cluster.formed().await;
+}
+
+fn durable_control(cluster: &Cluster, name: &str, directory: &Path) -> ControlBuilder {
+    let store = FileStore::open(directory.join(name)).unwrap();
+    cluster.control_builder(name).environment(Environment::real().unwrap().with_store(store))
 }
 
 async fn add_core_control(cluster: &mut Cluster, name: &str) {
@@ -149,22 +156,36 @@ async fn core_control_node_cannot_join_a_cluster_that_has_work_for_the_services(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batch_and_core_control_node_that_arrive_together_are_not_both_admitted() {
-    let mut cluster = Cluster::start(&["race-full"], &[]).await;
-    add_worker(&mut cluster, "race-worker", true).await;
-    let control = cluster.control("race-full").clone();
-
-    // The node asks to join after the batch has passed its check, and before it is stored.
-    control.releases().admit_service_work().await.unwrap();
-    let core = cluster.control_builder("race-core").without_services().start().await.unwrap();
-    match control.batch::<Square>(1..=2).name("kept").submit().await {
-        Ok(_) => {
-            soon("the core node stops", core.stopped()).await;
-            assert!(control.cluster().borrow().member(core.id()).is_none());
-        }
-        Err(error) => assert!(error.to_string().contains("race-core was built without services"), "{error}"),
+async fn core_voters_that_joined_together_with_work_leave_and_keep_the_quorum() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::start(&[], &[]).await;
+    for name in ["race-full", "race-core-a", "race-core-b"] {
+        let builder = durable_control(&cluster, name, directory.path());
+        let builder = if name == "race-full" { builder } else { builder.without_services() };
+        cluster.adopt_control(builder.start().await.unwrap());
     }
-    drop(core);
+    add_worker(&mut cluster, "race-worker", true).await;
+
+    let control = cluster.control("race-full").clone();
+    let state = control.consensus();
+    state.check_writable().await.unwrap();
+    let voters = || state.local_status().members.iter().filter(|member| member.is_voter).count();
+    until("the core nodes are voters", async || voters() == 3).await;
+
+    // This write stands for work that passed its check just before the core nodes joined.
+    state.commit(Transaction::new().put("core/jobs/raced\0unknown-table", "")).await.unwrap();
+    let mut batches = Vec::new();
+    for name in ["a", "b", "c", "d"] {
+        batches.push(control.batch::<Square>(1..=2).name(name).into_future());
+    }
+
+    let ended = soon("the batches end", futures_util::future::try_join_all(batches)).await;
+    assert_eq!(ended.unwrap(), [[1, 4]; 4]);
+    for name in ["race-core-a", "race-core-b"] {
+        soon("the core node stops", cluster.take_control(name).stopped()).await;
+    }
+    soon("the state is writable", state.check_writable()).await.unwrap();
+    assert!(control.cluster().borrow().majority);
     cluster.shutdown().await;
 }
 
@@ -173,11 +194,7 @@ async fn node_that_returns_with_removed_work_admits_a_core_member() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&["stale-a", "stale-b"], &[]).await;
     let start_returning = async |cluster: &mut Cluster| {
-        let store = phalanx::FileStore::open(directory.path().join("node")).unwrap();
-        let environment = phalanx::Environment::real().unwrap().with_store(store);
-        cluster.adopt_control(
-            cluster.control_builder("stale-c").environment(environment).start().await.unwrap(),
-        );
+        cluster.adopt_control(durable_control(cluster, "stale-c", directory.path()).start().await.unwrap());
         cluster.formed().await;
     };
     start_returning(&mut cluster).await;
@@ -202,12 +219,7 @@ async fn node_that_returns_with_removed_work_admits_a_core_member() {
 async fn control_node_that_is_rolled_back_to_the_core_stops() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = Cluster::start(&[], &[]).await;
-    let builder = || {
-        let store = phalanx::FileStore::open(directory.path().join("node")).unwrap();
-        cluster
-            .control_builder("back-control")
-            .environment(phalanx::Environment::real().unwrap().with_store(store))
-    };
+    let builder = || durable_control(&cluster, "back-control", directory.path());
 
     let full = builder().start().await.unwrap();
     full.data_sets().create(&SetName::new("kept").unwrap(), DataPolicy::new(1)).await.unwrap();

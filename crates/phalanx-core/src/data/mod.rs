@@ -271,6 +271,7 @@ impl DataSets {
         set: &SetName,
         prepare: impl Fn(Option<&KnownSet>, Write) -> Result<(Write, T), SetChangeError>,
     ) -> Result<T, SetChangeError> {
+        self.0.records.catch_up().await?;
         let admitted = self.0.releases.admit_service_work().await;
         admitted.map_err(|error| SetChangeError::NotWritten(error.to_string()))?;
 

@@ -361,13 +361,13 @@ impl Jobs {
         name: &JobName,
         mut prepare: impl FnMut(Option<StoredJob>, Write) -> Result<(Option<Write>, T), E>,
     ) -> Result<(T, Option<u64>), E> {
-        let admitted = self.0.releases.admit_service_work().await;
-        admitted.map_err(|error| JobEditError::from(JobChangeError::NotWritten(error.to_string())))?;
-
         let records = &self.0.records;
         let key = name.as_str();
         loop {
             records.catch_up().await.map_err(not_written)?;
+            let admitted = self.0.releases.admit_service_work().await;
+            admitted.map_err(|error| JobEditError::from(JobChangeError::NotWritten(error.to_string())))?;
+
             if let Some(expired) = records::wait_for_release(records, LOCKS, key, LOCK_TIMEOUT).await {
                 match records
                     .commit(Write::new().if_revision(LOCKS, key, Some(expired)).delete(LOCKS, key))

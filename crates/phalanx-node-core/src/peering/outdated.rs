@@ -116,13 +116,18 @@ impl Node {
     /// be used.
     pub(super) async fn admit_without_services(self: &Arc<Self>, link: &Link) -> bool {
         let peer = &link.peer().boot.node;
-        if self.control().releases.admit_without_services(peer).await {
-            return true;
+        match self.control().releases.admit_without_services(peer).await {
+            Ok(true) => return true,
+            Ok(false) => {
+                let detail = services_advice(peer);
+                tracing::warn!("refused a control node: {detail}");
+                self.refuse_control_node(link, CloseReason::Application { code: NEEDS_SERVICES, detail });
+            }
+            Err(error) => {
+                tracing::debug!(%peer, %error, "cannot check the cluster state for work; the peer will dial again");
+                link.close(CloseReason::Dropped);
+            }
         }
-
-        let detail = services_advice(peer);
-        tracing::warn!("refused a control node: {detail}");
-        self.refuse_control_node(link, CloseReason::Application { code: NEEDS_SERVICES, detail });
         false
     }
 
@@ -141,24 +146,27 @@ impl Node {
         }
     }
 
-    /// Stops this node, which has no services, as soon as the cluster state holds work for them.
+    /// Shuts this node down as soon as the cluster state holds work for the services, which it lacks.
     pub(crate) async fn stop_if_services_are_needed(self: Arc<Self>) {
         let control = self.control();
+        let has_work = async || control.releases.has_service_work().await;
         let mut changes = control.state.key_changes();
+
         loop {
-            if !control.releases.has_service_work().await {
-                changes.changed().await;
-            } else if control.records.catch_up().await.is_ok() && control.releases.has_service_work().await {
-                // The work was not removed while this node was down.
-                break;
+            match has_work().await {
+                Ok(false) => changes.changed().await,
+                // The work may have been removed while this node was down.
+                Ok(true) if control.records.catch_up().await.is_ok() && has_work().await == Ok(true) => break,
+                Ok(true) | Err(_) => {}
             }
 
             sleep(WORK_CHECK_INTERVAL).await;
             changes.drain(|_| {});
         }
 
+        // This node may have become a voter, and must hand over its vote as well as its workers.
         tracing::error!("stopping: {}", services_advice(&self.boot.node));
-        self.end();
+        self.shutdown().await;
     }
 
     fn refuse_control_node(self: &Arc<Self>, link: &Link, reason: CloseReason) {

@@ -7,19 +7,20 @@
 //! features of both sides, and reports no conflict.
 //!
 //! The record also shows which nodes were built without the services. The ring would give such a node batches or jobs that it
-//! cannot run, so the cluster has either such a node or such work, and refuses whichever comes second.
+//! cannot run, so the cluster has either such a node or such work, and refuses whichever comes second. If both arrive at the
+//! same moment, the node finds the work in the cluster state, and leaves.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::release::{Feature, Release};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, NodeId};
-use phalanx_consensus::StateStatus;
 use phalanx_consensus::internal::Consensus;
+use phalanx_consensus::{StateError, StateStatus};
 use phalanx_membership::{ClusterView, Liveness};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::sleep;
 
 use super::records::{RecordError, RecordTable, Records, Write};
 
@@ -38,9 +39,6 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The number of announcements at which a node forgets those of former members. It exceeds the size of any roster.
 const ANNOUNCED_MAX: usize = 1_024;
-
-/// The time that admitted work has to reach the cluster state, and an admitted node to reach the roster.
-const ADMISSION_TIME: Duration = Duration::from_secs(5);
 
 fn encode(release: Release) -> Vec<u8> {
     postcard::to_stdvec(&(FORMAT, release)).expect("numbers always encode")
@@ -157,16 +155,6 @@ struct Inner {
     without_services: watch::Sender<SortedSet<NodeId>>,
     /// The prefixes of the keys that hold work for the services.
     service_work: &'static [&'static str],
-    admissions: Mutex<Admissions>,
-}
-
-/// Recent admissions by this node, which may not have reached the cluster state or the roster yet.
-#[derive(Default)]
-struct Admissions {
-    /// When it last admitted work for the services.
-    work_at: Option<Instant>,
-    /// The latest node without services that has asked to join, and the time by which it will have joined.
-    newcomer: Option<(NodeId, Instant)>,
 }
 
 /// The watches on everything from which the members and their capabilities follow.
@@ -207,7 +195,6 @@ impl Releases {
             announced: watch::Sender::default(),
             without_services: watch::Sender::default(),
             service_work,
-            admissions: Mutex::default(),
         }))
     }
 
@@ -227,8 +214,8 @@ impl Releases {
         self.0.without_services.subscribe()
     }
 
-    /// Returns whether the local replica is known to hold work for the services.
-    pub(crate) async fn has_service_work(&self) -> bool {
+    /// Returns whether the local replica holds work for the services.
+    pub(crate) async fn has_service_work(&self) -> Result<bool, StateError> {
         let prefixes = self.0.service_work;
         let found = self.0.consensus.local_view(move |view| {
             for prefix in prefixes {
@@ -238,7 +225,7 @@ impl Releases {
             }
             Ok(false)
         });
-        found.await == Ok(Some(true))
+        Ok(found.await? == Some(true))
     }
 
     /// Returns whether `key` of the cluster state holds work for the services.
@@ -252,65 +239,36 @@ impl Releases {
     /// # Errors
     /// Returns [`FeatureError::NoServices`] with the first member that does not.
     pub fn check_services(&self) -> Result<(), FeatureError> {
-        match self.0.without_services.borrow().first() {
-            Some(node) => Err(FeatureError::NoServices { node: node.clone() }),
+        match self.members().into_iter().find(|member| !member.has_services) {
+            Some(member) => Err(FeatureError::NoServices { node: member.node }),
             None => Ok(()),
         }
     }
 
-    /// Checks that the cluster may take more work for the services. Once it has some, it refuses the members without them.
+    /// Checks that the cluster may take more work for the services. Once it has some, the members without them leave.
+    ///
+    /// Catch up first, so that the check covers the nodes with which the cluster state was formed.
     ///
     /// # Errors
     /// See [`check_services`](Self::check_services).
     pub async fn admit_service_work(&self) -> Result<(), FeatureError> {
-        match self.check_services().and_then(|()| self.note_work()) {
-            Err(error) if !Box::pin(self.has_service_work()).await => Err(error),
+        match self.check_services() {
+            Err(error) if Box::pin(self.has_service_work()).await != Ok(true) => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Notes that work is about to be stored, unless a node without services is about to join.
-    fn note_work(&self) -> Result<(), FeatureError> {
-        let now = Instant::now();
-        let mut admissions = self.admissions();
-        if let Some((node, until)) = &admissions.newcomer
-            && now < *until
-            && self.0.view.borrow().member(node).is_none()
-        {
-            return Err(FeatureError::NoServices { node: node.clone() });
-        }
-
-        admissions.work_at = Some(now);
-        Ok(())
-    }
-
     /// Returns whether `peer`, which has no services, may link to this node.
-    pub(crate) async fn admit_without_services(&self, peer: &NodeId) -> bool {
-        // This replica may be behind, and may need the peer to catch up. A member stops by itself if it finds work.
-        if self.0.state.borrow().members.iter().any(|member| member.node == *peer) {
-            return true;
-        }
-        if self.has_service_work().await {
-            // The work may have been removed while this node was down.
-            self.0.records.refresh().await;
-            if self.has_service_work().await {
-                return false;
-            }
+    pub(crate) async fn admit_without_services(&self, peer: &NodeId) -> Result<bool, StateError> {
+        // This replica may be behind, and may need the peer to catch up. A member leaves by itself if it finds work.
+        let is_member = self.0.state.borrow().members.iter().any(|member| member.node == *peer);
+        if is_member || !self.has_service_work().await? {
+            return Ok(true);
         }
 
-        let now = Instant::now();
-        let stored_at = {
-            let mut admissions = self.admissions();
-            let stored_at = admissions.work_at.map_or(now, |at| now.max(at + ADMISSION_TIME));
-            admissions.newcomer = Some((peer.clone(), stored_at + ADMISSION_TIME));
-            stored_at
-        };
-        sleep_until(stored_at).await;
-        !self.has_service_work().await
-    }
-
-    fn admissions(&self) -> MutexGuard<'_, Admissions> {
-        self.0.admissions.lock().unwrap_or_else(PoisonError::into_inner)
+        // The work may have been removed while this node was down.
+        self.0.records.refresh().await;
+        Ok(!self.has_service_work().await?)
     }
 
     /// Updates the watch on the members without services, until the node stops.
