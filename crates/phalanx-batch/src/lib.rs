@@ -75,8 +75,9 @@ pub mod internal {
     pub use crate::model::*;
     pub use crate::options::*;
     pub use crate::output::{
-        Destination, Directory, Listed, LocalOutputs, Output, REPLACED, STEPS, STEPS_MARKER, SaveError,
-        SaveTime, WholeFile, blocking, has_unusable_name, is_kept_aside, list_outputs,
+        Destination, Directory, Finding, FindingKind, Listed, LocalOutputs, Outcome, Output, REPLACED, Rules,
+        STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking, has_unusable_name, is_kept_aside,
+        list_outputs,
     };
     pub use crate::pattern::Patterns;
     pub use crate::pipe::{Pipe, PipeError};

@@ -20,10 +20,10 @@ use super::Reply;
 use super::protocol::{Problem, Response, SavedOutput, SessionRequest, Synced};
 use super::store::{SharedStore, create_private, remove_tree};
 use crate::error::BatchError;
-use crate::in_place_model::{DirectoryReport, PROTECTED_INPUTS, Unsaved};
+use crate::in_place_model::{PROTECTED_INPUTS, Unsaved};
 use crate::options::TrackedOutput;
 use crate::output::{
-    Delegation, Destination, Directory, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
+    Delegation, Destination, Directory, Outcome, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
     edited_output, has_unusable_name,
 };
 
@@ -268,26 +268,26 @@ impl Session {
         for directory in [&self.results].into_iter().chain(&self.earlier_steps) {
             directory.sync().await?;
         }
-        let unsaved = self.unsaved.iter().map(|(batch, unsaved)| (*batch, unsaved.clone()));
-        Ok(Synced { unsaved: unsaved.collect(), report: None })
+        Ok(Synced { unsaved: self.unsaved(), report: None })
     }
 
     async fn finish(&self, has_succeeded: bool) -> Result<Synced, BatchError> {
-        if has_succeeded && self.unsaved.is_empty() {
-            self.results.retire_obsolete()?;
+        let outcome = Outcome::of_end(has_succeeded && self.unsaved.is_empty());
+        let current = self.store.settings.current_directory.as_deref().map(as_path);
+        let mut report = self.results.finish(outcome, current).await?;
+        if let Some(directory) = &self.earlier_steps {
+            directory.sync().await?;
         }
-        let synced = self.sync().await?;
 
-        let others = self.results.other_files(self.store.settings.current_directory.as_deref().map(as_path));
-        let mut totals = self.results.totals.get();
         if self.is_repetition {
             // This session has found the files that an earlier session saved, and has counted them as unchanged. Reset
             // the count, because it would wrongly suggest that those files existed before the batch ran.
-            totals.unchanged = 0;
+            report.totals.unchanged = 0;
         }
-        Ok(Synced {
-            report: Some(DirectoryReport { totals, others, changed: self.results.changed_results() }),
-            ..synced
-        })
+        Ok(Synced { unsaved: self.unsaved(), report: Some(report) })
+    }
+
+    fn unsaved(&self) -> Vec<(BatchId, Unsaved)> {
+        self.unsaved.iter().map(|(batch, unsaved)| (*batch, unsaved.clone())).collect()
     }
 }

@@ -158,9 +158,8 @@ impl Directory {
         obstacles.iter().try_for_each(|path| self.retire(manifest, path))
     }
 
-    /// Moves the batch's earlier results that this run does not have to [`REPLACED`]. Call this only after all results of a
-    /// successful batch have been saved.
-    pub fn retire_obsolete(&self) -> Result<(), BatchError> {
+    /// Moves the batch's earlier results that this run does not have to [`REPLACED`].
+    pub(super) fn retire_obsolete(&self) -> Result<(), BatchError> {
         let Some(manifest) = &self.manifest else { return Ok(()) };
         let leftovers = manifest.borrow().own_leftovers();
 
@@ -201,7 +200,7 @@ impl Directory {
     }
 
     /// Counts the results that were deleted or resized after this run had saved them, if the directory has a manifest.
-    pub fn changed_results(&self) -> Option<OtherFiles> {
+    pub(super) fn changed_results(&self) -> Option<OtherFiles> {
         let manifest = self.manifest.as_ref()?.borrow();
         let is_intact = |path: &[u8], saved: i128| matches!(self.version(path), Ok(Some(Version::File { len, .. })) if len == saved);
         let mut changed = manifest.current_files().filter(|(path, len)| !is_intact(path, *len));
@@ -211,9 +210,8 @@ impl Directory {
         Some(OtherFiles { count: 1 + changed.count() as u64, example })
     }
 
-    /// Counts the files that are neither hidden nor results of this run. The submitter's `current` directory is expected to
-    /// hold other files, and is skipped.
-    pub fn other_files(&self, current: Option<&Path>) -> Option<OtherFiles> {
+    /// Counts the files that are neither hidden nor results of this run. Skips the directory `current`.
+    pub(super) fn other_files(&self, current: Option<&Path>) -> Option<OtherFiles> {
         let root = self.path.canonicalize().ok()?;
         let mut found: Option<OtherFiles> = None;
         let mut stack = vec![(PathBuf::new(), true)];

@@ -6,6 +6,7 @@ mod manifest;
 mod temporary;
 #[cfg(test)]
 mod tests;
+mod verdict;
 mod whole_file;
 
 use std::cell::{Cell, RefCell};
@@ -28,11 +29,12 @@ use rustix::io::Errno;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
 use self::temporary::{Temporary, TemporaryNames};
+pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
 pub(crate) use self::whole_file::{HASH_BYTES, check_hash, create_file, edited_output, hash_of};
 pub use self::whole_file::{WholeFile, blocking};
 use crate::error::{BatchError, BatchErrorKind};
-use crate::in_place_model::SavedTotals;
+use crate::in_place_model::{DirectoryReport, SavedTotals};
 
 /// The subdirectory that keeps the files that results have replaced.
 pub const REPLACED: &str = ".replaced";
@@ -84,14 +86,33 @@ enum Written {
     },
 }
 
+/// How much of a batch has been saved in a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    /// The batch has succeeded, and all its results are saved.
+    Complete,
+    /// The batch has ended, but some items have failed, or some files could not be saved.
+    Incomplete,
+    /// Only some results were read, because the batch still runs, or one item was selected.
+    Partial,
+}
+
+impl Outcome {
+    /// Returns the outcome of a batch that has ended.
+    #[must_use]
+    pub fn of_end(is_complete: bool) -> Self {
+        if is_complete { Self::Complete } else { Self::Incomplete }
+    }
+}
+
 /// The outputs that are already files on this machine.
 pub trait LocalOutputs {
     /// Returns the file that `content` names.
     fn find(&self, content: &Content) -> Option<Arc<WholeFile>>;
 }
 
-/// An output directory, and the totals of the files that were saved in it. Call [`sync`](Self::sync) before reporting
-/// that they are saved.
+/// An output directory, and the totals of the files that were saved in it. Call [`finish`](Self::finish) or
+/// [`sync`](Self::sync) before reporting that they are saved.
 pub struct Directory {
     path: PathBuf,
     root: OwnedFd,
@@ -392,6 +413,23 @@ impl Directory {
             entry.insert(directory);
         }
         Ok(())
+    }
+
+    /// Ends the saving: retires the results that are now obsolete, makes everything durable, and inspects the directory.
+    ///
+    /// The submitter's `current` directory is expected to hold other files.
+    pub async fn finish(
+        &self,
+        outcome: Outcome,
+        current: Option<&Path>,
+    ) -> Result<DirectoryReport, BatchError> {
+        if outcome == Outcome::Complete {
+            self.retire_obsolete()?;
+        }
+        self.sync().await?;
+
+        let others = if outcome == Outcome::Partial { None } else { self.other_files(current) };
+        Ok(DirectoryReport { totals: self.totals.get(), others, changed: self.changed_results() })
     }
 
     /// Makes the saved files and their names survive a power cut, with one sync for each file system.

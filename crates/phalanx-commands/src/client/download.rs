@@ -1,13 +1,14 @@
 //! Saves files for the Rust API, which returns one error instead of printing each.
 
 use phalanx_batch::internal::{
-    Filter, ItemResult, ResultReader, ResultSink, Status, Strict, has_unusable_name, read_results,
+    Filter, FindingKind, ItemResult, Outcome, ResultReader, ResultSink, Rules, Status, has_unusable_name,
+    read_results,
 };
 use phalanx_batch::{BatchError, BatchState, Batches};
 
 use crate::error::storage_error;
 use crate::results::{Destination, STEP_CONCURRENCY, SaveError, Saver, describe_save_error};
-use crate::staging::directory::{Directory, describe_changed_results, describe_other_files, other_files};
+use crate::staging::directory::{Directory, describe_finding, finish_directory};
 use crate::staging::uplink::Uplink;
 
 /// The download of one batch or step.
@@ -70,24 +71,18 @@ pub(super) async fn save_all(
 
     let skipped = downloads.into_iter().find_map(|download| download.skipped);
     let is_complete = last.state == BatchState::Succeeded && skipped.is_none();
-    if is_complete {
-        directory.retire_obsolete()?;
-    }
-    directory.sync().await?;
+    let report = finish_directory(directory, Outcome::of_end(is_complete)).await?;
 
-    let is_strict = last.parts().iter().any(|part| part.spec.has::<Strict>());
-    if is_complete
-        && is_strict
-        && directory.is_tracked()
-        && let Some(text) = other_files(directory).as_ref().map(describe_other_files)
-    {
-        return Err(storage_error(format!("{text}: a strict batch needs a directory of its own")));
-    }
-    if is_complete
-        && is_strict
-        && let Some(text) = directory.changed_results().as_ref().map(describe_changed_results)
-    {
-        return Err(storage_error(format!("{text}: save the files again")));
+    let rules = Rules::of(last.parts().iter().map(|part| &part.spec));
+    let rules = Rules { is_tracked: directory.is_tracked(), allows_replacing: true, ..rules };
+    if is_complete && let Some(kind) = report.failure(rules) {
+        let advice = match kind {
+            FindingKind::Changed(_) => "save the files again",
+            FindingKind::Replaced(_) | FindingKind::Others(_) => {
+                "a strict batch needs a directory of its own"
+            }
+        };
+        return Err(storage_error(format!("{}: {advice}", describe_finding(&kind))));
     }
     skipped.map_or(Ok(last.state), Err)
 }

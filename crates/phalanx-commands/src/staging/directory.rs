@@ -4,8 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::OtherFiles;
 pub use phalanx_batch::internal::{Directory, REPLACED, STEPS, STEPS_MARKER, SavedTotals};
+use phalanx_batch::internal::{DirectoryReport, FindingKind, OtherFiles, Outcome};
 use phalanx_jobs::items::file_name_key;
 use phalanx_transport::SystemEntropy;
 
@@ -18,24 +18,31 @@ pub fn open_directory(path: &Path) -> Result<Directory, BatchError> {
     Directory::open(path, &SystemEntropy::new())
 }
 
-/// Returns the files in a directory that are neither hidden nor results of this run, if there are any.
-pub fn other_files(directory: &Directory) -> Option<OtherFiles> {
-    directory.other_files(std::env::current_dir().ok().as_deref())
+/// Like [`Directory::finish`], for this process as the submitter.
+pub async fn finish_directory(
+    directory: &Directory,
+    outcome: Outcome,
+) -> Result<DirectoryReport, BatchError> {
+    directory.finish(outcome, std::env::current_dir().ok().as_deref()).await
 }
 
-/// Returns a sentence about the files that are not results.
-pub fn describe_other_files(OtherFiles { count, example }: &OtherFiles) -> String {
-    let bound = if *count == OtherFiles::COUNTED_MAX { "at least " } else { "" };
-    let example = escape::bytes(example);
-    format!(
-        "the output directory keeps other files that are not results of this run ({bound}{count}), such as {example}"
-    )
-}
-
-/// Returns a sentence about the results that are no longer as they were saved.
-pub fn describe_changed_results(OtherFiles { count, example }: &OtherFiles) -> String {
-    let example = escape::bytes(example);
-    format!("results were deleted or changed after they had been saved ({count}), such as {example}")
+/// Returns a sentence about a condition of an output directory.
+pub fn describe_finding(kind: &FindingKind) -> String {
+    match kind {
+        FindingKind::Replaced(1) => "results replaced 1 different file".to_owned(),
+        FindingKind::Replaced(count) => format!("results replaced {count} different files"),
+        FindingKind::Changed(OtherFiles { count, example }) => {
+            let example = escape::bytes(example);
+            format!("results were deleted or changed after they had been saved ({count}), such as {example}")
+        }
+        FindingKind::Others(OtherFiles { count, example }) => {
+            let bound = if *count == OtherFiles::COUNTED_MAX { "at least " } else { "" };
+            let example = escape::bytes(example);
+            format!(
+                "the output directory keeps other files that are not results of this run ({bound}{count}), such as {example}"
+            )
+        }
+    }
 }
 
 /// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.

@@ -22,8 +22,7 @@ use crate::error::BatchError;
 use crate::in_place::{Problem, Request, Response, SavedOutput, SessionRequest, Synced};
 use crate::in_place_model::{DirectoryReport, Unsaved};
 use crate::model::{BatchState, encoded_len};
-use crate::options::{Strict, TrackedOutput};
-use crate::output::{Destination, Output, list_outputs};
+use crate::output::{Destination, FindingKind, Output, Rules, list_outputs};
 
 /// The initial and the maximum backoff. The backoff doubles after each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -70,16 +69,10 @@ fn ended_members(group: &Group) -> impl Iterator<Item = (BatchId, &Stored)> {
 
 /// Returns the reason to fail a strict batch or pipeline, if `report` shows a problem in its output directory.
 fn strict_failure(group: &Group, report: &DirectoryReport) -> Option<Unsaved> {
-    if !group.specs().any(|spec| spec.has::<Strict>()) {
-        return None;
-    }
-
-    let reason = if report.changed.is_some() {
-        "results were deleted or changed after they had been saved"
-    } else if report.others.is_some() && group.specs().any(|spec| spec.has::<TrackedOutput>()) {
-        "its output directory has files that are not results"
-    } else {
-        return None;
+    let reason = match report.failure(Rules { allows_replacing: true, ..Rules::of(group.specs()) })? {
+        FindingKind::Replaced(_) => "its results have replaced other files",
+        FindingKind::Changed(_) => "results were deleted or changed after they had been saved",
+        FindingKind::Others(_) => "its output directory has files that are not results",
     };
     Some(Unsaved { count: 1, first: format!("the batch is strict, and {reason}") })
 }

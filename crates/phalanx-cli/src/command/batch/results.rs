@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::Args;
 use phalanx_batch::internal::{
-    BatchState, DirectoryReport, FailureGroup, Filter, ItemResult, Spec, Status, Strict, TrackedOutput,
+    BatchState, DirectoryReport, FailureGroup, Filter, ItemResult, Outcome, Rules, Spec, Status,
 };
-use phalanx_commands::staging::directory::{Directory, SavedTotals, open_directory};
+use phalanx_commands::staging::directory::{Directory, SavedTotals, finish_directory, open_directory};
 use phalanx_commands::staging::in_place::refuse_download;
 use phalanx_commands::staging::s3::listing_failure;
 use phalanx_jobs::items::Cause;
@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::earlier_files::{self, Saving};
+use super::earlier_files;
 use super::follow::Reader;
 use super::live::LiveReader;
 use super::printer::Printer;
@@ -192,13 +192,9 @@ pub(super) fn report_published(status: &Status, format: Format, is_strict: bool)
     }
     let Some(settings) = specs().find_map(Spec::in_place) else { return Vec::new() };
 
-    let saving = Saving {
-        is_finished: true,
-        is_cached: specs().any(Spec::is_cached),
-        is_strict: is_strict || specs().any(Spec::has::<Strict>),
-    };
-    let is_tracked = specs().any(Spec::has::<TrackedOutput>);
-    let warnings = earlier_files::report_contents(&report, is_tracked, settings.path(), saving);
+    let mut rules = Rules::of(specs());
+    rules.is_strict |= is_strict;
+    let warnings = earlier_files::report(&report, settings.path(), rules);
     if format == Format::Table {
         print_totals(report.totals, settings.path());
     }
@@ -377,12 +373,14 @@ impl Get {
         };
         let (errors, name) = (reader.errors, &status.spec.name);
         drop(progress);
-        if status.state == BatchState::Succeeded && errors == 0 && self.item.is_none() {
-            directory.retire_obsolete()?;
-        }
-        directory.sync().await?;
+        let outcome = if status.state.is_finished() && self.item.is_none() {
+            Outcome::of_end(status.state == BatchState::Succeeded && errors == 0)
+        } else {
+            Outcome::Partial
+        };
+        let report = finish_directory(&directory, outcome).await?;
 
-        let SavedTotals { files, bytes, unchanged, replaced, .. } = directory.totals.get();
+        let SavedTotals { files, bytes, unchanged, replaced, .. } = report.totals;
         let is_done = status.state == BatchState::Succeeded || self.item.is_some() && !directory.is_unused();
         let batch = BatchView::from(&status);
         let complete = is_done && errors == 0 && !self.failed && (batch.expired == 0 || self.item.is_some());
@@ -407,13 +405,9 @@ impl Get {
             errln!("phalanx: some items have no files{yet}: {}", headline(&batch));
         }
 
-        let saving = Saving {
-            is_finished: is_finished && self.item.is_none(),
-            is_cached: false,
-            is_strict: self.warnings.strict || batch.strict,
-        };
-        let warned =
-            self.warnings.results(&batch, &earlier_files::report(&directory, &self.directory, saving));
+        let is_strict = self.warnings.strict || batch.strict;
+        let rules = Rules { is_strict, is_tracked: directory.is_tracked(), ..Rules::default() };
+        let warned = self.warnings.results(&batch, &earlier_files::report(&report, &self.directory, rules));
         if errors > 0 && status.spec.is_temporary() {
             errln!(
                 "phalanx: the files of a temporary step are deleted once the steps after it have succeeded"

@@ -10,12 +10,14 @@ use std::sync::Arc;
 use clap::Args;
 use futures_util::future::{Either, select};
 use phalanx::{BatchErrorKind, BatchState, Entropy, SystemEntropy};
-use phalanx_batch::internal::{CLEANUP_TIMEOUT, Change, Filter, Start, Status};
+use phalanx_batch::internal::{
+    CLEANUP_TIMEOUT, Change, DirectoryReport, Filter, Outcome, Rules, Start, Status,
+};
 use phalanx_commands::form::{BatchForm, CacheSetting};
 use phalanx_commands::local_files::LocalFiles;
 use phalanx_commands::staging::definition::{Definition, LocalAccess};
 use phalanx_commands::staging::dependencies::Dependency;
-use phalanx_commands::staging::directory::{Directory, check_step_output, open_directory};
+use phalanx_commands::staging::directory::{Directory, check_step_output, finish_directory, open_directory};
 use phalanx_commands::staging::last_run::KeyInputs;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::source::SourceOptions;
@@ -27,7 +29,6 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::connection::Connection;
-use super::earlier_files::{self, Saving};
 use super::flags::{
     DeclarationArguments, ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments,
     read_definition,
@@ -46,7 +47,7 @@ use super::template::{apply_schedule, set_trial_tick};
 use super::views::DEFAULT_RETENTION;
 use super::views::quote;
 use super::warnings::{self, Warnings};
-use super::{dry_run, earlier_steps};
+use super::{dry_run, earlier_files, earlier_steps};
 use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::{Exit, Failure};
 use crate::local_path::{LocalPath, Location};
@@ -440,30 +441,12 @@ impl Run {
         let errors = reader.errors;
         drop(progress);
 
-        if let (Some(directory), Ok(Ok(Status { state: BatchState::Succeeded, .. })), 0) =
-            (directory, &outcome, errors)
-        {
-            directory.retire_obsolete()?;
-        }
-
-        // Without a lasting cluster, the files of an interrupted run have no other copy either. The sync also writes
-        // the manifest.
-        if connection.is_local || directory.is_some_and(Directory::is_tracked) || matches!(outcome, Ok(Ok(_)))
-        {
-            for directory in directory.into_iter().chain(earlier_steps) {
-                directory.sync().await?;
-            }
-        }
-        if let Some((directory, out)) = earlier_steps.zip(self.out.as_deref()) {
-            earlier_steps::report_saved(directory, out);
-        }
-
-        let is_finished = matches!(outcome, Ok(Ok(_)));
-        let saving = Saving { is_finished, is_cached: form.uses_cache(), is_strict: form.strict };
-        let saved = directory.zip(self.out.as_deref());
-        let mut doubts =
-            saved.map(|(directory, path)| earlier_files::report(directory, path, saving)).unwrap_or_default();
-        if !is_finished {
+        let saved = match &outcome {
+            Ok(Ok(status)) => Outcome::of_end(status.state == BatchState::Succeeded && errors == 0),
+            _ => Outcome::Partial,
+        };
+        let mut doubts = self.finish_saving(connection, form, paths, saved).await?;
+        if saved == Outcome::Partial {
             doubts.iter().for_each(|text| warnings::print(text));
         }
 
@@ -504,6 +487,41 @@ impl Run {
         let hint = hint.filter(|_| status.totals.succeeded == 0 && status.totals.failed > 0);
         let summary = summary.map_err(|failure| failure.with_optional_hint(hint));
         summary.and(self.warnings.results(&BatchView::from(&status), &doubts))
+    }
+
+    /// Ends the saving of files in `--out`, and returns the warnings about that directory.
+    async fn finish_saving(
+        &self,
+        connection: &Connection,
+        form: &BatchForm,
+        paths: &RunPaths,
+        outcome: Outcome,
+    ) -> Result<Vec<String>, Failure> {
+        let Some((directory, out)) = paths.results.as_ref().zip(self.out.as_deref()) else {
+            return Ok(Vec::new());
+        };
+
+        // A sync would delay the cancellation of an interrupted run. It is needed only to write the manifest, or if no
+        // lasting cluster has the files.
+        let needs_sync = outcome != Outcome::Partial || connection.is_local || directory.is_tracked();
+        let report = if needs_sync {
+            finish_directory(directory, outcome).await?
+        } else {
+            DirectoryReport { totals: directory.totals.get(), ..DirectoryReport::default() }
+        };
+
+        if let Some(directory) = &paths.earlier_steps {
+            directory.sync().await?;
+            earlier_steps::report_saved(directory, out);
+        }
+
+        let rules = Rules {
+            is_strict: form.strict,
+            is_tracked: directory.is_tracked(),
+            is_cached: form.uses_cache(),
+            allows_replacing: false,
+        };
+        Ok(earlier_files::report(&report, out, rules))
     }
 }
 
