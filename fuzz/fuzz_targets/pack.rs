@@ -3,7 +3,7 @@
 #![cfg_attr(libfuzzer, no_main)]
 
 #[expect(dead_code, reason = "the target does not compact the pack")]
-#[path = "../../crates/phalanx-batch/src/files/pack.rs"]
+#[path = "../../crates/phalanx-batch/src/store/pack.rs"]
 mod pack;
 
 use fuzz::{Flips, MemoryFile, fuzz_target};

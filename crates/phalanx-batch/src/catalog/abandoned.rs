@@ -11,9 +11,9 @@ use tokio::time::sleep;
 
 use super::layout::{Abandoned, Settings};
 use super::{Catalog, Group};
-use crate::entry::Phase;
-use crate::error::BatchError;
-use crate::feature;
+use crate::model::entry::Phase;
+use crate::model::error::BatchError;
+use crate::model::feature;
 
 /// The minimum interval between searches for submissions to delete because of a full disk.
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);

@@ -10,8 +10,8 @@ use super::layout::{
     ADDED, ADDITION_BYTES, ITEMS, ItemPage, KEY_BYTES, Settings, child_key, decode, encode, numbered_key,
 };
 use super::{Catalog, Stored};
-use crate::error::BatchError;
 use crate::model::Items;
+use crate::model::error::BatchError;
 
 /// The space in the cluster state at which a batch with a lease accepts no more items.
 const LEASED_BYTES_MAX: u64 = 64 << 20;

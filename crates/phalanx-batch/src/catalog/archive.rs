@@ -17,8 +17,8 @@ use super::layout::{
 };
 use super::pages::paginate;
 use super::{Catalog, Stored};
-use crate::error::BatchError;
 use crate::model::PAGE_BYTES_MAX;
+use crate::model::error::BatchError;
 
 /// The number of pages in one merge. Twice as many recent pages of results stay in the cluster state.
 pub(super) const MERGED_PAGES: u64 = 128;

@@ -13,13 +13,13 @@ use super::archive::Series;
 use super::references::References;
 use super::tree_store::TreeStore;
 use super::{Catalog, Group};
-use crate::artifact_model::{self, HASHES_MAX, StoredArtifact};
-use crate::backup_model::{Audit, AuditCursor};
-use crate::entry::Phase;
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::BatchState;
-use crate::removal_model::FileLosses;
-use crate::storage_model::{FileFindings, StoredFiles};
+use crate::model::artifact::{self, HASHES_MAX, StoredArtifact};
+use crate::model::backup::{Audit, AuditCursor};
+use crate::model::entry::Phase;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::removal::FileLosses;
+use crate::model::storage::{FileFindings, StoredFiles};
 
 /// The time and the number of chunks at which an audit request stops listing chunks, and checks those that it has listed.
 const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
@@ -127,7 +127,7 @@ impl Catalog {
 
     /// Returns the hash and the record of each artifact. Skips the records that this version cannot decode.
     fn artifacts(&self) -> Vec<(String, StoredArtifact)> {
-        let records = self.0.records.list(artifact_model::TABLE).into_iter();
+        let records = self.0.records.list(artifact::TABLE).into_iter();
         records.filter_map(|(hash, record)| Some((hash, StoredArtifact::decode(&record.value)?))).collect()
     }
 

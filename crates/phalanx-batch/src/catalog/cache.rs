@@ -13,8 +13,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::ItemLoss;
 use super::layout::{BATCHES, LOST, Stored, batch_of, child_key};
-use crate::entry::Entry;
-use crate::error::BatchError;
+use crate::model::entry::Entry;
+use crate::model::error::BatchError;
 
 /// The capacity of the queue of callers that wait for an update.
 const WAITERS_MAX: usize = 1_024;

@@ -17,9 +17,9 @@ use super::expiry::HOUR;
 use super::queues::TICKS;
 use super::sweep::Sweeper;
 use super::{Catalog, Group};
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 

@@ -12,9 +12,9 @@ use super::layout::{
 };
 use super::overrides::Amended;
 use super::{Catalog, Group};
-use crate::backend::{Change, Start};
-use crate::entry::{Entry, Phase};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Change, Start};
+use crate::model::entry::{Entry, Phase};
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items, Spec};
 
 /// The limit on the batches of a cluster, whose headers every control node keeps in memory.
@@ -466,8 +466,8 @@ mod tests {
     use phalanx_jobs::wire::ClassId;
 
     use super::*;
-    use crate::entry::{Gate, Header, Progress};
     use crate::model::Totals;
+    use crate::model::entry::{Gate, Header, Progress};
 
     /// Returns a closed batch of ten items.
     fn batch(phase: Phase, succeeded: u64, failed: u64) -> (Entry, Settings) {

@@ -11,9 +11,9 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use super::{Catalog, Group};
-use crate::error::BatchError;
 use crate::model::BatchState;
-use crate::options::Notify;
+use crate::model::error::BatchError;
+use crate::model::options::Notify;
 
 /// The name of the cluster event.
 const EVENT: &str = "phalanx.batch.ended";

@@ -16,10 +16,10 @@ use tokio::time::sleep;
 
 use super::layout::{decode, encode};
 use super::{Catalog, Group};
-use crate::entry::Phase;
-use crate::error::BatchError;
 use crate::model::BatchState;
-use crate::retention::Retention;
+use crate::model::entry::Phase;
+use crate::model::error::BatchError;
+use crate::model::retention::Retention;
 
 /// The key of the [`Ages`].
 const AGES: &str = "batch-ages\0";

@@ -9,8 +9,8 @@ use tokio::time::sleep;
 
 use super::layout::{Root, batch_of, decode};
 use super::{Catalog, Stored};
-use crate::feature;
-use crate::reruns::Reruns;
+use crate::model::feature;
+use crate::model::reruns::Reruns;
 
 /// The least interval between two searches, each of which visits every batch.
 const PACE: Duration = Duration::from_secs(10);

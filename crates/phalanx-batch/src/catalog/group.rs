@@ -6,10 +6,10 @@ use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 
 use super::{Catalog, Stored};
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::pipeline::{check_graph, combined_state};
 use crate::model::{BatchState, Spec};
-use crate::pipeline::{check_graph, combined_state};
 
 /// A batch, or the steps of a pipeline, from the local copy.
 #[derive(Debug, Clone)]

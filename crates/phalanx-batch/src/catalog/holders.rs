@@ -3,10 +3,10 @@
 use phalanx_jobs::items::Content;
 
 use super::layout::{ARCHIVE, Archive, RESULTS, ResultPage, Root, batch_of, child_key, damaged, decode};
-use crate::artifact_model::StoredArtifact;
-use crate::backup_model::FileHolder;
-use crate::error::BatchError;
 use crate::model::ItemResult;
+use crate::model::artifact::StoredArtifact;
+use crate::model::backup::FileHolder;
+use crate::model::error::BatchError;
 
 const ARTIFACTS: &str = "core/artifacts/";
 

@@ -35,12 +35,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::overrides::{Overrides, current_spec};
-use crate::entry::{Entry, Gate, Halt, Header, Phase, Progress, Publication, Retried};
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
-use crate::reruns::Reruns;
-use crate::retention::Expired;
-use crate::s3_model::S3Files;
+use crate::model::entry::{Entry, Gate, Halt, Header, Phase, Progress, Publication, Retried};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::reruns::Reruns;
+use crate::model::retention::Expired;
+use crate::model::s3::S3Files;
 
 /// The first byte of every value and page.
 const FORMAT: u8 = 1;

@@ -11,8 +11,8 @@ use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
 
 use super::Catalog;
-use crate::entry::Entry;
-use crate::error::BatchError;
+use crate::model::entry::Entry;
+use crate::model::error::BatchError;
 
 const TICK: Duration = Duration::from_secs(1);
 

@@ -53,11 +53,11 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{Mutex, watch};
 
 pub use self::features::stored_batch_feature;
-use crate::backup_model::{Audit, AuditCursor};
-use crate::entry::{Entry, Progress};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::{BatchIndex, Files};
 use crate::model::ItemResult;
+use crate::model::backup::{Audit, AuditCursor};
+use crate::model::entry::{Entry, Progress};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::store::{BatchIndex, Files};
 pub(crate) use additions::{Added, NewItems};
 use cache::Cache;
 pub use ends::BatchEnd;

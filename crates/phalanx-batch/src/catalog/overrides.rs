@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 use super::Catalog;
 use super::edits::Edit;
 use super::layout::{SETTINGS, Settings, Stored, child_key};
-use crate::backend::Change;
-use crate::error::BatchError;
+use crate::model::backend::Change;
+use crate::model::error::BatchError;
+use crate::model::revision::{Amendment, Patch, Revision};
 use crate::model::{BatchState, Spec};
-use crate::revision::{Amendment, Patch, Revision};
 
 /// All changes since the submission. The field is critical, because a control node of 0.1.13 would ignore them.
 #[derive(Default, Serialize, Deserialize)]
@@ -47,7 +47,7 @@ impl Stored {
         let spec = &self.entry.header.spec;
         // An unreachable worker would keep its items for the earlier time.
         let is_shortened = patch.lost_after.is_some_and(|time| time < spec.lost_after);
-        if is_shortened && spec.has::<crate::options::KillWhenLost>() {
+        if is_shortened && spec.has::<crate::model::options::KillWhenLost>() {
             return Err(BatchError::invalid("a batch with kill-when-lost cannot get a shorter lost-after"));
         }
         let build = || {

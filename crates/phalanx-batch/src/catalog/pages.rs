@@ -11,13 +11,13 @@ use super::layout::{
     damaged, decode, encode, numbered_key,
 };
 use super::{Catalog, Commit};
-use crate::backend::Filter;
-use crate::entry::{Header, Progress};
-use crate::error::BatchError;
-use crate::feature;
+use crate::model::backend::Filter;
+use crate::model::entry::{Header, Progress};
+use crate::model::error::BatchError;
+use crate::model::feature;
+use crate::model::options::{AwaitsClass, FinalCheck};
+use crate::model::pipeline::step_id;
 use crate::model::{ItemResult, Items, PAGE_BYTES_MAX, encoded_len};
-use crate::options::{AwaitsClass, FinalCheck};
-use crate::pipeline::step_id;
 
 /// The space in the cluster state above which a batch's pages are stored as chunks.
 const BATCH_BYTES_MAX: u64 = 16 << 20;

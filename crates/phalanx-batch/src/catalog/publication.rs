@@ -6,9 +6,9 @@ use phalanx_jobs::items::{BatchId, ItemEnd};
 use super::feed::Outputs;
 use super::layout::{PUBLICATION, SETTINGS, child_key, encode};
 use super::{Catalog, Group, Stored};
-use crate::entry::Publication;
-use crate::error::BatchError;
 use crate::model::Spec;
+use crate::model::entry::Publication;
+use crate::model::error::BatchError;
 use crate::output::Destination;
 
 impl Group {

@@ -14,10 +14,10 @@ use super::layout::{
 };
 use super::losses::disputed_additions;
 use super::{Catalog, Group, Stored};
-use crate::backend::Filter;
 use crate::engine::Ranges;
-use crate::error::BatchError;
 use crate::model::BatchState;
+use crate::model::backend::Filter;
+use crate::model::error::BatchError;
 
 /// The number of ticks in a retention period.
 pub(super) const TICKS: u32 = 8;

@@ -8,8 +8,8 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::Transaction;
 
 use super::Catalog;
-use crate::error::BatchError;
-use crate::quota_model::{Quota, refusal};
+use crate::model::error::BatchError;
+use crate::model::quota::{Quota, refusal};
 
 impl Catalog {
     pub(crate) fn quota(&self, user: &str) -> Quota {

@@ -14,8 +14,8 @@ use super::layout::{CHECKPOINT, Node, STOPPED, child_key, decode};
 use super::stopped::Record;
 use super::tree_store::TreeStore;
 use super::{Catalog, Group, Stored};
-use crate::error::BatchError;
-use crate::flow::{SourceOrder, visit_inputs};
+use crate::model::error::BatchError;
+use crate::model::flow::{SourceOrder, visit_inputs};
 use crate::model::{ItemResult, Items, Spec};
 
 /// Adds the chunks of one batch to a set.

@@ -9,10 +9,10 @@ use super::archive::Series;
 use super::layout::{CHECKPOINT, child_key, damaged, decode};
 use super::{Catalog, Stored};
 use crate::engine::Checkpoint;
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
 use crate::model::ItemResult;
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
 
 impl Catalog {
     /// Returns the scheduler's checkpoint unless it is lost, and the first page that it does not cover.

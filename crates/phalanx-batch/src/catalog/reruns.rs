@@ -1,4 +1,4 @@
-//! Finds the successes whose files are lost, and [reopens](crate::reruns) those whose inputs remain.
+//! Finds the successes whose files are lost, and [reopens](crate::model::reruns) those whose inputs remain.
 
 use std::collections::BTreeSet;
 
@@ -9,8 +9,8 @@ use tokio::time::Instant;
 use super::layout::{ARCHIVE, child_key};
 use super::references::References;
 use super::{Catalog, Group, Stored};
-use crate::backend::Filter;
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::Filter;
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{ItemResult, Items};
 
 /// The successes of one batch whose files are lost.

@@ -14,9 +14,9 @@ use super::Catalog;
 use super::edits::Edit;
 use super::layout::{Settings, Stored};
 use super::overrides::Amended;
-use crate::backend::Filter;
-use crate::entry::{Phase, Retried};
-use crate::error::BatchError;
+use crate::model::backend::Filter;
+use crate::model::entry::{Phase, Retried};
+use crate::model::error::BatchError;
 
 impl Stored {
     /// Returns the list of the items that were reopened individually since the last retry of all failures. The next retry

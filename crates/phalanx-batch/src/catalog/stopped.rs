@@ -8,8 +8,8 @@ use phalanx_jobs::items::{BatchId, Cause, Content};
 
 use super::layout::{SETTINGS, STOPPED, child_key, decode, encode, numbered_key};
 use super::{Catalog, Stored};
-use crate::entry::Entry;
-use crate::error::BatchError;
+use crate::model::entry::Entry;
+use crate::model::error::BatchError;
 use crate::model::{ItemResult, PAGE_BYTES_MAX, encoded_len};
 
 /// The size above which an attempt is stored as a chunk.

@@ -26,9 +26,9 @@ use super::layout::Archive;
 use super::references::References;
 use super::{Catalog, Group, Stored};
 use crate::engine::Checkpoint;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::Verdict;
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items};
+use crate::store::Verdict;
 
 /// The bounds of a sweep's wait for the clients that have sent files, and have not added their items yet.
 const GRACE_MIN: Duration = Duration::from_secs(5);

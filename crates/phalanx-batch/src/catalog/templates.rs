@@ -10,10 +10,10 @@ use phalanx_jobs::items::BatchId;
 use super::Catalog;
 use super::edits::{FIXED_BYTES, write_new};
 use super::layout::{Root, SETTINGS, Settings, child_key, encode};
-use crate::entry::Phase;
-use crate::error::BatchError;
 use crate::model::encoded_len;
-use crate::pipeline::step_id;
+use crate::model::entry::Phase;
+use crate::model::error::BatchError;
+use crate::model::pipeline::step_id;
 
 /// The size limit of a template's specs. One transaction, which has at most 1 MiB, copies them all.
 const SPECS_BYTES_MAX: usize = 640 << 10;

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::Files;
 use crate::model::Spec;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::store::Files;
 
 /// The chunks of a batch, and the first error in transferring them.
 pub(crate) struct TreeStore<'a> {

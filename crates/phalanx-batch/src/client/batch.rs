@@ -13,10 +13,10 @@ use phalanx_jobs::items::BatchId;
 use super::builder::{Source, encode_queued_task, encode_tasks};
 use super::watch::ResultWatch;
 use super::{ALL_ITEMS, Addition, BatchResults, BatchSettings, BatchSummary, Batches, Writer};
-use crate::backend::Change;
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::Change;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::revision::Amendment;
 use crate::model::{BatchState, Status};
-use crate::revision::Amendment;
 
 /// A handle to a batch whose items are tasks of class `C`. Cheap to clone. Dropping it does not affect the batch.
 ///

@@ -14,11 +14,11 @@ use phalanx_jobs::{EncodedTask, JobClass, PayloadError, check_payload};
 
 use super::writer::{Addition, PAGE_ITEMS_MAX, Writer};
 use super::{Batch, Batches};
-use crate::backend::Start;
-use crate::error::BatchError;
+use crate::model::backend::Start;
+use crate::model::error::BatchError;
+use crate::model::options::AwaitsClass;
+use crate::model::revision::RetryPolicy;
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
-use crate::options::AwaitsClass;
-use crate::revision::RetryPolicy;
 
 /// Encoded tasks, in portions of about one page.
 pub(super) type Source<'a> = BoxStream<'a, Result<Items, BatchError>>;
@@ -194,7 +194,7 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
     /// restarts the running items.
     pub fn kill_when_lost(mut self) -> Self {
         // The fields that a builder can set are far below their size limit.
-        let _ = self.spec.fields.set(&crate::options::KillWhenLost);
+        let _ = self.spec.fields.set(&crate::model::options::KillWhenLost);
         self
     }
 
@@ -202,7 +202,7 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
     /// [queue](Self::queue) also deletes each result after this time, with its item and its idempotency key.
     pub fn retention(mut self, period: Duration) -> Self {
         // The fields that a builder can set are far below their size limit.
-        let _ = self.spec.fields.set(&crate::retention::Retention(period));
+        let _ = self.spec.fields.set(&crate::model::retention::Retention(period));
         self
     }
 

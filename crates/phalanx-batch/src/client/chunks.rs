@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 
 use super::{Batches, OUTAGE_TIMEOUT, unexpected};
-use crate::backend::{Request, Response};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Request, Response};
+use crate::model::error::{BatchError, BatchErrorKind};
 
 /// How long a transfer is repeated before its wait is reported.
 const NOTICE_DELAY: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use phalanx_jobs::items::Item;
 use super::builder::encode_queued_task;
 use super::results::decode;
 use super::{Batch, Chunks, ItemError, ResultReader, Until, unexpected};
-use crate::backend::{Filter, Request, Response};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Filter, Request, Response};
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Status};
 
 /// The state of a [`BatchItem`].

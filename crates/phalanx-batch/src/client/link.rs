@@ -10,9 +10,9 @@ use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
 use tokio::sync::oneshot;
 
 use super::Batches;
-use crate::artifact_model::HASHES_MAX;
-use crate::backend::{Request, Response};
-use crate::error::BatchErrorKind;
+use crate::model::artifact::HASHES_MAX;
+use crate::model::backend::{Request, Response};
+use crate::model::error::BatchErrorKind;
 
 /// A store that sends [`Request::Link`] before it puts chunks. Puts that arrive during a request share the next one.
 #[derive(Clone)]

@@ -29,10 +29,10 @@ use phalanx_jobs::items::{BatchId, ChunkStore};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use crate::backend::{Backend, Request, Response};
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Status;
-use crate::storage_model::{CacheUsage, StorageRequest, StorageResponse};
+use crate::model::backend::{Backend, Request, Response};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::storage::{CacheUsage, StorageRequest, StorageResponse};
 pub use batch::{Batch, BatchProgress};
 pub use builder::BatchBuilder;
 pub use chunks::Chunks;

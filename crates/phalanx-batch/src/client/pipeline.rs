@@ -9,11 +9,11 @@ use phalanx_jobs::items::BatchId;
 use super::builder::Source;
 use super::schedules::template_name;
 use super::{Batch, BatchBuilder, BatchProgress, BatchSettings, Batches};
-use crate::backend::{Change, Start};
-use crate::error::BatchError;
 use crate::model::BatchState;
-use crate::pipeline::{StepPlan, plan_pipeline};
-use crate::schedule_model::{Schedule, ScheduleStatus};
+use crate::model::backend::{Change, Start};
+use crate::model::error::BatchError;
+use crate::model::pipeline::{StepPlan, plan_pipeline};
+use crate::model::schedule::{Schedule, ScheduleStatus};
 
 /// A builder for a [`Pipeline`], created by [`Batches::pipeline`].
 ///
@@ -62,7 +62,7 @@ impl<C: JobClass> BatchBuilder<'_, C> {
     /// Deletes the large outputs of this step of a pipeline once all steps that depend on it have succeeded.
     pub fn temporary(mut self) -> Self {
         // The builder's other fields are small, and this one has no value.
-        let _ = self.spec.fields.set(&crate::flow::Temporary);
+        let _ = self.spec.fields.set(&crate::model::flow::Temporary);
         self
     }
 }

@@ -4,12 +4,12 @@ use phalanx_base::Resources;
 use phalanx_jobs::JobClass;
 
 use super::{Batch, BatchBuilder, BatchSettings};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::options::KillWhenLost;
+use crate::model::retention::Retention;
+use crate::model::revision::Patch;
 use crate::model::{Spec, Status};
-use crate::options::KillWhenLost;
-use crate::retention::Retention;
 use crate::reuse::CacheSalt;
-use crate::revision::Patch;
 
 impl<C: JobClass> BatchBuilder<'_, C> {
     /// Creates a [queue](Self::queue) with this [name](Self::name), or attaches to it if it exists. Every instance of a

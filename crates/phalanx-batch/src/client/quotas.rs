@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Batches, unexpected};
-use crate::backend::{Request, Response};
-use crate::error::BatchError;
-use crate::quota_model::{Quota, UsageReport};
+use crate::model::backend::{Request, Response};
+use crate::model::error::BatchError;
+use crate::model::quota::{Quota, UsageReport};
 
 impl Batches {
     /// Returns each user's current usage, and their totals for a month such as `2026-03`, or else for this month. The

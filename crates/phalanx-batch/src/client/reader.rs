@@ -7,8 +7,8 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use phalanx_jobs::items::BatchId;
 
 use super::{Batches, unexpected};
-use crate::backend::{Filter, Request, Response, WAIT_MAX};
-use crate::error::BatchError;
+use crate::model::backend::{Filter, Request, Response, WAIT_MAX};
+use crate::model::error::BatchError;
 use crate::model::{ItemResult, Status};
 
 /// The delay before a control node is queried again if its replica is behind.

@@ -10,11 +10,11 @@ use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, InputRequest, Item};
 
 use super::{Batches, unexpected};
-use crate::backend::{Change, EXPIRED_RANGES_MAX, Request, Response, WAIT_MAX};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Change, EXPIRED_RANGES_MAX, Request, Response, WAIT_MAX};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::revision::{Amendment, Patch};
+use crate::model::storage::{StorageRequest, StorageResponse};
 use crate::model::{ItemResult, LiveAttempt, RunId, RunningItem, RunningItems, Spec, Status};
-use crate::revision::{Amendment, Patch};
-use crate::storage_model::{StorageRequest, StorageResponse};
 
 /// The indexes of all items.
 pub const ALL_ITEMS: Range<u64> = 0..u64::MAX;

@@ -11,9 +11,9 @@ use phalanx_jobs::items::{BatchId, Cause, ItemFailure};
 use phalanx_jobs::wire::PAYLOAD_BYTES_MAX;
 
 use super::{Batches, Chunks, ResultReader};
-use crate::backend::Filter;
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::ItemResult;
+use crate::model::backend::Filter;
+use crate::model::error::{BatchError, BatchErrorKind};
 
 /// The number of large outputs that are downloaded at a time.
 const DOWNLOADS: usize = 8;

@@ -4,9 +4,9 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::{BatchBuilder, Batches, unexpected};
-use crate::backend::{Request, Response};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::schedule_model::{Schedule, ScheduleRequest, ScheduleRun, ScheduleStatus};
+use crate::model::backend::{Request, Response};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::schedule::{Schedule, ScheduleRequest, ScheduleRun, ScheduleStatus};
 
 impl Batches {
     /// Returns a handle to the cluster's schedules.

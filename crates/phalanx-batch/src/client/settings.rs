@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use phalanx_base::Resources;
 
-use crate::revision::Patch;
+use crate::model::revision::Patch;
 
 /// The changes for [`Batch::set`](super::Batch::set) and [`Batch::retry_with`](super::Batch::retry_with).
 ///

@@ -1,8 +1,8 @@
 //! Lists and describes batches of any class.
 
 use super::{BatchProgress, Batches};
-use crate::error::BatchError;
 use crate::model::Status;
+use crate::model::error::BatchError;
 
 /// A snapshot of a batch, a pipeline or a step, which every operator may read.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,9 +9,9 @@ use phalanx_jobs::items::BatchId;
 use tokio::sync::oneshot;
 
 use super::{Batches, ResultReader, Until};
-use crate::backend::{Filter, WAIT_MAX};
-use crate::error::BatchError;
 use crate::model::ItemResult;
+use crate::model::backend::{Filter, WAIT_MAX};
+use crate::model::error::BatchError;
 
 /// The waiters of one batch. Cheap to clone.
 #[derive(Clone, Default)]

@@ -9,9 +9,9 @@ use futures_util::stream::{self, Stream, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{BatchId, Item};
 
 use super::{Batches, unexpected};
-use crate::backend::{Change, Request, Response, Start};
 use crate::compat::{Estimate, ItemFiles, command_page_key};
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Change, Request, Response, Start};
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{Items, PAGE_BYTES_MAX, Spec, encoded_len};
 
 /// The number of items in a full page. Tiny items take far more memory when decoded than when encoded.

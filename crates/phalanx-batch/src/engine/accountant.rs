@@ -22,12 +22,12 @@ use tokio::time::{Instant, sleep};
 use super::meter::{Books, Charges, Reading};
 use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::Catalog;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
+use crate::engine::quota_monitor::QuotaMonitor;
 use crate::model::BatchState;
-use crate::quota_model::{Amount, Quota, USERS_MAX, UsageReport, UserUsage};
-use crate::quota_monitor::QuotaMonitor;
-use crate::timetable::{format_local, seconds};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
+use crate::model::quota::{Amount, Quota, USERS_MAX, UsageReport, UserUsage};
+use crate::model::timetable::{format_local, seconds};
 
 /// The key of the [`Books`]. The key of a month's [`Charges`] continues it with the month.
 const BOOKS: &str = "usage\0";

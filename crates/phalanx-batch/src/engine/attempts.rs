@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use super::meter::{Charge, Meter, Reading, Receipt};
 use super::protocol::{PAYLOAD_BYTES, RUNNING_MAX, Stopped, Ticket, size};
+use crate::model::quota::Amount;
 use crate::model::{LiveAttempt, RunId};
-use crate::quota_model::Amount;
 
 /// How long a stopped attempt may take to store its output and be collected.
 pub(super) const COLLECTION_TIMEOUT: Duration = Duration::from_secs(300);

@@ -16,9 +16,9 @@ use super::compat::old_worker_warnings;
 use super::protocol::{Call, call, encode, has_runner, shortened};
 use super::scheduler::selector;
 use super::supply::{FutureWorkers, Supply};
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::Spec;
-use crate::options::AwaitsClass;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::options::AwaitsClass;
 
 /// The time in which the workers must respond.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -79,12 +79,12 @@ pub(super) async fn check(
 }
 
 /// The outcome of the search for a connected worker that accepts a batch.
-pub(super) enum Search {
+pub(crate) enum Search {
     Found { worker: NodeId, warnings: Vec<String> },
     Failed { problem: String, has_silent: bool },
 }
 
-pub(super) async fn find_worker(
+pub(crate) async fn find_worker(
     service: &ControlService,
     nodes: &[ListedNode],
     spec: &Spec,

@@ -18,10 +18,10 @@ use super::attempts::COLLECTION_TIMEOUT;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Stopped, bounded, call, encode};
 use super::scheduler::is_genuine;
 use crate::catalog::Catalog;
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::Files;
 use crate::model::ItemResult;
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::store::Files;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

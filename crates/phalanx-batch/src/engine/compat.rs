@@ -6,8 +6,8 @@ use phalanx_jobs::internal::ListedNode;
 use phalanx_jobs::wire::ClassId;
 
 use super::protocol::has_runner;
-use crate::feature;
 use crate::model::Spec;
+use crate::model::feature;
 
 /// Returns whether the cluster has workers for `class`, and all of them support *trees*, the file format that lists a
 /// batch's uploads. Returns false if any node has not responded or any worker is not connected, because its release is

@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::protocol::encode;
 use super::{Call, SchedulerClass};
 use crate::catalog::{Added, Catalog, NewItems};
-use crate::error::BatchError;
+use crate::model::error::BatchError;
 use crate::model::{PAGE_BYTES_MAX, encoded_len};
 
 /// The maximum number of items in a commit that combines several additions.

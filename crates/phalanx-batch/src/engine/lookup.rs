@@ -6,11 +6,11 @@ use phalanx_jobs::items::BatchId;
 
 use super::scheduler::Lookup;
 use crate::catalog::Catalog;
-use crate::entry::Header;
-use crate::error::BatchError;
-use crate::files::Files;
 use crate::model::Items;
+use crate::model::entry::Header;
+use crate::model::error::BatchError;
 use crate::reuse::{Found, Occurrences};
+use crate::store::Files;
 
 /// Looks up those of the requested items that are in one page. `secrets` is the fingerprint of the batch's secrets.
 pub(super) async fn look_up(

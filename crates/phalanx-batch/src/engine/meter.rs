@@ -9,7 +9,7 @@ use std::time::Duration;
 use phalanx_base::{Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::quota_model::{Amount, USER_BYTES_MAX, USERS_MAX};
+use crate::model::quota::{Amount, USER_BYTES_MAX, USERS_MAX};
 
 /// The name under which further users are counted.
 const OTHER: &str = "(other)";

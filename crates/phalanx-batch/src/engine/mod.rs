@@ -3,12 +3,12 @@
 //! `scheduler` and `runner` are cores without I/O, which talk through `protocol`. Each has a driver. `check`
 //! vets a new batch, and `sweeper` cleans up after one that has ended. `inspection` shows running items, and
 //! `collector` keeps the output of cancelled ones. The `accountant` records what each runner's `meter` has charged.
-//! The `publisher` has a worker list a batch's objects in S3, or save its recorded files. The `intake` commits new items.
+//! The `intake` commits new items.
 
 mod accountant;
 mod attempts;
 mod bitmap;
-mod check;
+pub(crate) mod check;
 mod collector;
 mod compat;
 mod inspection;
@@ -16,8 +16,8 @@ mod intake;
 mod lookup;
 mod meter;
 mod prefetch;
-mod protocol;
-mod publisher;
+pub(crate) mod protocol;
+pub(crate) mod quota_monitor;
 mod ranges;
 mod runner;
 mod runner_driver;
@@ -55,10 +55,11 @@ pub(crate) use self::scheduler::Checkpoint;
 use self::scheduler_driver::{Cancellation, Driver, Query};
 pub use self::supply::{Demand, FutureWorkers, Supply};
 use crate::catalog::{Catalog, NewItems};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::{Files, InputRequests};
+use crate::engine::quota_monitor::QuotaMonitor;
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{Activity, Spec, WaitReason};
-use crate::quota_monitor::QuotaMonitor;
+use crate::publisher;
+use crate::store::{Files, InputRequests};
 
 /// The messages of schedulers and runners, for fuzzing.
 pub(crate) const CODECS: &[Codec] = &[
@@ -68,8 +69,8 @@ pub(crate) const CODECS: &[Codec] = &[
     recode::<protocol::Reply>,
     recode::<protocol::Stopped>,
     recode::<meter::Reading>,
-    recode::<crate::in_place::Response>,
-    recode::<crate::s3::Response>,
+    recode::<crate::routes::shared::Response>,
+    recode::<crate::routes::bucket::Response>,
 ];
 
 /// The capacity of the queue of requests to the schedulers.

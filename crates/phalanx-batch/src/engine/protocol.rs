@@ -25,13 +25,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::meter::Receipt;
+use crate::model::quota::Amount;
 use crate::model::{Items, RunId, Spec};
-use crate::quota_model::Amount;
-use crate::{in_place, s3};
+use crate::routes::{bucket, shared};
 
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
-    pub(super) RunnerClass = "phalanx.batch-runner"
+    pub(crate) RunnerClass = "phalanx.batch-runner"
 }
 
 /// How long a runner keeps an exchange open while nothing changes.
@@ -60,7 +60,7 @@ const TEXT_BYTES_MAX: usize = 512;
 
 /// A request to a runner.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) enum Call {
+pub(crate) enum Call {
     /// Returns an `Option<Reply>`, which is `None` if a later exchange has replaced this one.
     Exchange(Exchange),
     /// Returns an `Option<String>`: why the worker could never run the items.
@@ -76,9 +76,9 @@ pub(super) enum Call {
     /// Confirms that a statement is recorded, and returns the meter's next `Reading`.
     Usage(Option<Receipt>),
     /// Changes the output directory of an in-place batch.
-    InPlace(Box<in_place::Call>),
+    InPlace(Box<shared::Call>),
     /// Lists a bucket, or uploads a file to it.
-    S3(Box<s3::Call>),
+    S3(Box<bucket::Call>),
 }
 
 /// An attempt that was asked to stop.
@@ -96,7 +96,7 @@ pub(super) struct Stopped {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     /// Greater than that of the caller's earlier exchanges.
     pub(super) sequence: u64,
     /// The run of the worker to which the orders refer, once it is known.
@@ -480,13 +480,13 @@ pub(super) fn bounded(mut end: ItemEnd) -> ItemEnd {
     end
 }
 
-pub(super) fn shortened(mut text: String) -> String {
+pub(crate) fn shortened(mut text: String) -> String {
     let fits = (0..=TEXT_BYTES_MAX.min(text.len())).rfind(|len| text.is_char_boundary(*len));
     text.truncate(fits.unwrap_or(0));
     text
 }
 
-pub(super) fn encode(value: &impl Serialize) -> Bytes {
+pub(crate) fn encode(value: &impl Serialize) -> Bytes {
     fields::encode(value).expect("the engine's types have an encoding").into()
 }
 

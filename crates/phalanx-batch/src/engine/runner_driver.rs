@@ -29,13 +29,13 @@ use super::protocol::{
 };
 use super::runner::{Action, Allocation, Fetch, Mode, Runner, Start};
 use crate::compat::FieldsRunnerClass;
-use crate::feature;
-use crate::files::{Courier, Peers};
-use crate::in_place::{Sessions, SharedStore, check_inputs, run_attempt};
 use crate::model::Spec;
-use crate::options::{KillWhenLost, Strict, ThreadLimit};
-use crate::quota_model::Amount;
-use crate::s3;
+use crate::model::feature;
+use crate::model::options::{KillWhenLost, Strict, ThreadLimit};
+use crate::model::quota::Amount;
+use crate::routes::bucket;
+use crate::routes::shared::{Sessions, SharedStore, check_inputs, run_attempt};
+use crate::store::{Courier, Peers};
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
 const INBOX_MAX: usize = 256;
@@ -72,7 +72,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         cached: SortedMap::new(),
         sessions: Sessions::new(cx.environment.entropy.clone(), cx.spawn.clone()),
         stores: SortedMap::new(),
-        s3: s3::Server::new(cx.jobs.s3().cloned(), cx.spawn.clone()),
+        s3: bucket::Server::new(cx.jobs.s3().cloned(), cx.spawn.clone()),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {
@@ -191,7 +191,7 @@ struct Launchers {
     sessions: Sessions,
     /// The stores of the in-place batches that have started an item here.
     stores: SortedMap<BatchId, Arc<SharedStore>>,
-    s3: s3::Server,
+    s3: bucket::Server,
 }
 
 impl Launchers {
@@ -221,7 +221,7 @@ impl Launchers {
             store.and_then(|store| check_inputs(&store)).map_err(shortened)?;
         }
         if spec.s3_input().is_some() && self.s3.access.is_none() {
-            return Err(s3::NO_ENDPOINTS.to_owned());
+            return Err(bucket::NO_ENDPOINTS.to_owned());
         }
         Ok(launcher.items_max())
     }
@@ -529,7 +529,7 @@ impl Driver {
         let work: Work = match self.launchers.shared_store(batch, &spec) {
             Ok(None) => match spec.s3_input().zip(self.launchers.s3.access.clone()) {
                 Some((objects, access)) => {
-                    Box::pin(s3::run_attempt(access, spec.clone(), objects.url, input, launch))
+                    Box::pin(bucket::run_attempt(access, spec.clone(), objects.url, input, launch))
                 }
                 None => launch(input),
             },
@@ -614,7 +614,7 @@ async fn supervise(
 
 /// Makes the result of an earlier step the item's value, for a pooled process or a Rust class, which get no files.
 async fn load_value(mut run: ItemRun, takes_value: bool) -> Result<ItemRun, ItemFailure> {
-    crate::flow::load_file_list(&mut run).await?;
+    crate::model::flow::load_file_list(&mut run).await?;
     if takes_value && let Some(value) = run.item.file.take() {
         if value.size() > PAYLOAD_BYTES_MAX as u64 {
             let message = format!("the result of the earlier step exceeds {PAYLOAD_BYTES_MAX} bytes");

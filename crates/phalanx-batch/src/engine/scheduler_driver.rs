@@ -30,15 +30,15 @@ use super::ranges::Ranges;
 use super::scheduler::{Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler};
 use super::supply::Supply;
 use crate::catalog::{Catalog, Claim, Commit, CommitError};
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::files::Files;
-use crate::in_place_model::InPlace;
+use crate::engine::quota_monitor::QuotaMonitor;
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::in_place::InPlace;
+use crate::model::options::Held;
 use crate::model::{Activity, Items};
-use crate::options::Held;
-use crate::quota_monitor::QuotaMonitor;
 use crate::reuse::Found;
-use crate::s3::split_secrets;
+use crate::routes::bucket::split_secrets;
+use crate::store::Files;
 
 /// The delay before a failed claim, commit or read is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

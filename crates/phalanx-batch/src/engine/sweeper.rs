@@ -20,9 +20,9 @@ use tokio::time::Instant;
 
 use super::protocol::{Call, call, encode, has_runner};
 use crate::catalog::Catalog;
-use crate::entry::Entry;
-use crate::error::BatchErrorKind;
-use crate::feature;
+use crate::model::entry::Entry;
+use crate::model::error::BatchErrorKind;
+use crate::model::feature;
 
 /// The minimum interval between sweeps.
 const INTERVAL: Duration = Duration::from_millis(100);

@@ -11,10 +11,10 @@ use rustix::fs::{AtFlags, FileType, linkat, renameat, statat, unlinkat};
 
 use super::manifest::{Manifest, Version};
 use super::{Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
-use crate::error::BatchError;
-use crate::in_place_model::{OtherFiles, SavedTotals};
+use crate::model::error::BatchError;
+use crate::model::in_place::{OtherFiles, SavedTotals};
+use crate::model::options::TrackedOutput;
 use crate::model::{Spec, Status};
-use crate::options::TrackedOutput;
 
 /// Returns a relative path and its parents, from the longest.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {

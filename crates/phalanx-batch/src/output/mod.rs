@@ -33,8 +33,8 @@ pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
 pub(crate) use self::whole_file::{HASH_BYTES, check_hash, create_file, edited_output, hash_of};
 pub use self::whole_file::{WholeFile, blocking};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::in_place_model::{DirectoryReport, SavedTotals};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::in_place::{DirectoryReport, SavedTotals};
 
 /// The subdirectory that keeps the files that results have replaced.
 pub const REPLACED: &str = ".replaced";
@@ -53,7 +53,7 @@ pub fn is_kept_aside(path: &Path) -> bool {
 
 /// Returns whether the name alone shows that a file or directory is [kept aside](is_kept_aside).
 pub(crate) fn is_reserved_name(name: &std::ffi::OsStr) -> bool {
-    name == REPLACED || name == manifest::NAME || crate::in_place_model::is_marker(name)
+    name == REPLACED || name == manifest::NAME || crate::model::in_place::is_marker(name)
 }
 
 /// Returns whether [`Directory::save`] has failed because another file or directory has the name.

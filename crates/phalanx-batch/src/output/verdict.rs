@@ -1,8 +1,8 @@
 //! The one rule that decides which conditions of a destination are warnings, and so fail a strict batch.
 
-use crate::in_place_model::{DirectoryReport, OtherFiles};
 use crate::model::Spec;
-use crate::options::{Strict, TrackedOutput};
+use crate::model::in_place::{DirectoryReport, OtherFiles};
+use crate::model::options::{Strict, TrackedOutput};
 
 /// The settings of a run that decide how serious a [`Finding`] is.
 #[derive(Debug, Clone, Copy, Default)]
@@ -89,7 +89,7 @@ impl DirectoryReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::in_place_model::SavedTotals;
+    use crate::model::in_place::SavedTotals;
 
     #[test]
     fn table_of_endings() {

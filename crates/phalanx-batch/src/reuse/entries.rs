@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Execution, Recipe, Refresh, ResultKey, ResultScope, ResultStore};
 use crate::model::Spec;
-use crate::options::Strict;
+use crate::model::options::Strict;
 
 /// The size of the entries at which a lookup leaves the remaining items to the next one.
 const LOOKUP_BYTES: usize = 2 << 20;

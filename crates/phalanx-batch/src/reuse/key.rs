@@ -13,8 +13,8 @@ use phalanx_jobs::items::{
 use serde::Serialize;
 
 use super::{ItemKeys, Occurrences, ResultKey};
-use crate::flow::visit_inputs;
 use crate::model::Spec;
+use crate::model::flow::visit_inputs;
 
 /// The part of the key that all items of a batch share.
 pub(crate) struct Recipe {

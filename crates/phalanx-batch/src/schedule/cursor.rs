@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::timetable::{Tick, Timetable};
+use crate::model::timetable::{Tick, Timetable};
 
 /// The number of missed spans that can be reopened.
 const MISSED_MAX: usize = 8;

@@ -18,8 +18,8 @@ use tokio::time::Instant;
 use super::cursor::SKEW;
 use super::record::{Observed, Record};
 use super::{Loaded, PREFIX, ScheduleService};
-use crate::schedule_model::RunOutcome;
-use crate::timetable::{milliseconds, seconds};
+use crate::model::schedule::RunOutcome;
+use crate::model::timetable::{milliseconds, seconds};
 
 const REVIEW: Duration = Duration::from_secs(60);
 

@@ -7,8 +7,8 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
 
 use super::{Loaded, ScheduleService};
-use crate::schedule_model::{ScheduleProblemKind, ScheduleState};
-use crate::timetable::seconds;
+use crate::model::schedule::{ScheduleProblemKind, ScheduleState};
+use crate::model::timetable::seconds;
 
 metric_definitions! {
     SCHEDULES "phalanx_schedules" Gauge Control ["state"]

@@ -25,12 +25,12 @@ use phalanx_node::Certificates;
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
 use tokio::sync::watch;
 
-use crate::backend::{Change, Identity};
 use crate::catalog::Catalog;
-use crate::error::{BatchError, BatchErrorKind};
 use crate::model::BatchState;
-use crate::schedule_model::{OverlapPolicy, RunOutcome};
-use crate::timetable::{Tick, Timetable, format_local, seconds};
+use crate::model::backend::{Change, Identity};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::schedule::{OverlapPolicy, RunOutcome};
+use crate::model::timetable::{Tick, Timetable, format_local, seconds};
 use record::{Observed, Owner, Record};
 
 const PREFIX: &str = "schedule/";

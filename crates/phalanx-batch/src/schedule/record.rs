@@ -7,11 +7,13 @@ use phalanx_jobs::items::BatchId;
 use serde::{Deserialize, Serialize};
 
 use super::cursor::{Cursor, Span};
-use crate::backend::Identity;
 use crate::compat::OVERLAP;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::schedule_model::{MissedPolicy, OverlapPolicy, RunOutcome, Schedule, ScheduleRun, ScheduleTotals};
-use crate::timetable::{Tick, Timetable, milliseconds, seconds};
+use crate::model::backend::Identity;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::schedule::{
+    MissedPolicy, OverlapPolicy, RunOutcome, Schedule, ScheduleRun, ScheduleTotals,
+};
+use crate::model::timetable::{Tick, Timetable, milliseconds, seconds};
 
 /// The first byte of a record.
 const FORMAT: u8 = 1;

@@ -9,10 +9,10 @@ use phalanx_jobs::items::BatchId;
 
 use super::record::{Owner, Record};
 use super::{PREFIX, ScheduleService, key, unchanged};
-use crate::backend::{Identity, Principal, Response};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::schedule_model::{Schedule, ScheduleRequest, ScheduleStatus};
-use crate::timetable::seconds;
+use crate::model::backend::{Identity, Principal, Response};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::schedule::{Schedule, ScheduleRequest, ScheduleStatus};
+use crate::model::timetable::seconds;
 
 /// The limit on the schedules of a cluster. Their templates and kept runs count toward the limit on batches.
 const SCHEDULES_MAX: usize = 2_000;

@@ -2,11 +2,11 @@
 
 use super::cursor::SKEW;
 use super::record::{GRACE, Record};
-use crate::error::BatchError;
-use crate::schedule_model::{
+use crate::model::error::BatchError;
+use crate::model::schedule::{
     RunOutcome, ScheduleProblem, ScheduleProblemKind as Kind, ScheduleRun, ScheduleState, ScheduleStatus,
 };
-use crate::timetable::{Timetable, milliseconds, seconds};
+use crate::model::timetable::{Timetable, milliseconds, seconds};
 
 const HOUR: i64 = 3_600;
 

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use phalanx_jobs::items::BatchId;
 
 use super::record::{HISTORY_MAX, Observed, Owner, Record};
-use crate::backend::Identity;
-use crate::error::BatchError;
-use crate::schedule_model::RunOutcome::{self, Cancelled, Failed, Missed, Running, Skipped, Succeeded};
-use crate::schedule_model::{MissedPolicy, OverlapPolicy, Schedule, ScheduleProblemKind as Kind};
-use crate::timetable::{Timetable, milliseconds};
+use crate::model::backend::Identity;
+use crate::model::error::BatchError;
+use crate::model::schedule::RunOutcome::{self, Cancelled, Failed, Missed, Running, Skipped, Succeeded};
+use crate::model::schedule::{MissedPolicy, OverlapPolicy, Schedule, ScheduleProblemKind as Kind};
+use crate::model::timetable::{Timetable, milliseconds};
 
 /// The start of 2026.
 const START: i64 = 1_767_225_600;

@@ -4,10 +4,10 @@ use phalanx_jobs::items::BatchId;
 
 use super::session::Session;
 use super::validation::check_spec;
-use crate::backend::Response;
-use crate::error::BatchError;
-use crate::feature;
-use crate::revision::Amendment;
+use crate::model::backend::Response;
+use crate::model::error::BatchError;
+use crate::model::feature;
+use crate::model::revision::Amendment;
 
 impl Session {
     pub(super) async fn amend(&self, id: BatchId, amendment: &Amendment) -> Result<Response, BatchError> {

@@ -3,7 +3,7 @@
 use phalanx_base::Spawn;
 use tokio::sync::oneshot;
 
-use crate::error::BatchError;
+use crate::model::error::BatchError;
 
 /// Starts `work` on the node's executor, which has timers, and never stalls while the work holds a lock. Dropping the
 /// returned future cancels the work.

@@ -9,11 +9,11 @@ use tokio::time::{Instant, sleep};
 
 use super::session::Session;
 use super::validation::check_items;
-use crate::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Response};
 use crate::catalog::{Added, NewItems};
 use crate::engine::{INPUT_WAIT, Ranges, single};
-use crate::error::BatchError;
-use crate::feature;
+use crate::model::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Response};
+use crate::model::error::BatchError;
+use crate::model::feature;
 use crate::model::{BatchState, ItemResult, RunId, RunningItems};
 
 /// How long a cancellation looks for the batch's scheduler, and the delay between two tries to reach one.

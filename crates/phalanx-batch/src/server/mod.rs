@@ -1,6 +1,7 @@
 //! Starts the batch service on a node, and serves the requests of clients on a control node.
 
 mod amendments;
+pub(crate) mod artifacts;
 mod executor;
 mod items;
 mod metrics;
@@ -21,18 +22,18 @@ use phalanx_base::{Entropy, Spawn};
 use phalanx_node::internal::{ControlContext, NodeContext, Owned, hashed_key};
 use phalanx_vault::internal::Vault;
 
-use crate::artifact::{Artifacts, JobTables};
-use crate::backend::{Backend, Identity, Principal, Request, Response};
 use crate::catalog::Catalog;
 use crate::client::Batches;
+use crate::engine::quota_monitor::QuotaMonitor;
 use crate::engine::{Accountant, Demand, Schedulers, Supply, start_runner};
-use crate::entry::Entry;
-use crate::error::BatchError;
-use crate::files::{Courier, Files, Peers};
 use crate::model::BatchState;
-use crate::quota_monitor::QuotaMonitor;
+use crate::model::backend::{Backend, Identity, Principal, Request, Response};
+use crate::model::entry::Entry;
+use crate::model::error::BatchError;
 use crate::reuse::ResultStore;
 use crate::schedule::ScheduleService;
+use crate::server::artifacts::{Artifacts, JobTables};
+use crate::store::{Courier, Files, Peers};
 use executor::on_executor;
 pub use removal::Removals;
 use session::{Parts, Session};
@@ -42,7 +43,7 @@ const QUERIES: usize = 64;
 
 /// Starts the runner of a worker, and its store if it offers `store_files` bytes.
 pub fn start_on_worker(cx: &mut NodeContext, store_files: Option<u64>) {
-    let store = store_files.map(|bytes| crate::files::start_store(cx, bytes));
+    let store = store_files.map(|bytes| crate::store::start_store(cx, bytes));
     let courier = Courier::start(cx);
     cx.jobs.set_artifact_source(Arc::new(courier.clone()));
     let peers = Peers::start(cx, store);

@@ -3,7 +3,7 @@
 use phalanx_jobs::items::Cause;
 
 use crate::catalog::Group;
-use crate::entry::{Entry, Halt};
+use crate::model::entry::{Entry, Halt};
 use crate::model::{
     Activity, BatchState, FailureGroup, PAGE_BYTES_MAX, Spec, Status, WaitReason, encoded_len,
 };
@@ -106,14 +106,14 @@ fn activity(steps: &[Status]) -> Option<Activity> {
             continue;
         };
         if !part.awaited_workers().is_empty() {
-            _ = sum.fields.set(&crate::options::AwaitedWorkers(part.awaited_workers()));
+            _ = sum.fields.set(&crate::model::options::AwaitedWorkers(part.awaited_workers()));
         }
         if part.is_held() {
             // A marker always fits.
-            _ = sum.fields.set(&crate::options::Held);
+            _ = sum.fields.set(&crate::model::options::Held);
         }
         if part.is_at_quota() {
-            _ = sum.fields.set(&crate::options::AtQuota);
+            _ = sum.fields.set(&crate::model::options::AtQuota);
         }
         part.running.into_iter().for_each(|(worker, count)| *sum.running.entry(worker).or_default() += count);
         sum.waiting.extend(part.waiting);

@@ -8,10 +8,10 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::pipelines::{combine, halt_failure, publication_reason, wait_reason};
 use super::session::Session;
-use crate::backend::{Filter, Response, WAIT_MAX};
 use crate::catalog::{Group, Stored};
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::backend::{Filter, Response, WAIT_MAX};
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Status, encoded_len};
 
 /// The number of batches in one page of a list.

@@ -4,12 +4,12 @@ use phalanx_base::TimeSpan;
 use phalanx_node::internal::Write;
 
 use super::session::Session;
-use crate::backend::Response;
 use crate::catalog::Group;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
+use crate::model::backend::Response;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
+use crate::model::quota::{Quota, TABLE, TIMEOUT_MAX, USER_BYTES_MAX, USERS_MAX};
 use crate::model::{BatchState, Spec};
-use crate::quota_model::{Quota, TABLE, TIMEOUT_MAX, USER_BYTES_MAX, USERS_MAX};
 
 impl Session {
     pub(super) async fn quotas(&self) -> Result<Response, BatchError> {

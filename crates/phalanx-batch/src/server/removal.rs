@@ -16,9 +16,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard, watch};
 
 use super::executor::on_executor;
 use crate::catalog::Catalog;
-use crate::error::BatchError;
-use crate::files::Files;
-use crate::removal_model::{CopyProgress, FileLosses, Handover};
+use crate::model::error::BatchError;
+use crate::model::removal::{CopyProgress, FileLosses, Handover};
+use crate::store::Files;
 
 /// The steps of a removal that concern files. Its futures run on any executor. Cheap to clone.
 #[derive(Clone)]

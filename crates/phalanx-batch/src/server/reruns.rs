@@ -8,11 +8,11 @@ use phalanx_jobs::items::BatchId;
 use tokio::time::Instant;
 
 use super::session::Session;
-use crate::backend::{Change, Response};
 use crate::catalog::{Group, LostResults, Stored};
-use crate::error::BatchError;
-use crate::feature;
 use crate::model::Spec;
+use crate::model::backend::{Change, Response};
+use crate::model::error::BatchError;
+use crate::model::feature;
 
 /// How long a request searches for lost results. A client gives up on a node that is silent for much longer.
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(15);

@@ -11,17 +11,17 @@ use phalanx_node::Certificates;
 use phalanx_node::internal::{FeatureError, Releases};
 
 use super::validation::{check_items, check_spec, fit};
-use crate::artifact::Artifacts;
-use crate::backend::{Change, Principal, Request, Response, Start};
 use crate::catalog::{Added, Catalog, NewItems, Stored};
+use crate::engine::quota_monitor::QuotaMonitor;
 use crate::engine::{Accountant, Schedulers};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
-use crate::files::Files;
+use crate::model::backend::{Change, Principal, Request, Response, Start};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
+use crate::model::schedule::ScheduleRequest;
 use crate::model::{BatchState, Items, Spec, Step};
-use crate::quota_monitor::QuotaMonitor;
 use crate::schedule::ScheduleService;
-use crate::schedule_model::ScheduleRequest;
+use crate::server::artifacts::Artifacts;
+use crate::store::Files;
 
 /// The size above which a list of uploads enters the cluster state only if a node of 0.1.13 may need it.
 const UPLOAD_LIST_BYTES_MAX: usize = 4 << 10;

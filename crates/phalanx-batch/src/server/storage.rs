@@ -3,14 +3,14 @@
 use phalanx_jobs::items::{BatchId, ChunkHash};
 
 use super::session::{Parts, Session};
-use crate::artifact_model::HASHES_MAX;
-use crate::backend::Response;
 use crate::catalog::Stored;
-use crate::entry::Entry;
-use crate::error::{BatchError, BatchErrorKind};
-use crate::feature;
-use crate::files::link_sources;
-use crate::storage_model::{StorageRequest, StorageResponse};
+use crate::model::artifact::HASHES_MAX;
+use crate::model::backend::Response;
+use crate::model::entry::Entry;
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::feature;
+use crate::model::storage::{StorageRequest, StorageResponse};
+use crate::store::link_sources;
 
 impl Session {
     /// Gives a batch the chunks that the principal's own batches have. The caller has authorized a put.

@@ -7,10 +7,10 @@ use phalanx_data::SetName;
 use phalanx_jobs::CLASS_NAME_BYTES_MAX;
 use phalanx_placement::Selector;
 
-use crate::error::{BatchError, BatchErrorKind};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::pipeline::{STEPS_MAX, is_step_name};
+use crate::model::revision::{RetryPolicy, memory_of};
 use crate::model::{ITEM_BYTES_MAX, Items, PAGE_BYTES_MAX, Spec, encoded_len, is_name_character};
-use crate::pipeline::{STEPS_MAX, is_step_name};
-use crate::revision::{RetryPolicy, memory_of};
 
 const NAME_BYTES_MAX: usize = 128;
 const COLUMNS_BYTES_MAX: usize = 16 << 10;
@@ -79,7 +79,7 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
         require(is_valid, format_args!("{what} must be more than zero, and at most 365 days"))?;
     }
     require(
-        !spec.has::<crate::options::KillWhenLost>() || spec.lost_after.as_secs() >= 10,
+        !spec.has::<crate::model::options::KillWhenLost>() || spec.lost_after.as_secs() >= 10,
         "kill-when-lost needs a lost-after of at least 10s",
     )?;
     require(

@@ -8,8 +8,8 @@ use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, Content, ContentWriter
 
 use super::outputs::Outputs;
 use crate::catalog::{Catalog, Stored};
-use crate::error::BatchError;
-use crate::flow::SourceOrder;
+use crate::model::error::BatchError;
+use crate::model::flow::SourceOrder;
 use crate::model::{BatchState, Spec, Step};
 
 impl Catalog {

@@ -6,9 +6,9 @@ use phalanx_jobs::items::{BatchId, Item};
 use super::page_writer::PageWriter;
 use crate::catalog::layout::{PUBLICATION, child_key, encode};
 use crate::catalog::{Catalog, Group, Stored};
-use crate::entry::{Entry, Halt, Publication};
-use crate::error::BatchError;
-use crate::in_place_model::Unsaved;
+use crate::model::entry::{Entry, Halt, Publication};
+use crate::model::error::BatchError;
+use crate::model::in_place::Unsaved;
 
 impl Catalog {
     /// Stores all items of a batch at once. Returns false if the batch has changed.

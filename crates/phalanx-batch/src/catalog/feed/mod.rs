@@ -22,10 +22,10 @@ use self::outputs::Product;
 use self::page_writer::PageWriter;
 use super::layout::{SETTINGS, Settings, child_key};
 use super::{Catalog, Stored};
-use crate::backend::Filter;
-use crate::entry::{Entry, Halt};
-use crate::error::{BatchError, BatchErrorKind};
-use crate::flow::Joined;
+use crate::model::backend::Filter;
+use crate::model::entry::{Entry, Halt};
+use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::flow::Joined;
 use crate::model::{BatchState, ItemResult, Step};
 
 /// The next change of a step.

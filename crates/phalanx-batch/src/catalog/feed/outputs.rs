@@ -9,11 +9,11 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{BatchId, Content, Feed, FileList, Item, ItemLayout, NamedFile};
 
 use super::page_writer::PageWriter;
-use crate::backend::Filter;
 use crate::catalog::tree_store::TreeStore;
 use crate::catalog::{Catalog, Stored};
-use crate::error::BatchError;
-use crate::flow::{SourceOrder, result_layout};
+use crate::model::backend::Filter;
+use crate::model::error::BatchError;
+use crate::model::flow::{SourceOrder, result_layout};
 use crate::model::{ItemResult, Items, encoded_len};
 
 /// The number of upstream pages of items that are kept for looking up names.

@@ -13,8 +13,8 @@ use crate::catalog::layout::{
 };
 use crate::catalog::tree_store::TreeStore;
 use crate::catalog::{Catalog, Stored};
-use crate::error::BatchError;
-use crate::flow::LineSplitter;
+use crate::model::error::BatchError;
+use crate::model::flow::LineSplitter;
 use crate::model::{Items, PAGE_BYTES_MAX, encoded_len};
 
 /// The limit on the pages of items that one transaction refers to. They hold about 30 million files.

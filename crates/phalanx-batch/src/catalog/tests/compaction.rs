@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use super::super::archive::MERGED_PAGES;
 use super::super::compactor::Compactor;
 use super::*;
-use crate::backup_model::FileHolder;
-use crate::retention::Retention;
+use crate::model::backup::FileHolder;
+use crate::model::retention::Retention;
 
 const QUEUE: BatchId = BatchId(5);
 const RETENTION: Duration = Duration::from_secs(7_200);
@@ -29,8 +29,10 @@ impl Queue {
         let mut spec = Spec::new("queue".to_owned(), ClassId { name: "class".into(), version: 1 });
         spec.fields.set(&Retention(RETENTION)).unwrap();
         catalog.create(QUEUE, &spec, "ada", &range(items), Some(Start { is_open: true })).await.unwrap();
-        until("the cluster is upgraded", async || catalog.0.releases.is_in_use(&crate::feature::COMPACTION))
-            .await;
+        until("the cluster is upgraded", async || {
+            catalog.0.releases.is_in_use(&crate::model::feature::COMPACTION)
+        })
+        .await;
         let epoch = catalog.claim(QUEUE).await.unwrap().epoch;
         Self { _node, catalog, epoch, compactor: Compactor::default(), now: Instant::now() }
     }

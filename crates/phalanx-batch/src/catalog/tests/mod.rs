@@ -17,10 +17,10 @@ use phalanx_transport::Secret;
 use test_kit::until;
 
 use super::*;
-use crate::backend::{Change, Filter, Start};
-use crate::entry::{Halt, Phase};
+use crate::model::backend::{Change, Filter, Start};
+use crate::model::entry::{Halt, Phase};
+use crate::model::pipeline::{StepPlan, plan_pipeline};
 use crate::model::{BatchState, Items, Spec, Totals};
-use crate::pipeline::{StepPlan, plan_pipeline};
 
 const ID: BatchId = BatchId(1);
 

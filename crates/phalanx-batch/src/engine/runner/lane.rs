@@ -19,8 +19,8 @@ use crate::engine::protocol::{
     Condition, Finished, Holding, MemoryCapacity, OutdatedNeeds, PAYLOAD_BYTES, PoolCheck, QUEUED_MAX,
     Report, Stopping, Ticket, optional_field, size, worker_fault,
 };
+use crate::model::quota::Amount;
 use crate::model::{Items, Spec};
-use crate::quota_model::Amount;
 
 /// The amount of work that a runner asks for in advance.
 pub(super) const PREFETCH: Duration = Duration::from_millis(100);

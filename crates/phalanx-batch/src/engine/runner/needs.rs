@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::lane::Lane;
 use super::{Runner, WAIT_MAX, next};
-use crate::revision::memory_of;
+use crate::model::revision::memory_of;
 
 /// How long an item with raised memory first waits for other items to end. The wait doubles with each return, so the
 /// item starts however long the others run.

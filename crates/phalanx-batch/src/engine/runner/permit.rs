@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::lane::Lane;
 use super::{Action, Runner, next};
 use crate::engine::protocol::{Order, Renewal, RunnerClock};
-use crate::options::KillWhenLost;
+use crate::model::options::KillWhenLost;
 
 /// The time for processes to die. A further hundredth of `lost-after` allows for clock drift.
 const KILL_MARGIN: Duration = Duration::from_secs(2);

@@ -10,7 +10,7 @@ use super::pool::Pool;
 use super::workers::Workers;
 use crate::engine::protocol::RUNNING_MAX;
 use crate::model::Totals;
-use crate::options::SecondsLeft;
+use crate::model::options::SecondsLeft;
 
 /// The mean run time in seconds below which the rate of results predicts better, because it includes the overhead.
 const LONG_ITEM: f64 = 2.0;

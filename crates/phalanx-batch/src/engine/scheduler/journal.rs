@@ -20,10 +20,10 @@ use crate::catalog::Commit;
 use crate::engine::bitmap::Bitmap;
 use crate::engine::protocol::{encode, size};
 use crate::engine::ranges::{Ranges, single};
-use crate::entry::{Header, Progress, Retried};
+use crate::model::entry::{Header, Progress, Retried};
+use crate::model::reruns::Reruns;
+use crate::model::retention::Expired;
 use crate::model::{EXAMPLES_MAX, FailureGroup, ItemResult, Totals};
-use crate::reruns::Reruns;
-use crate::retention::Expired;
 
 /// The minimum interval between commits that nothing waits for.
 const COMMIT_INTERVAL: Duration = Duration::from_millis(50);

@@ -49,9 +49,9 @@ use self::waitlist::Waitlist;
 use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
 use super::ranges::Ranges;
 use crate::catalog::Commit;
-use crate::entry::{Header, Progress};
+use crate::model::entry::{Header, Progress};
+use crate::model::options::KillWhenLost;
 use crate::model::{Activity, Items, Spec};
-use crate::options::KillWhenLost;
 use crate::reuse::{CacheEntry, Found, ResultKey};
 
 /// The size of all unrecorded results at which further ones wait at the runners.

@@ -14,9 +14,9 @@ use super::journal::Journal;
 use super::pool::Pool;
 use super::workers::{Eligibility, Worker, WorkerState, Workers};
 use crate::engine::protocol::{PoolCheck, fail_on_warning};
-use crate::entry::Header;
+use crate::model::entry::Header;
+use crate::model::options::{FinalCheck, Strict, UncheckedWorkers};
 use crate::model::{Spec, Totals};
-use crate::options::{FinalCheck, Strict, UncheckedWorkers};
 
 fn owes_check(worker: &Worker) -> bool {
     let is_present =

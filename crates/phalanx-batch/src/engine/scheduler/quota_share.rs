@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::engine::quota_monitor::Allowance;
 use crate::model::WaitReason;
-use crate::quota_model::Amount;
-use crate::quota_monitor::Allowance;
+use crate::model::quota::Amount;
 
 /// How long quota stays free for a batch whose workers ask for no item.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::Scheduler;
 use super::batch::Batch;
 use super::workers::WorkerState;
-use crate::quota_model::Amount;
-use crate::quota_monitor::Allowance;
+use crate::engine::quota_monitor::Allowance;
+use crate::model::quota::Amount;
 
 impl Scheduler {
     /// Updates the terms of each batch's owner. Call this after a batch is added, and before polling for actions.

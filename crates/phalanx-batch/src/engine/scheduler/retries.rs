@@ -17,7 +17,7 @@ use super::workers::{Worker, Workers};
 use crate::engine::protocol::{FAILURES_IN_A_ROW, Outlasted, failure};
 use crate::engine::ranges::{Ranges, single};
 use crate::model::Spec;
-use crate::revision::{AttemptSettings, memory_of};
+use crate::model::revision::{AttemptSettings, memory_of};
 
 /// The number of lost attempts at which an item fails.
 pub(super) const LOSSES_MAX: u32 = 3;

@@ -12,9 +12,9 @@ use phalanx_jobs::items::{BatchId, ItemEnd, Pool, WarningKind};
 use super::workers::{Worker, Workers};
 use crate::engine::protocol::{Ticket, encode};
 use crate::engine::ranges::Ranges;
-use crate::entry::Header;
-use crate::in_place_model::ChangedInput;
 use crate::model::Totals;
+use crate::model::entry::Header;
+use crate::model::in_place::ChangedInput;
 use crate::reuse::{CacheEntry, DryRun, Execution, Found, Recipe, ResultKey};
 
 /// The limit on the items of one lookup.

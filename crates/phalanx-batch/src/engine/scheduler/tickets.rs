@@ -10,8 +10,8 @@ use phalanx_jobs::items::BatchId;
 use super::pages::Pages;
 use crate::engine::protocol::Ticket;
 use crate::engine::ranges::Ranges;
-use crate::entry::Header;
 use crate::model::Items;
+use crate::model::entry::Header;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Verdict {

@@ -7,8 +7,8 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::BatchId;
 
 use crate::engine::protocol::encode;
-use crate::entry::Header;
 use crate::model::Spec;
+use crate::model::entry::Header;
 
 /// The number of waiting batches of one line that workers see.
 const OFFERED_MAX: usize = 16;

@@ -5,7 +5,7 @@ use phalanx_jobs::items::Cause;
 use super::world::{World, ms, succeed};
 use crate::engine::runner::Allocation;
 use crate::model::Spec;
-use crate::options::KillWhenLost;
+use crate::model::options::KillWhenLost;
 
 /// Restarts the first worker in a new allocation.
 fn allocate(world: &mut World, seconds: u64) {

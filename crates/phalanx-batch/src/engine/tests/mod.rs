@@ -19,7 +19,7 @@ use self::world::{Outcome, World, fail, ms, succeed};
 use super::Call;
 use super::protocol::{Finished, failure};
 use super::runner::Mode;
-use crate::entry::Phase;
+use crate::model::entry::Phase;
 
 #[test]
 fn every_item_gets_one_result_whatever_fails() {

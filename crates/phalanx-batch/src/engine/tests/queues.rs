@@ -7,7 +7,7 @@ use phalanx_jobs::items::{BatchId, Cause};
 use super::world::{World, fail, ms, succeed};
 use crate::engine::ranges::{Ranges, single};
 use crate::engine::runner::Mode;
-use crate::entry::Retried;
+use crate::model::entry::Retried;
 
 /// Returns the items that are recorded as cancelled before they started.
 fn unstarted(world: &World, id: BatchId) -> Ranges {

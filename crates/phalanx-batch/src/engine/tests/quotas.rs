@@ -3,9 +3,9 @@
 use phalanx_base::Resources;
 
 use super::world::{World, ms, succeed};
-use crate::quota_model::{Amount, Quota};
-use crate::quota_monitor::Allowance;
-use crate::revision::Revision;
+use crate::engine::quota_monitor::Allowance;
+use crate::model::quota::{Amount, Quota};
+use crate::model::revision::Revision;
 
 fn cores(cores: u32) -> Allowance {
     Allowance { quota: Quota { cores: Some(cores), ..Quota::default() }, ..Allowance::default() }

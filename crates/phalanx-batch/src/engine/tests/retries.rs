@@ -6,7 +6,7 @@ use phalanx_jobs::items::{BatchId, Cause};
 use super::world::{World, fail, ms, succeed};
 use crate::engine::ranges::single;
 use crate::model::Spec;
-use crate::revision::{RetryPolicy, Revision, memory_of};
+use crate::model::revision::{RetryPolicy, Revision, memory_of};
 
 fn revise(world: &mut World, id: BatchId, change: impl FnOnce(&mut Spec)) {
     world.change(id, |header| {

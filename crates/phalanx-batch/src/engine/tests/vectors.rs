@@ -4,7 +4,6 @@ use phalanx_base::fields::{self, Extensible};
 use phalanx_jobs::JobClass;
 use phalanx_jobs::items::{BatchId, Content, FileList, ItemEnd, Piece, TreeEntry};
 
-use crate::backend::{Request, Response};
 use crate::compat::FieldsRunnerClass;
 use crate::engine::meter::Reading;
 use crate::engine::protocol::{
@@ -12,13 +11,14 @@ use crate::engine::protocol::{
     PoolCheck, RaisedMemory, Renewal, Report, RunnerClock, Standing, Stopped, Stopping,
 };
 use crate::engine::scheduler::Placement;
-use crate::error::BatchError;
-use crate::flow::{Layout, ReadsTick, Temporary};
+use crate::model::backend::{Request, Response};
+use crate::model::error::BatchError;
+use crate::model::flow::{Layout, ReadsTick, Temporary};
+use crate::model::retention::{Expired, Retention};
+use crate::model::revision::{AttemptSettings, RetryPolicy, Revision};
+use crate::model::statistics::Statistics;
 use crate::model::{Activity, Spec, Totals};
-use crate::retention::{Expired, Retention};
 use crate::reuse::{CacheSalt, CachedCount, DryRun, Hit, ItemKeys, WorkIdentity};
-use crate::revision::{AttemptSettings, RetryPolicy, Revision};
-use crate::statistics::Statistics;
 
 #[test]
 fn client_messages_are_stable() {
@@ -57,12 +57,12 @@ fn added_fields_are_stable() {
 
 #[test]
 fn fields_of_version_0_1_15_are_stable() {
-    use crate::flow::{Joined, SourceOrder, Tick};
-    use crate::in_place_model::{ChangedInput, DirectoryReport, InPlace};
-    use crate::options::{AwaitsClass, DefinitionText, Notify, TrackedOutput, UploadExclusions};
-    use crate::reruns::Reruns;
+    use crate::model::flow::{Joined, SourceOrder, Tick};
+    use crate::model::in_place::{ChangedInput, DirectoryReport, InPlace};
+    use crate::model::options::{AwaitsClass, DefinitionText, Notify, TrackedOutput, UploadExclusions};
+    use crate::model::reruns::Reruns;
+    use crate::model::s3::S3Files;
     use crate::reuse::{Execution, Refresh};
-    use crate::s3_model::S3Files;
 
     test_kit::check_extension_vectors!("fields-0.1.15":
         SourceOrder, Joined, Refresh, TrackedOutput, UploadExclusions, InPlace, Tick, AwaitsClass, Notify,
@@ -73,14 +73,14 @@ fn fields_of_version_0_1_15_are_stable() {
 #[test]
 fn in_place_messages_are_stable() {
     use crate::engine::protocol::Call;
-    type Reply = Result<crate::in_place::Response, crate::in_place::Problem>;
+    type Reply = Result<crate::routes::shared::Response, crate::routes::shared::Problem>;
 
     test_kit::check_vectors!("in-place": Call, Reply);
 }
 
 #[test]
 fn in_place_names_are_stable() {
-    use crate::in_place_model::{InPlace, PROTECTED_INPUTS};
+    use crate::model::in_place::{InPlace, PROTECTED_INPUTS};
 
     let settings = InPlace { directory: "/o".into(), marker: 0xab, ..InPlace::default() };
     let inputs = settings.marker_path().join(PROTECTED_INPUTS);
@@ -93,14 +93,14 @@ fn in_place_names_are_stable() {
 #[test]
 fn s3_messages_are_stable() {
     use crate::engine::protocol::Call;
-    type Reply = Result<crate::s3::Response, phalanx_jobs::items::s3::S3Error>;
+    type Reply = Result<crate::routes::bucket::Response, phalanx_jobs::items::s3::S3Error>;
 
     test_kit::check_vectors!("s3": Call, Reply);
 }
 
 #[test]
 fn publication_is_stable() {
-    use crate::entry::Publication;
+    use crate::model::entry::Publication;
 
     test_kit::check_vectors!("publication": Publication);
 }

@@ -14,12 +14,12 @@ use tokio::time::Instant;
 
 use crate::catalog::Commit;
 use crate::engine::protocol::{EXCHANGE_TIMEOUT, Exchange, Reply, failure, size};
+use crate::engine::quota_monitor::Allowance;
 use crate::engine::ranges::Ranges;
 use crate::engine::runner::{self, Runner, Start};
 use crate::engine::scheduler::{Action, Candidate, Checkpoint, Now, Scheduler};
-use crate::entry::{Header, Phase, Progress};
+use crate::model::entry::{Header, Phase, Progress};
 use crate::model::{ItemResult, Items, Spec};
-use crate::quota_monitor::Allowance;
 
 const CLASS: ClassId = ClassId { name: std::borrow::Cow::Borrowed("test"), version: 1 };
 

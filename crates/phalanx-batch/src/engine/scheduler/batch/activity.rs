@@ -13,9 +13,9 @@ use super::grants::RETRIES_MAX;
 use crate::engine::ranges::{Ranges, single};
 use crate::engine::scheduler::workers::{Worker, WorkerState};
 use crate::engine::supply::no_worker;
-use crate::entry::Phase;
+use crate::model::entry::Phase;
+use crate::model::options::{AtQuota, AwaitedWorkers, Held};
 use crate::model::{Activity, WaitReason};
-use crate::options::{AtQuota, AwaitedWorkers, Held};
 
 /// The maximum number of workers that one wait reason names, and the maximum number of wait reasons about workers.
 const NAMES_MAX: usize = 5;

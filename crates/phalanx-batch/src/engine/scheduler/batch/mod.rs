@@ -41,13 +41,13 @@ use super::reuse::Reuse;
 use super::takeover::Takeover;
 use super::withdrawals::Withdrawals;
 use super::workers::{WorkerState, Workers};
-use crate::backend::DELAY_MAX;
 use crate::catalog::Commit;
-use crate::entry::{Header, Phase, Progress};
+use crate::engine::quota_monitor::Allowance;
+use crate::model::backend::DELAY_MAX;
+use crate::model::entry::{Header, Phase, Progress};
+use crate::model::options::{AwaitsClass, KillWhenLost};
+use crate::model::quota::Amount;
 use crate::model::{ItemResult, Items};
-use crate::options::{AwaitsClass, KillWhenLost};
-use crate::quota_model::Amount;
-use crate::quota_monitor::Allowance;
 
 pub(super) struct Batch {
     id: BatchId,

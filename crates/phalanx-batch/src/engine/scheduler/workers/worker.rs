@@ -19,8 +19,8 @@ use crate::engine::protocol::{
 use crate::engine::ranges::{Ranges, clip};
 use crate::engine::scheduler::pool::Held;
 use crate::engine::scheduler::tickets::Tickets;
-use crate::entry::Header;
 use crate::model::Spec;
+use crate::model::entry::Header;
 
 /// The state of a worker, which says what must happen before the worker can get its next items.
 ///

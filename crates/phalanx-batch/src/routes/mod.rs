@@ -1,0 +1,5 @@
+//! The routes by which a batch's files bypass the chunk store.
+
+mod attempt_store;
+pub(crate) mod bucket;
+pub(crate) mod shared;

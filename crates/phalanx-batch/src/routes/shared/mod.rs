@@ -1,0 +1,111 @@
+//! The worker's side of an *in-place* batch, which reads and writes its files on a shared file system.
+//!
+//! - The *marker* is a hidden directory that the submitting client creates in the output directory.
+//! - The *store* is a directory inside the marker, which holds outputs under internal names.
+//! - A *handle* identifies a file in the store. A result contains handles instead of the hashes of chunks.
+//! - A *session* runs on one worker, and gives files from the store their final names in the output directory.
+//!
+//! An [`attempt`] leaves its outputs in the [`store`], and reports their handles. A control node sends a result to the
+//! [`session`] only after the result is recorded. If an item runs twice, the files of the attempt that was not recorded
+//! therefore never appear in the output directory. After a failure, any worker can run a new session, which starts again
+//! with the first result.
+
+mod attempt;
+mod markers;
+mod protocol;
+mod session;
+mod store;
+mod user;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use phalanx_base::sorted::SortedMap;
+use phalanx_base::{Entropy, Spawn, fields};
+use phalanx_jobs::items::{BatchId, Launcher};
+use tokio::sync::oneshot;
+
+pub use self::attempt::origin_of;
+pub(crate) use self::attempt::{check_inputs, run_attempt};
+use self::markers::SeenMarkers;
+pub(crate) use self::protocol::{Call, Problem, Request, Response, SavedOutput, SessionRequest, Synced};
+use self::session::SessionHandle;
+pub(crate) use self::store::SharedStore;
+use crate::model::in_place::InPlace;
+
+/// The sessions that run on one worker, keyed by the ID of their batch or pipeline.
+pub(crate) struct Sessions {
+    sessions: SortedMap<BatchId, SessionHandle>,
+    entropy: Arc<dyn Entropy>,
+    markers: SeenMarkers,
+    spawn: Arc<dyn Spawn>,
+}
+
+/// The channel for the reply to one call, which is an encoded `Result<Response, Problem>`.
+struct Reply(oneshot::Sender<Bytes>);
+
+impl Reply {
+    fn send(self, response: &Result<Response, Problem>) {
+        // Sending fails only if the caller has stopped waiting. That is harmless, because the caller then starts a new
+        // session.
+        let _ = self.0.send(fields::encode(response).unwrap_or_default().into());
+    }
+}
+
+impl Sessions {
+    pub(crate) fn new(entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
+        Self { sessions: SortedMap::new(), entropy, markers: SeenMarkers::default(), spawn }
+    }
+
+    /// Opens the store of a batch or pipeline, or returns why this worker cannot use it.
+    pub(crate) fn open_store(
+        &self,
+        settings: InPlace,
+        group: BatchId,
+        launcher: &dyn Launcher,
+    ) -> Result<SharedStore, String> {
+        SharedStore::open(settings, group, launcher, self.entropy.clone(), self.markers.clone())
+    }
+
+    /// Starts to serve a control node's call. `launcher` is the launcher for the batch's class, or `None` if this worker
+    /// does not run that class.
+    pub(crate) fn serve(
+        &mut self,
+        call: Call,
+        launcher: Option<Arc<dyn Launcher>>,
+        reply: oneshot::Sender<Bytes>,
+    ) {
+        let Call { group, settings, request, .. } = call;
+        let reply = Reply(reply);
+        self.sessions.retain(|_, session| !session.has_ended());
+
+        let entropy = self.entropy.clone();
+        let markers = self.markers.clone();
+        let open_store = move || {
+            let launcher = launcher.ok_or("the worker does not run the batch's class")?;
+            SharedStore::open(settings, group, &*launcher, entropy, markers)
+        };
+        match request {
+            Request::Open { session, output } => {
+                self.sessions.insert(group, SessionHandle::start(session, output, open_store, reply));
+            }
+            Request::Session(session, request) => {
+                match self.sessions.get(&group).filter(|it| it.id == session) {
+                    Some(handle) => handle.send(request, reply),
+                    None => reply.send(&Err(session::ENDED.to_owned().into())),
+                }
+            }
+            Request::Adopt(files) => self.spawn.spawn_blocking(Box::new(move || {
+                let adopted = open_store().and_then(|store| store.adopt(&files));
+                reply.send(&adopted.map(Response::Adopted).map_err(Problem::from));
+            })),
+            Request::Clean { removes_marker } => {
+                self.sessions.remove(&group);
+                self.spawn.spawn_blocking(Box::new(move || {
+                    let removed = open_store().and_then(|store| store.remove(removes_marker));
+                    reply.send(&removed.map(|()| Response::Done).map_err(Problem::from));
+                }));
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The requests that a control node sends to a worker in order to change the output directory of an in-place batch.
+
+use bytes::Bytes;
+use phalanx_jobs::items::{BatchId, Content};
+use phalanx_jobs::wire::ClassId;
+use serde::{Deserialize, Serialize};
+
+use crate::model::in_place::{DirectoryReport, InPlace, Unsaved};
+use crate::model::options::TrackedOutput;
+use crate::output::{Destination, Output};
+
+/// A request about one batch or pipeline. The worker replies with a `Result<Response, Problem>`.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Call {
+    pub(crate) group: BatchId,
+    pub(crate) class: ClassId,
+    pub(crate) settings: InPlace,
+    pub(crate) request: Request,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Starts a session. This fences the batch's earlier sessions on all workers, so that they can save no further file.
+    Open {
+        session: u64,
+        output: Option<TrackedOutput>,
+    },
+    Session(u64, SessionRequest),
+    /// Checks that the files of cached results are still at these paths in the output directory, with the given content.
+    /// Adds each intact file to the store.
+    Adopt(Vec<(Bytes, Content)>),
+    /// Deletes the store, and also the marker directory if `removes_marker` is set. A run of a schedule must keep the
+    /// marker, because all runs of the schedule share it.
+    Clean {
+        removes_marker: bool,
+    },
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum SessionRequest {
+    /// Saves outputs of one batch or step under their final names. A request without outputs serves as a keep-alive.
+    Save { batch: BatchId, destination: Destination, outputs: Vec<SavedOutput> },
+    /// Makes the saved files durable.
+    Sync,
+    /// Like `Sync`, but also ends the session. If the batch has succeeded and all its outputs were saved, the session
+    /// first moves the results that only earlier runs produced to `.replaced`.
+    Finish { has_succeeded: bool },
+}
+
+/// The index of an item, and one of its outputs.
+pub(crate) type SavedOutput = (u64, Output);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Done,
+    Synced(Synced),
+    /// For each file of an `Adopt` request, whether it was intact and is now in the store.
+    Adopted(Vec<bool>),
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Synced {
+    pub(crate) unsaved: Vec<(BatchId, Unsaved)>,
+    /// The summary of the output directory. Only the response to `Finish` has one.
+    pub(crate) report: Option<DirectoryReport>,
+}
+
+/// Why a worker cannot use the output directory.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Problem {
+    /// A later try, or another worker, may succeed.
+    #[error("{0}")]
+    Temporary(String),
+    #[error("the batch's .phalanx-run-* directory in the output directory was deleted or moved")]
+    MarkerDeleted,
+}
+
+impl From<String> for Problem {
+    fn from(reason: String) -> Self {
+        Self::Temporary(reason)
+    }
+}

@@ -1,0 +1,94 @@
+//! A control node's requests that [delete single chunks](super::release) on all nodes.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use phalanx_base::NodeId;
+use phalanx_jobs::items::{BatchId, ChunkHash};
+use tokio::sync::watch;
+
+use super::Files;
+use super::replicas::{Replicas, alive};
+use super::server::{PAGE_HASHES, Reply, Request};
+use crate::model::error::BatchError;
+
+/// A sweep's decision about one chunk.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    Keep,
+    Delete,
+    /// The chunk may belong to an upload. If it has too few copies for that, its node has missed an earlier sweep.
+    DeleteIfBelowQuorum,
+}
+
+impl Replicas {
+    /// Shrinks a holder's pack on one node, and ends the watch.
+    pub(super) async fn compact(&self, node: &NodeId, holder: BatchId, token: u64) {
+        while let (_, Ok(Reply::Compacted(false))) = self.call(node, &Request::Compact(holder, token)).await {
+        }
+    }
+}
+
+impl Files {
+    /// Returns the holders that the audit wants swept. The node that sweeps one removes it.
+    pub(crate) fn sweep_requests(&self) -> &watch::Sender<BTreeSet<BatchId>> {
+        &self.replicas.local.signals.unswept
+    }
+
+    /// Starts a watch in place of any earlier one, and returns the nodes that have confirmed it.
+    pub(crate) async fn watch_writes(&self, holder: BatchId, token: u64) -> Vec<NodeId> {
+        let mut nodes = alive(&self.replicas.network.members());
+        nodes.extend(self.replicas.network.workers().into_iter().map(|worker| worker.node));
+        let calls =
+            Vec::from_iter(nodes.iter().map(|node| self.replicas.call(node, &Request::Watch(holder, token))));
+        join_all(calls).await.into_iter().filter_map(|(node, reply)| reply.is_ok().then_some(node)).collect()
+    }
+
+    /// Exempts chunks from the current watch, and replaces the copies that a sweep has deleted. Fails if none is left.
+    pub(crate) async fn keep(&self, holder: BatchId, hashes: &[ChunkHash]) -> Result<(), BatchError> {
+        for page in hashes.chunks(PAGE_HASHES) {
+            for hash in self.replicas.keep(holder, page.to_vec()).await {
+                self.replicas.put_file(holder, self.replicas.get(holder, hash).await?).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes those of a node's chunks that are due, and ends the watch. Returns whether the node has listed them all.
+    pub(crate) async fn release(
+        &self,
+        node: &NodeId,
+        holder: BatchId,
+        token: u64,
+        mut judge: impl FnMut(&ChunkHash) -> Verdict,
+    ) -> bool {
+        let (call, mut after) = (|request| self.replicas.call(node, &request), None);
+        loop {
+            let (_, Ok(Reply::Hashes(hashes))) = call(Request::List(holder, after)).await else {
+                return false;
+            };
+            let Some(last) = hashes.last() else { break };
+            after = Some(*last);
+
+            let mut due = Vec::new();
+            let mut doubtful = Vec::new();
+            for hash in hashes {
+                match judge(&hash) {
+                    Verdict::Keep => {}
+                    Verdict::Delete => due.push(hash),
+                    Verdict::DeleteIfBelowQuorum => doubtful.push(hash),
+                }
+            }
+            if !doubtful.is_empty() {
+                due.extend(self.replicas.below_quorum(holder, doubtful).await);
+            }
+
+            if !due.is_empty() {
+                // The next sweep finds the chunks that an error leaves.
+                drop(call(Request::Release(holder, token, due)).await);
+            }
+        }
+        self.replicas.compact(node, holder, token).await;
+        true
+    }
+}
