@@ -4,8 +4,8 @@ use std::path::Path;
 
 use phalanx::prelude::*;
 use phalanx::{
-    BatchErrorKind, ControlBuilder, Count, DataPolicy, Environment, FileStore, Jobs, Requirements, SetName,
-    Topic, TopicPublishError, TopicSubscribeError, Transaction,
+    BatchErrorKind, ControlBuilder, Count, DataPolicy, Environment, FileStore, Jobs, Operator, Requirements,
+    SetName, StateError, Topic, TopicPublishError, TopicSubscribeError, Transaction,
 };
 use tests::{Cluster, logs, soon, until};
 
@@ -156,7 +156,33 @@ async fn core_control_node_cannot_join_a_cluster_that_has_work_for_the_services(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn core_voters_that_joined_together_with_work_leave_and_keep_the_quorum() {
+async fn work_that_was_admitted_before_a_core_node_cannot_be_stored_after_it() {
+    let mut cluster = Cluster::start(&["order-a", "order-b"], &[]).await;
+    let control = cluster.control("order-b").clone();
+    control.consensus().check_writable().await.unwrap();
+
+    let admission = control.releases().admit_service_work().await.unwrap();
+    add_core_control(&mut cluster, "order-core").await;
+
+    let work = admission.guard_transaction(Transaction::new().put("schedule/late", ""));
+    let refused = control.consensus().commit(work).await;
+    assert!(matches!(refused, Err(StateError::ConditionFailed { .. })), "{refused:?}");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn operator_prefers_a_control_node_with_services() {
+    let mut cluster = Cluster::start(&["cli-full"], &[]).await;
+    add_core_control(&mut cluster, "cli-core").await;
+
+    let addresses = ["cli-core", "cli-full"].map(|name| cluster.control(name).local_addr().into());
+    let operator = Operator::connect(tests::CLUSTER_NAME, &cluster.secret, &addresses).await.unwrap();
+    assert_eq!(operator.peer().node.as_str(), "cli-full");
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn core_voters_that_find_work_leave_and_keep_the_quorum() {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&[], &[]).await;
     for name in ["race-full", "race-core-a", "race-core-b"] {
@@ -172,7 +198,7 @@ async fn core_voters_that_joined_together_with_work_leave_and_keep_the_quorum() 
     let voters = || state.local_status().members.iter().filter(|member| member.is_voter).count();
     until("the core nodes are voters", async || voters() == 3).await;
 
-    // This write stands for work that passed its check just before the core nodes joined.
+    // This write stands for work that a merge of two cluster states has brought.
     state.commit(Transaction::new().put("core/jobs/raced\0unknown-table", "")).await.unwrap();
     let mut batches = Vec::new();
     for name in ["a", "b", "c", "d"] {

@@ -76,7 +76,7 @@ pub mod internal {
         shared::metadata::{MetadataHandle, SetError},
         shared::owned::{Authority, Owned, OwnershipChange, hashed_key},
         shared::records::{Record, RecordError, RecordObserver, RecordTable, Records, RecordsStatus, Write},
-        shared::releases::{FeatureError, MemberRelease, Releases, recorded_feature},
+        shared::releases::{FeatureError, MemberRelease, Releases, WorkAdmission, recorded_feature},
         shared::tables::{Mirror, TableSpec, table},
     };
 }

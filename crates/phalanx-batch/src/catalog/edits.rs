@@ -4,7 +4,7 @@ use bytes::Bytes;
 use phalanx_base::fields::Fields;
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, Content};
-use phalanx_node::internal::RecordError;
+use phalanx_node::internal::{RecordError, WorkAdmission};
 
 use super::layout::{
     ITEMS, ItemPage, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key, claim_key, encode,
@@ -67,7 +67,7 @@ impl Catalog {
     }
 
     /// Checks that every control node could run a new batch, or store its files.
-    pub(crate) async fn admit_work(&self) -> Result<(), BatchError> {
+    pub(crate) async fn admit_work(&self) -> Result<WorkAdmission, BatchError> {
         Ok(self.0.releases.admit_service_work().await?)
     }
 
@@ -171,7 +171,7 @@ impl Catalog {
             transaction = transaction.if_revision(child_key(*member, SETTINGS), stored.settings_revision);
         }
         self.check_capacity(1, bytes)?;
-        Ok((Some(transaction), ()))
+        Ok((Some(self.admit_work().await?.guard_transaction(transaction)), ()))
     }
 
     /// Gives a name to the batch or pipeline `id`, and abandons the incomplete submissions that it replaces.

@@ -223,7 +223,7 @@ impl Session {
         }
         self.may_submit(spec)?;
         self.parts.catalog.check_supported().await?;
-        self.parts.catalog.admit_work().await
+        self.parts.catalog.admit_work().await.map(drop)
     }
 
     /// Checks that the cluster can run a new batch, and returns the warnings.

@@ -271,15 +271,22 @@ impl DataSets {
         set: &SetName,
         prepare: impl Fn(Option<&KnownSet>, Write) -> Result<(Write, T), SetChangeError>,
     ) -> Result<T, SetChangeError> {
-        self.0.records.catch_up().await?;
-        let admitted = self.0.releases.admit_service_work().await;
-        admitted.map_err(|error| SetChangeError::NotWritten(error.to_string()))?;
+        loop {
+            self.0.records.catch_up().await?;
+            let admission = self.0.releases.admit_service_work().await;
+            let admission = admission.map_err(|error| SetChangeError::NotWritten(error.to_string()))?;
 
-        let prepare = || {
             let (known, write) = self.0.catalog.set_for_update(set);
-            prepare(known.as_deref(), write)
-        };
-        self.0.records.update(prepare).await
+            let (write, value) = prepare(known.as_deref(), admission.guard(write))?;
+            if write.is_empty() {
+                return Ok(value);
+            }
+            match self.0.records.commit(write).await {
+                Ok(_) => return Ok(value),
+                Err(RecordError::Conflict) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
     }
 
     fn check_capacity(&self) -> Result<(), SetChangeError> {

@@ -365,8 +365,9 @@ impl Jobs {
         let key = name.as_str();
         loop {
             records.catch_up().await.map_err(not_written)?;
-            let admitted = self.0.releases.admit_service_work().await;
-            admitted.map_err(|error| JobEditError::from(JobChangeError::NotWritten(error.to_string())))?;
+            let admission = self.0.releases.admit_service_work().await;
+            let admission = admission
+                .map_err(|error| JobEditError::from(JobChangeError::NotWritten(error.to_string())))?;
 
             if let Some(expired) = records::wait_for_release(records, LOCKS, key, LOCK_TIMEOUT).await {
                 match records
@@ -379,7 +380,7 @@ impl Jobs {
             }
             let stored = records.get(JOBS, key);
             let write = Write::new().if_revision(JOBS, key, stored.as_ref().map(|stored| stored.revision));
-            let write = write.if_revision(LOCKS, key, None);
+            let write = admission.guard(write.if_revision(LOCKS, key, None));
             let (write, value) = prepare(stored.map_or(Ok(None), |stored| editable(&stored.value))?, write)?;
             let Some(write) = write else { return Ok((value, None)) };
             match records.commit(write).await {

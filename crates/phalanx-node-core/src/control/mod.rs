@@ -310,6 +310,7 @@ impl ControlContext {
         }
         node.spawn.spawn(Box::pin(node.control().releases.clone().record_members()));
         node.spawn.spawn(Box::pin(node.control().releases.clone().follow_services()));
+        node.spawn.spawn(Box::pin(node.control().releases.clone().expire_joining()));
         node.spawn.spawn(Box::pin(node.clone().follow_secrets()));
         background::publish_locations(node);
         node.spawn.spawn(Box::pin(metadata.run()));

@@ -339,10 +339,12 @@ impl Operator {
         follower: Option<&Follower>,
         environment: &Environment,
     ) -> Self {
-        let mut operator =
-            Self { _endpoint: Arc::new(endpoint), link, lane: Lane::Request, is_last_resort: false };
+        // The standard server for operators needs the services.
+        let is_last_resort = link.introduction().lacks_services;
+        let mut operator = Self { _endpoint: Arc::new(endpoint), link, lane: Lane::Request, is_last_resort };
+
         let Some(follower) = follower else { return operator };
-        operator.is_last_resort = match follower.subscribe(&operator.link).await {
+        operator.is_last_resort |= match follower.subscribe(&operator.link).await {
             Some((reports, verdict)) => {
                 environment.spawn.spawn(Box::pin(reports.follow()));
                 verdict == Verdict::Refuse

@@ -146,7 +146,8 @@ impl Node {
         }
     }
 
-    /// Shuts this node down as soon as the cluster state holds work for the services, which it lacks.
+    /// Shuts this node down as soon as the cluster state holds work for the services, which it lacks. That happens
+    /// after a rollback, a restore or a merge.
     pub(crate) async fn stop_if_services_are_needed(self: Arc<Self>) {
         let control = self.control();
         let has_work = async || control.releases.has_service_work().await;

@@ -45,6 +45,14 @@ impl RecordTable {
         (table == self.name).then_some(name)
     }
 
+    /// Adds the condition that a record has this revision, or that it does not exist.
+    pub(crate) fn require(self, transaction: Transaction, name: &str, revision: Option<u64>) -> Transaction {
+        match revision {
+            Some(revision) => transaction.if_revision(self.key(name), revision),
+            None => transaction.if_absent(self.key(name)),
+        }
+    }
+
     /// Returns a record's key in the cluster state.
     pub(super) fn key(self, name: &str) -> String {
         let table = self.name;
@@ -97,7 +105,9 @@ impl Write {
         Self::default()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Returns whether the write changes nothing.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
@@ -131,10 +141,7 @@ impl Write {
     pub(super) fn into_transaction(self) -> Transaction {
         let mut transaction = Transaction::new();
         for (table, name, revision) in self.conditions {
-            transaction = match revision {
-                Some(revision) => transaction.if_revision(table.key(&name), revision),
-                None => transaction.if_absent(table.key(&name)),
-            };
+            transaction = table.require(transaction, &name, revision);
         }
         for (table, name, operation) in self.operations {
             transaction = match operation {

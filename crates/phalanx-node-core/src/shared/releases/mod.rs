@@ -6,9 +6,9 @@
 //! Each fact has a key of its own, and every node that writes it writes the same value. So a merge or a restore keeps the
 //! features of both sides, and reports no conflict.
 //!
-//! The record also shows which nodes were built without the services. The ring would give such a node batches or jobs that it
-//! cannot run, so the cluster has either such a node or such work, and refuses whichever comes second. If both arrive at the
-//! same moment, the node finds the work in the cluster state, and leaves.
+//! The record also shows which nodes were built without the [`services`].
+
+mod services;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,13 @@ use std::time::Duration;
 use phalanx_base::release::{Feature, Release};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{Boot, Generation, NodeId};
+use phalanx_consensus::StateStatus;
 use phalanx_consensus::internal::Consensus;
-use phalanx_consensus::{StateError, StateStatus};
 use phalanx_membership::{ClusterView, Liveness};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+pub use self::services::WorkAdmission;
 use super::records::{RecordError, RecordTable, Records, Write};
 
 /// The [`Capabilities`] of each member, by its name.
@@ -206,85 +207,6 @@ impl Releases {
     /// Returns whether this node runs the services.
     pub(crate) fn has_services(&self) -> bool {
         self.0.own.has_services
-    }
-
-    /// Returns a watch on the members that were built without the services.
-    #[must_use]
-    pub fn without_services(&self) -> watch::Receiver<SortedSet<NodeId>> {
-        self.0.without_services.subscribe()
-    }
-
-    /// Returns whether the local replica holds work for the services.
-    pub(crate) async fn has_service_work(&self) -> Result<bool, StateError> {
-        let prefixes = self.0.service_work;
-        let found = self.0.consensus.local_view(move |view| {
-            for prefix in prefixes {
-                if view.seek(prefix, prefix)?.is_some() {
-                    return Ok(true);
-                }
-            }
-            Ok(false)
-        });
-        Ok(found.await? == Some(true))
-    }
-
-    /// Returns whether `key` of the cluster state holds work for the services.
-    #[must_use]
-    pub fn is_service_work(&self, key: &str) -> bool {
-        self.0.service_work.iter().any(|prefix| key.starts_with(prefix))
-    }
-
-    /// Checks that every member has the services, whether it is up or not.
-    ///
-    /// # Errors
-    /// Returns [`FeatureError::NoServices`] with the first member that does not.
-    pub fn check_services(&self) -> Result<(), FeatureError> {
-        match self.members().into_iter().find(|member| !member.has_services) {
-            Some(member) => Err(FeatureError::NoServices { node: member.node }),
-            None => Ok(()),
-        }
-    }
-
-    /// Checks that the cluster may take more work for the services. Once it has some, the members without them leave.
-    ///
-    /// Catch up first, so that the check covers the nodes with which the cluster state was formed.
-    ///
-    /// # Errors
-    /// See [`check_services`](Self::check_services).
-    pub async fn admit_service_work(&self) -> Result<(), FeatureError> {
-        match self.check_services() {
-            Err(error) if Box::pin(self.has_service_work()).await != Ok(true) => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Returns whether `peer`, which has no services, may link to this node.
-    pub(crate) async fn admit_without_services(&self, peer: &NodeId) -> Result<bool, StateError> {
-        // This replica may be behind, and may need the peer to catch up. A member leaves by itself if it finds work.
-        let is_member = self.0.state.borrow().members.iter().any(|member| member.node == *peer);
-        if is_member || !self.has_service_work().await? {
-            return Ok(true);
-        }
-
-        // The work may have been removed while this node was down.
-        self.0.records.refresh().await;
-        Ok(!self.has_service_work().await?)
-    }
-
-    /// Updates the watch on the members without services, until the node stops.
-    pub(crate) async fn follow_services(self) {
-        let mut inputs = self.inputs();
-        loop {
-            let lacking = self.members().into_iter().filter(|member| !member.has_services);
-            let lacking: SortedSet<NodeId> = lacking.map(|member| member.node).collect();
-            self.0
-                .without_services
-                .send_if_modified(|known| std::mem::replace(known, lacking.clone()) != lacking);
-
-            if !inputs.changed().await {
-                return;
-            }
-        }
     }
 
     fn inputs(&self) -> Inputs {
