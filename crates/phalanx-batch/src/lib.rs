@@ -50,6 +50,7 @@ pub mod internal {
     pub use crate::model::removal::{CopyProgress, FileLosses, Handover};
     pub use crate::model::retention::{Expired, Retention};
     pub use crate::model::revision::{Amendment, AttemptSettings, Patch, RetryPolicy};
+    pub use crate::model::route::{Place, Route};
     pub use crate::model::s3::{S3Files, S3Input, S3Url};
     pub use crate::model::schedule::ScheduleRequest;
     pub use crate::model::storage::*;

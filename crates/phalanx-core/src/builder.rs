@@ -87,6 +87,13 @@ macro_rules! node_builder {
                 self
             }
 
+            /// Makes the files of all batches bypass the node's store, because their client is in this process.
+            #[doc(hidden)]
+            pub fn local_route(mut self, route: std::sync::Arc<dyn phalanx_jobs::items::LocalRoute>) -> Self {
+                self.setup.jobs.set_local_route(route);
+                self
+            }
+
             /// Sets the node's timeouts and limits.
             pub fn config(mut self, config: crate::Config) -> Self {
                 self.setup.config = config;

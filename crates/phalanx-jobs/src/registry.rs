@@ -27,6 +27,7 @@ use crate::context::{FromUser, Refusal, RequestContext, TaskContext, TaskShared,
 use crate::control::Notices;
 use crate::handler::{EventContext, EventHandler, JobHandler, Kept};
 use crate::items::Launcher;
+use crate::items::LocalRoute;
 use crate::items::artifact::ArtifactSource;
 use crate::items::s3::S3Access;
 use crate::observer::Observer;
@@ -74,6 +75,7 @@ pub struct JobHandlers {
     classes: SortedMap<&'static str, SortedMap<u32, Arc<dyn AnyJob>>>,
     pub(crate) artifacts: Option<Arc<dyn ArtifactSource>>,
     s3: Option<Arc<dyn S3Access>>,
+    local_route: Option<Arc<dyn LocalRoute>>,
 }
 
 phalanx_base::opaque_debug!(JobHandlers);
@@ -96,6 +98,19 @@ impl JobHandlers {
     #[must_use]
     pub fn s3(&self) -> Option<&Arc<dyn S3Access>> {
         self.s3.as_ref()
+    }
+
+    /// Makes the files of all batches bypass the node's store, because their client is in this process.
+    #[doc(hidden)]
+    pub fn set_local_route(&mut self, route: Arc<dyn LocalRoute>) {
+        self.local_route = Some(route);
+    }
+
+    /// Returns the files of the client in this process, if there is one.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn local_route(&self) -> Option<&Arc<dyn LocalRoute>> {
+        self.local_route.as_ref()
     }
 
     /// Registers the worker's handler for class `C`. Each version of a class can have its own.

@@ -14,8 +14,8 @@ use crate::output::Destination;
 impl Group {
     /// Returns the place of a member's files in the output directory or below the output prefix, if they have one.
     pub(crate) fn destination(&self, spec: &Spec) -> Option<Destination> {
-        let is_in_place = spec.in_place().is_some();
-        if !is_in_place && spec.s3_output().is_none() {
+        let place = spec.route().results;
+        if !place.is_published() {
             return None;
         }
 
@@ -23,7 +23,8 @@ impl Group {
         if spec.is_saved(self.specs()) {
             Some(Destination::Step(step.name.clone()))
         } else {
-            (is_in_place && !spec.is_temporary()).then(|| Destination::EarlierStep(step.name.clone()))
+            (place.has_hidden_files() && !spec.is_temporary())
+                .then(|| Destination::EarlierStep(step.name.clone()))
         }
     }
 }

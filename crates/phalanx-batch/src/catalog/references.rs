@@ -217,7 +217,7 @@ impl<'a> References<'a> {
     async fn add(&mut self, content: &Content) -> Result<(), BatchError> {
         match *content {
             Content::Inline(_) => {}
-            Content::Stored { .. } if content.is_in_place() => {}
+            Content::Stored { .. } if content.is_external() => {}
             Content::Stored { len, hash } if len <= CHUNK_BYTES as u64 => _ = self.chunks.insert(hash),
             Content::Stored { .. } => {
                 let store = self.store();

@@ -299,7 +299,7 @@ impl Catalog {
                 "the files of {} were deleted, because the step is temporary",
                 spec.name
             ))
-        } else if spec.in_place().is_some() {
+        } else if spec.route().results.has_hidden_files() {
             // A client of 0.1.14 takes the handle of such a file for the hash of a chunk.
             let message = format!(
                 "the cluster does not have this file of {}, whose results are written in place; read them on the shared \

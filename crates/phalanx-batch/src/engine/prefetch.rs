@@ -180,7 +180,7 @@ fn missing_files(fetch: &Fetch, launcher: &dyn Launcher) -> Vec<Content> {
     let mut files = fetch.spec.layout().contents(&fetch.item);
     files.retain(|file| match *file {
         Content::Inline(_) => false,
-        Content::Stored { .. } if file.is_in_place() => false,
+        Content::Stored { .. } if file.is_external() => false,
         Content::Stored { len, .. } if len <= CHUNK_BYTES as u64 => true,
         Content::Stored { len, hash } => {
             !fetch.spec.is_fed() && !launcher.cached(&fetch.owner).contains(&(len, hash))

@@ -33,8 +33,7 @@ use crate::model::Spec;
 use crate::model::feature;
 use crate::model::options::{KillWhenLost, Strict, ThreadLimit};
 use crate::model::quota::Amount;
-use crate::routes::bucket;
-use crate::routes::shared::{Sessions, SharedStore, check_inputs, run_attempt};
+use crate::routes::{Work, WorkerRoutes};
 use crate::store::{Courier, Peers};
 
 /// The capacity of the runner's inbox, and the number of inputs that it takes at once.
@@ -70,9 +69,7 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         spawn: cx.spawn.clone(),
         ledger: cx.ledger.clone(),
         cached: SortedMap::new(),
-        sessions: Sessions::new(cx.environment.entropy.clone(), cx.spawn.clone()),
-        stores: SortedMap::new(),
-        s3: bucket::Server::new(cx.jobs.s3().cloned(), cx.spawn.clone()),
+        routes: WorkerRoutes::new(&cx.jobs, cx.environment.entropy.clone(), cx.spawn.clone()),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {
@@ -188,10 +185,7 @@ struct Launchers {
     spawn: Arc<dyn Spawn>,
     ledger: Ledger,
     cached: SortedMap<ClassId, Arc<dyn Launcher>>,
-    sessions: Sessions,
-    /// The stores of the in-place batches that have started an item here.
-    stores: SortedMap<BatchId, Arc<SharedStore>>,
-    s3: bucket::Server,
+    routes: WorkerRoutes,
 }
 
 impl Launchers {
@@ -216,25 +210,8 @@ impl Launchers {
             return Err(shortened(format!("an item needs {}, but the worker has {total}", spec.needs)));
         }
         launcher.check(&spec.template).map_err(shortened)?;
-        if let Some(settings) = spec.in_place() {
-            let store = self.sessions.open_store(settings, BatchId(0), &*launcher);
-            store.and_then(|store| check_inputs(&store)).map_err(shortened)?;
-        }
-        if spec.s3_input().is_some() && self.s3.access.is_none() {
-            return Err(bucket::NO_ENDPOINTS.to_owned());
-        }
+        self.routes.admit(spec, &*launcher).map_err(shortened)?;
         Ok(launcher.items_max())
-    }
-
-    /// Returns the store of an in-place batch.
-    fn shared_store(&mut self, batch: BatchId, spec: &Spec) -> Result<Option<Arc<SharedStore>>, String> {
-        if let Some(store) = self.stores.get(&batch) {
-            return Ok(Some(store.clone()));
-        }
-        let Some((settings, launcher)) = spec.in_place().zip(self.get(&spec.class)) else { return Ok(None) };
-
-        let store = self.sessions.open_store(settings, spec.group_id(batch), &*launcher)?;
-        Ok(Some(self.stores.entry(batch).or_insert(Arc::new(store)).clone()))
     }
 }
 
@@ -356,9 +333,9 @@ impl Driver {
             }
             Input::Call(_, Call::InPlace(call), reply) => {
                 let launcher = self.launchers.get(&call.class);
-                self.launchers.sessions.serve(*call, launcher, reply);
+                self.launchers.routes.serve_shared(*call, launcher, reply);
             }
-            Input::Call(_, Call::S3(call), reply) => self.launchers.s3.serve(*call, reply),
+            Input::Call(_, Call::S3(call), reply) => self.launchers.routes.serve_bucket(*call, reply),
             Input::Allocation(allocation) => self.core.allocation = allocation,
             Input::Load(reply) => {
                 let has_programs = self.attempts.running.values().any(|it| it.stop.has_listener());
@@ -424,7 +401,7 @@ impl Driver {
             }
             Action::Release(batch, spec) => {
                 self.reported.remove(&batch);
-                self.launchers.stores.remove(&batch);
+                self.launchers.routes.release(batch);
                 self.launchers.get(&spec.class).iter().for_each(|one| one.release(batch))
             }
         }
@@ -448,6 +425,10 @@ impl Driver {
         let Some(launcher) = self.launchers.get(&fetch.spec.class).filter(|it| it.fetches_inputs()) else {
             return;
         };
+        if !self.launchers.routes.has_stored_inputs() {
+            return;
+        }
+
         let store = self.peers.store(batch, self.courier.store(batch));
         let Some(work) = self.prefetcher.begin(fetch, &*launcher, store) else { return };
 
@@ -478,7 +459,6 @@ impl Driver {
         let Start { batch, owner, run, spec, needs, devices, secrets, index, ticket, item, .. } = start;
         let (stop, probe, attempt) = (entry.stop.clone(), entry.probe.clone(), ticket.attempt);
         self.attempts.running.insert(run, entry);
-        let launcher = self.launchers.get(&spec.class);
         let (template, timeout) = (spec.template.clone(), spec.timeout);
         let inputs = spec.step.as_ref().and_then(|step| step.inputs.clone());
         let input = ItemRun {
@@ -495,7 +475,7 @@ impl Driver {
             devices,
             secrets,
             store: self.store(batch, run, index),
-            in_place: None,
+            files: None,
             on_exit: spec.max_running.is_none().then(|| self.on_exit(batch, run)),
             uploads: spec.uploads(),
             layout: spec.layout(),
@@ -508,12 +488,26 @@ impl Driver {
             events: self.events.clone(),
             probe: probe.clone(),
         };
+        let work = self.attempt(&spec, input);
+        self.launchers.spawn.spawn_user(Box::pin(supervise(
+            abortable(work, aborted),
+            (batch, run),
+            (spec, needs),
+            (stop, probe),
+            self.sender.clone(),
+        )));
+    }
+
+    fn attempt(&mut self, spec: &Arc<Spec>, input: ItemRun) -> Work {
+        let Some(launcher) = self.launchers.get(&spec.class) else { return Box::pin(async { None }) };
+
+        let start = self.launchers.routes.starter(launcher.clone());
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
         let controls = self.controls.clone();
         let launch = move |input| -> Work {
             Box::pin(async move {
                 let mut end = match load_value(input, takes_value).await {
-                    Ok(input) => launcher?.run(input).await,
+                    Ok(input) => start(input).await,
                     Err(failure) => ItemEnd::from(failure),
                 };
 
@@ -526,23 +520,7 @@ impl Driver {
                 Some(end)
             })
         };
-        let work: Work = match self.launchers.shared_store(batch, &spec) {
-            Ok(None) => match spec.s3_input().zip(self.launchers.s3.access.clone()) {
-                Some((objects, access)) => {
-                    Box::pin(bucket::run_attempt(access, spec.clone(), objects.url, input, launch))
-                }
-                None => launch(input),
-            },
-            Ok(Some(store)) => Box::pin(run_attempt(store, spec.clone(), input, launch)),
-            Err(problem) => Box::pin(std::future::ready(Some(failure(Cause::Shortage, problem)))),
-        };
-        self.launchers.spawn.spawn_user(Box::pin(supervise(
-            abortable(work, aborted),
-            (batch, run),
-            (spec, needs),
-            (stop, probe),
-            self.sender.clone(),
-        )));
+        self.launchers.routes.run(spec, &*launcher, input, launch)
     }
 }
 
@@ -560,9 +538,6 @@ fn new_attempt(started_at: Instant, start: &Start, abort: Option<AbortHandle>) -
         charged: (started_at, 0),
     }
 }
-
-/// An attempt, which yields `None` if it has no launcher or is aborted.
-type Work = BoxFuture<'static, Option<ItemEnd>>;
 
 fn abortable(work: Work, aborted: Option<AbortRegistration>) -> Work {
     let Some(aborted) = aborted else { return work };

@@ -33,7 +33,6 @@ use crate::catalog::{Catalog, Claim, Commit, CommitError};
 use crate::engine::quota_monitor::QuotaMonitor;
 use crate::model::entry::Entry;
 use crate::model::error::{BatchError, BatchErrorKind};
-use crate::model::in_place::InPlace;
 use crate::model::options::Held;
 use crate::model::{Activity, Items};
 use crate::reuse::Found;
@@ -416,7 +415,7 @@ impl Driver {
         let service = self.service.clone();
         self.spawn(id, async move {
             let mut found = look_up(&catalog, &files, id, &mut lookup, secrets).await;
-            if let (Ok(items), true) = (&mut found, lookup.header.spec.has::<InPlace>())
+            if let (Ok(items), true) = (&mut found, lookup.header.spec.route().results.has_hidden_files())
                 && let Err(error) = Box::pin(verify_hits(&catalog, &files, &service, id, items)).await
             {
                 found = Err(error);

@@ -16,6 +16,7 @@ pub(crate) mod removal;
 pub(crate) mod reruns;
 pub(crate) mod retention;
 pub(crate) mod revision;
+pub(crate) mod route;
 pub(crate) mod s3;
 pub(crate) mod schedule;
 pub(crate) mod statistics;

@@ -392,14 +392,12 @@ impl Spec {
     }
 
     /// Returns the objects that are the batch's items.
-    #[must_use]
-    pub fn s3_input(&self) -> Option<S3Input> {
+    pub(crate) fn s3_input(&self) -> Option<S3Input> {
         self.s3()?.input
     }
 
     /// Returns the prefix to which the results are uploaded. A forecast uploads none.
-    #[must_use]
-    pub fn s3_output(&self) -> Option<S3Url> {
+    pub(crate) fn s3_output(&self) -> Option<S3Url> {
         if self.has::<DryRun>() { None } else { self.s3()?.output }
     }
 

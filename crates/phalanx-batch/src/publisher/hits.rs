@@ -49,7 +49,7 @@ pub(crate) async fn verify_hits(
         {
             match (&destination, &content) {
                 (_, Content::Inline(_)) => {}
-                (None, _) => check.misses.extend(content.is_in_place().then_some(*index)),
+                (None, _) => check.misses.extend(content.is_external().then_some(*index)),
                 (Some(step @ Destination::EarlierStep(_)), _) => {
                     check
                         .add(*index, [STEPS.as_bytes(), b"/", &step.path_of(&path)].concat().into(), content)

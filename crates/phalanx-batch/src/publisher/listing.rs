@@ -247,7 +247,7 @@ mod tests {
         let output = "s3://b/raw/small".parse().unwrap();
         let selection = Selection::new(&input, Some(&output)).unwrap();
         let takes = |path: &str, len| {
-            let handle = Content::in_place(len, [0; 24]);
+            let handle = Content::external(len, [0; 24]);
             selection.takes(&ListedFile { path: path.to_owned(), handle, modified: SystemTime::UNIX_EPOCH })
         };
 

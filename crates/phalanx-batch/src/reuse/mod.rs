@@ -77,6 +77,6 @@ pub async fn stored_contents(end: &ItemEnd, store: &dyn ChunkStore) -> Option<Ve
     let mut contents: Vec<_> =
         end.read_files(store).map_ok(|(file, _)| file.content).try_collect().await.ok()?;
     contents.extend([end.output.clone(), end.log.clone()].into_iter().chain(end.listings()));
-    contents.retain(|content| matches!(content, Content::Stored { .. }) && !content.is_in_place());
+    contents.retain(|content| matches!(content, Content::Stored { .. }) && !content.is_external());
     Some(contents)
 }

@@ -1,17 +1,29 @@
-//! The store of an attempt whose input files have no chunks, because they are on a shared file system or in S3.
+//! The store of an attempt that has whole files beside the batch's chunks.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use phalanx_jobs::items::{ChunkHash, ChunkStore, ContentError, WholeFiles};
+use phalanx_jobs::items::{AttemptFiles, ChunkHash, ChunkStore, Content, ContentError, ItemRun, Pieces};
 
-pub(crate) struct AttemptStore {
-    pub(crate) chunks: Arc<dyn ChunkStore>,
-    pub(crate) inputs: Arc<dyn WholeFiles>,
+/// The files of an attempt, which can also be read as streams.
+pub(super) trait ExternalFiles: AttemptFiles + 'static {
+    /// Returns the bytes of `content`, if it is one of the files.
+    fn read(self: Arc<Self>, content: &Content) -> Option<Pieces<'static>>;
 }
 
-impl ChunkStore for AttemptStore {
+/// Gives an attempt its `files`.
+pub(super) fn attach<F: ExternalFiles>(run: &mut ItemRun, files: Arc<F>) {
+    run.files = Some(files.clone());
+    run.store = Arc::new(AttemptStore { chunks: run.store.clone(), files });
+}
+
+struct AttemptStore<F> {
+    chunks: Arc<dyn ChunkStore>,
+    files: Arc<F>,
+}
+
+impl<F: ExternalFiles> ChunkStore for AttemptStore<F> {
     fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
         self.chunks.put(chunk)
     }
@@ -29,7 +41,7 @@ impl ChunkStore for AttemptStore {
         Some(self.chunks.common().unwrap_or_else(|| self.chunks.clone()))
     }
 
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        Some(self.inputs.clone())
+    fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
+        self.files.clone().read(content)
     }
 }

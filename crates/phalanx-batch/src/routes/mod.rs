@@ -3,3 +3,6 @@
 mod attempt_store;
 pub(crate) mod bucket;
 pub(crate) mod shared;
+mod worker;
+
+pub(crate) use self::worker::{Work, WorkerRoutes};

@@ -16,10 +16,6 @@ use crate::exit::Failure;
 /// The worker-side handlers of the enabled drivers, ready to be registered.
 #[derive(Default)]
 pub(super) struct Handlers {
-    #[cfg_attr(
-        not(any(all(feature = "process", target_os = "linux"), feature = "docker")),
-        allow(dead_code, reason = "no driver runs items")
-    )]
     pub(super) local_files: Option<std::sync::Arc<phalanx_commands::local_files::LocalFiles>>,
     pub(super) data: Option<phalanx::DataServer>,
     #[cfg(feature = "kv")]
@@ -437,17 +433,14 @@ macro_rules! with_jobs {
             use phalanx_operator::api::nodes::programs::AllowedPrograms;
             let programs = handlers.programs;
             let list = phalanx::request_fn(move |_, ()| std::future::ready(Ok(programs.clone())));
-            builder = builder.job::<AllowedPrograms>(list);
-            builder = match handlers.local_files.clone() {
-                Some(files) => {
-                    builder.job::<Process>(phalanx_commands::local_files::LocalHandler(process, files))
-                }
-                None => builder.job::<Process>(process),
-            };
+            builder = builder.job::<AllowedPrograms>(list).job::<Process>(process);
         }
         #[cfg(all(feature = "process", target_os = "linux"))]
         if let Some(python) = handlers.python {
             builder = builder.job::<phalanx_drivers::process::Python>(python);
+        }
+        if let Some(files) = handlers.local_files {
+            builder = builder.local_route(files);
         }
         #[cfg(feature = "s3")]
         if let Some(endpoints) = handlers.s3 {
@@ -455,13 +448,7 @@ macro_rules! with_jobs {
         }
         #[cfg(feature = "docker")]
         if let Some(docker) = handlers.docker {
-            use phalanx_drivers::docker::Docker;
-            builder = match handlers.local_files.clone() {
-                Some(files) => {
-                    builder.job::<Docker>(phalanx_commands::local_files::LocalHandler(docker, files))
-                }
-                None => builder.job::<Docker>(docker),
-            };
+            builder = builder.job::<phalanx_drivers::docker::Docker>(docker);
         }
         #[cfg(feature = "wasm")]
         if let Some(wasm) = handlers.wasm {

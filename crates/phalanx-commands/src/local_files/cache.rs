@@ -21,7 +21,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx_batch::internal::{ResultKey, ResultScope, ResultStore, Spec, StoredResult, stored_contents};
 use phalanx_batch::internal::{WholeFile, blocking};
 use phalanx_jobs::items::{
-    ChunkHash, ChunkStore, Command, Content, ContentError, ContentWriter, Item, ItemEnd, WholeFiles, Word,
+    ChunkHash, ChunkStore, Command, Content, ContentError, ContentWriter, Item, ItemEnd, Pieces, Word,
     transfer_files,
 };
 use serde::Serialize;
@@ -83,7 +83,7 @@ impl LocalCache {
         Some(Self { is_remote: true, ..Self::of(&Arc::new(LocalFiles::hashing(Some(directory))))? })
     }
 
-    /// Like [`WholeFiles::keep`]. Returns `None` if the cache cannot take the output. Blocks.
+    /// Keeps an output in the cache. Returns `None` if the cache cannot take it. Blocks.
     pub(super) fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> Option<Content> {
         let add = || {
             self.directory.reserve(range.end.saturating_sub(range.start) + tail.len() as u64)?;
@@ -199,8 +199,8 @@ impl ChunkStore for LocalCache {
         Box::pin(async { Err(ContentError("the file is not in the cache".to_owned())) })
     }
 
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        Some(self.files.clone())
+    fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
+        self.files.stream(content)
     }
 }
 

@@ -3,10 +3,10 @@
 //! An input stays where it is until its item copies it. An output gets a hard link in the temporary directory, which
 //! is removed once the command has saved or printed the output, and no later step needs it.
 
+mod attempt;
 mod cache;
 mod cache_directory;
 mod claims;
-mod launcher;
 mod machine;
 mod space;
 mod store;
@@ -20,7 +20,6 @@ pub(crate) use cache::local_context;
 pub use cache_directory::CacheDirectory;
 pub(crate) use cache_directory::user_cache;
 pub use claims::Use;
-pub use launcher::LocalHandler;
 pub use machine::machine_tag;
 pub use space::{is_disk_full, space_hint};
 pub use store::LocalFiles;

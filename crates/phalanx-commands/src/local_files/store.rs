@@ -8,19 +8,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use bytes::Bytes;
-use futures_util::stream::{self, BoxStream, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::internal::{LocalOutputs, WholeFile, blocking};
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, WholeFiles};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, Location, Pieces};
 use phalanx_transport::SystemEntropy;
 
 use super::cache_directory::CacheDirectory;
 use super::claims::Claims;
 use super::lock;
-
-/// The start of every handle. The file's number follows it. Finding a chunk with such a hash is infeasible.
-const HANDLE_PREFIX: &[u8; 24] = b"phalanx local file no. \0";
+use super::space::backlog_bytes_max;
 
 type Table = Arc<Mutex<SortedMap<u64, Arc<WholeFile>>>>;
 
@@ -34,6 +32,7 @@ pub struct LocalFiles {
     pub(super) cache: Option<Arc<CacheDirectory>>,
     /// The directory of the outputs, once the node has started.
     directory: OnceLock<PathBuf>,
+    backlog_bytes_max: OnceLock<u64>,
     pub claims: Claims,
 }
 
@@ -54,8 +53,7 @@ impl Drop for Output {
 
 /// Returns the number of the file that `content` names, if it is a handle.
 pub(super) fn number_of(content: &Content) -> Option<u64> {
-    let Content::Stored { hash, .. } = content else { return None };
-    Some(u64::from_le_bytes(hash.strip_prefix(HANDLE_PREFIX)?.try_into().ok()?))
+    if let Location::Local(number) = content.location() { Some(number) } else { None }
 }
 
 impl LocalFiles {
@@ -81,21 +79,24 @@ impl LocalFiles {
 
     /// Returns the file that `content` names, or `None` unless it is the handle of a file that is still needed.
     pub fn entry(&self, content: &Content) -> Option<Arc<WholeFile>> {
-        match (number_of(content), content) {
-            (Some(number), _) => lock(&self.table).get(&number).cloned(),
-            (None, Content::Stored { len, hash }) => {
-                lock(self.hashed.as_ref()?).get(hash).filter(|entry| entry.size() == *len).cloned()
+        match content.location() {
+            Location::Local(number) => lock(&self.table).get(&number).cloned(),
+            Location::Chunks(hash) => {
+                lock(self.hashed.as_ref()?).get(&hash).filter(|entry| entry.size() == content.size()).cloned()
             }
-            (None, Content::Inline(_)) => None,
+            Location::Inline(_) | Location::External(_) => None,
         }
     }
 
+    /// Returns the size of the unread outputs above which no item starts.
+    pub(super) fn backlog_bytes_max(&self) -> u64 {
+        *self.backlog_bytes_max.get_or_init(backlog_bytes_max)
+    }
+
     fn insert(&self, number: u64, entry: WholeFile) -> Content {
-        let len = entry.size();
-        let mut hash = [0; 32];
-        hash.copy_from_slice(&[&HANDLE_PREFIX[..], &number.to_le_bytes()].concat());
+        let content = Content::local(entry.size(), number);
         lock(&self.table).insert(number, Arc::new(entry));
-        Content::Stored { len, hash }
+        content
     }
 
     pub(super) fn output(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Output> {
@@ -104,16 +105,9 @@ impl LocalFiles {
         let content = self.insert(number, WholeFile::output(path, file, range, tail)?);
         Ok(Output { table: self.table.clone(), number, content })
     }
-}
 
-impl LocalOutputs for LocalFiles {
-    fn find(&self, content: &Content) -> Option<Arc<WholeFile>> {
-        self.entry(content)
-    }
-}
-
-impl WholeFiles for LocalFiles {
-    fn refer(&self, path: &Path) -> io::Result<Content> {
+    /// Returns a handle for a file of the user. Only a cached run reads the file. Blocks.
+    pub(crate) fn refer(&self, path: &Path) -> io::Result<Content> {
         if self.hashed.is_some() {
             let (entry, hash) = WholeFile::hashed(path)?;
             // The user's file may change, so it must not replace an equal output or upload.
@@ -124,16 +118,8 @@ impl WholeFiles for LocalFiles {
         Ok(self.insert(self.next_number.fetch_add(1, Ordering::Relaxed), WholeFile::input(path)?))
     }
 
-    // Only attempts have outputs.
-    fn keep(&self, _: Option<&File>, _: Range<u64>, _: &[u8]) -> io::Result<Option<Content>> {
-        Ok(None)
-    }
-
-    fn copy_to(&self, content: &Content, target: &File) -> io::Result<bool> {
-        self.entry(content).map_or(Ok(false), |entry| entry.copy_to(target).map(|()| true))
-    }
-
-    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
+    /// Returns the bytes of the file that `content` names, if there is one.
+    pub(crate) fn stream(&self, content: &Content) -> Option<Pieces<'static>> {
         let entry = self.entry(content)?;
         // An empty file is read too, because it may have changed.
         let offsets = stream::iter((0..entry.size().max(1)).step_by(CHUNK_BYTES));
@@ -149,5 +135,11 @@ impl WholeFiles for LocalFiles {
             }
         });
         Some(pieces.boxed())
+    }
+}
+
+impl LocalOutputs for LocalFiles {
+    fn find(&self, content: &Content) -> Option<Arc<WholeFile>> {
+        self.entry(content)
     }
 }

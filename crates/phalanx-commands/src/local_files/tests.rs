@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::path::Path;
 
 use futures_util::{FutureExt, StreamExt};
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ItemEnd, WholeFiles};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ItemEnd};
 
 use super::{LocalFiles, Use};
 

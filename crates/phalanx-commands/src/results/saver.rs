@@ -126,7 +126,7 @@ impl<'a> Saver<'a> {
     async fn save_file(&self, listed: Listed, time: &SaveTime) -> Result<(), SaveError> {
         let size = stored_size(&listed);
         let was_present = self.directory.save_output(&self.destination, listed, time, &self.contents).await?;
-        if was_present || self.uplink.whole_files.is_some() {
+        if was_present || self.uplink.local_files.is_some() {
             self.uplink.meter.add_bytes(size);
         }
         Ok(())

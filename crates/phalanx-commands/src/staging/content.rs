@@ -15,11 +15,12 @@ use phalanx_batch::BatchError;
 use phalanx_batch::internal::{InPlace, Items, Spec, origin_of};
 use phalanx_jobs::items::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, Item, Origin,
-    WholeFiles, transfer_files,
+    transfer_files,
 };
 
 use super::file_columns::FileColumns;
 use crate::error::{invalid, storage_error, transfer_error, unreadable};
+use crate::local_files::LocalFiles;
 
 /// A store that keeps nothing, for computing the hash of content.
 pub struct Discard;
@@ -57,13 +58,13 @@ pub async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Re
 
 /// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
 pub async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), BatchError> {
-    send_file_to(store, store.whole_files(), path).await
+    send_or_refer(store, None, path).await
 }
 
-/// Like [`send_file`], but stores chunks unless `whole_files` is given.
-pub async fn send_file_to(
+/// Like [`send_file`], but only refers to the file if the run has `local_files`.
+pub(super) async fn send_or_refer(
     store: &dyn ChunkStore,
-    whole_files: Option<Arc<dyn WholeFiles>>,
+    local_files: Option<&Arc<LocalFiles>>,
     path: &Path,
 ) -> Result<(Content, bool), BatchError> {
     let unreadable = |error| invalid(unreadable(path, &error));
@@ -72,9 +73,10 @@ pub async fn send_file_to(
     if !metadata.is_file() {
         return Err(invalid(format!("{} is not a regular file", path.display())));
     }
-    let content = match whole_files {
+    let content = match local_files {
         // A run with a cache hashes the file, which must not keep Ctrl-C from being handled.
         Some(files) if metadata.len() > CHUNK_BYTES as u64 => {
+            let files = files.clone();
             let path = path.to_owned();
             let content = tokio::task::spawn_blocking(move || files.refer(&path)).await;
             Ok(content.unwrap_or_else(|error| Err(error.into())).map_err(unreadable)?)
@@ -95,11 +97,10 @@ pub async fn send_file_to(
 /// The way in which input files reach their items.
 #[derive(Clone, Copy)]
 pub enum Inputs<'a> {
-    Sent(&'a dyn ChunkStore),
+    /// The files are sent to the store, unless they become the files of a local run.
+    Sent(&'a dyn ChunkStore, Option<&'a Arc<LocalFiles>>),
     /// Workers read the files where they are. Only a cached batch needs their hashes.
-    InPlace {
-        is_hashed: bool,
-    },
+    InPlace { is_hashed: bool },
 }
 
 /// An input file as its item refers to it.
@@ -110,15 +111,19 @@ pub(super) struct Input {
 }
 
 impl<'a> Inputs<'a> {
-    pub fn of(spec: &Spec, store: &'a dyn ChunkStore) -> Self {
-        if spec.has::<InPlace>() { Self::InPlace { is_hashed: spec.is_cached() } } else { Self::Sent(store) }
+    pub fn of(spec: &Spec, store: &'a dyn ChunkStore, local_files: Option<&'a Arc<LocalFiles>>) -> Self {
+        if spec.has::<InPlace>() {
+            Self::InPlace { is_hashed: spec.is_cached() }
+        } else {
+            Self::Sent(store, local_files)
+        }
     }
 
     /// Sends or describes the file that an item's value at `position` names.
     pub(super) async fn add(self, position: u32, path: &Path) -> Result<Input, BatchError> {
         let is_hashed = match self {
-            Self::Sent(store) => {
-                let (content, is_executable) = send_file(store, path).await?;
+            Self::Sent(store, local_files) => {
+                let (content, is_executable) = send_or_refer(store, local_files, path).await?;
                 return Ok(Input { content, is_executable, origin: None });
             }
             Self::InPlace { is_hashed } => is_hashed,
@@ -136,7 +141,7 @@ impl<'a> Inputs<'a> {
         }
         tokio::task::consume_budget().await;
         let is_executable = metadata.mode() & 0o100 != 0;
-        Ok(Input { content: Content::in_place(metadata.len(), id), is_executable, origin: Some(origin) })
+        Ok(Input { content: Content::external(metadata.len(), id), is_executable, origin: Some(origin) })
     }
 }
 

@@ -95,10 +95,10 @@ impl<'a> Submission<'a> {
         }
         uploads.send(&store).await.map_err(|error| store.explain(error))?;
 
-        // A forecast needs only the hashes of the inputs. A store of whole files sends none anyway.
-        let inputs: &dyn ChunkStore =
-            if is_forecast && store.whole_files().is_none() { &Discard } else { &store };
-        let pages = send_pages(Inputs::of(&spec, inputs), (root, source.file_columns.as_ref()), pages);
+        // A forecast needs only the hashes of the inputs.
+        let chunks: &dyn ChunkStore = if is_forecast { &Discard } else { &store };
+        let inputs = Inputs::of(&spec, chunks, self.uplink.local_files.as_ref());
+        let pages = send_pages(inputs, (root, source.file_columns.as_ref()), pages);
         self.writer.add(id, pages, Addition::Submission).await.map_err(|error| store.explain(error))
     }
 }
@@ -199,7 +199,7 @@ impl<'a> Appender<'a> {
 
         let store = self.uplink.linked_store(*id);
         let pages = send_pages(
-            Inputs::of(spec, &store),
+            Inputs::of(spec, &store, self.uplink.local_files.as_ref()),
             (root, columns.as_ref()),
             source.pages.into_stream().map_ok(reorder),
         );

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, TryFutureExt};
 use phalanx_batch::internal::Chunks;
 use phalanx_batch::{BatchError, Batches};
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, WholeFiles};
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, Content, ContentError, Pieces};
+
+use crate::local_files::LocalFiles;
 
 /// The observer of a front end's transfers. The unit type ignores them.
 pub trait TransferMeter: Sync {
@@ -29,19 +31,19 @@ pub struct Uplink<'a> {
     pub batches: &'a Batches,
     pub meter: &'a dyn TransferMeter,
     /// The files of a local run, which are referred to instead of being sent.
-    pub whole_files: Option<Arc<dyn WholeFiles>>,
+    pub local_files: Option<Arc<LocalFiles>>,
     /// Receives the error of a transfer that has been retried for a few seconds.
     pub on_wait: fn(&BatchError),
 }
 
 impl<'a> Uplink<'a> {
     pub fn new(batches: &'a Batches) -> Self {
-        Self { batches, meter: &(), whole_files: None, on_wait: |_| () }
+        Self { batches, meter: &(), local_files: None, on_wait: |_| () }
     }
 
     pub fn store(&self, id: BatchId) -> Store<'a> {
         let chunks = Arc::new(Chunks::new(self.batches, id, self.on_wait));
-        Store { route: chunks.clone(), chunks, meter: self.meter, whole_files: self.whole_files.clone() }
+        Store { route: chunks.clone(), chunks, meter: self.meter, local_files: self.local_files.clone() }
     }
 
     /// Returns a store that skips the chunks that the cluster already has, at the cost of a round trip.
@@ -56,7 +58,7 @@ pub struct Store<'a> {
     chunks: Arc<Chunks>,
     route: Arc<dyn ChunkStore>,
     meter: &'a dyn TransferMeter,
-    whole_files: Option<Arc<dyn WholeFiles>>,
+    local_files: Option<Arc<LocalFiles>>,
 }
 
 impl Store<'_> {
@@ -81,8 +83,8 @@ impl ChunkStore for Store<'_> {
         Box::pin(self.route.put_hashed(hash, chunk).inspect_ok(move |()| self.meter.add_bytes(bytes)))
     }
 
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        self.whole_files.clone()
+    fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
+        self.local_files.as_ref()?.stream(content)
     }
 
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {

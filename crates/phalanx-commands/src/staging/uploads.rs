@@ -15,12 +15,13 @@ use phalanx_jobs::items::{
     write_tree,
 };
 
-use super::content::{Discard, send_file, send_file_to};
+use super::content::{Discard, send_file, send_or_refer};
 use super::source::SourceOptions;
 use super::upload_paths::{Found, Kind, Root, find};
 use super::warnings::WarningSink;
 use crate::error::{storage_error, transfer_error};
 use crate::form::{BatchForm, FormError};
+use crate::local_files::LocalFiles;
 use crate::text::plural;
 
 /// The total size of the small files that stay inline, so that a batch with a few scripts takes one request.
@@ -51,13 +52,13 @@ pub struct UploadPlan {
 }
 
 impl UploadPlan {
-    /// Hashes the uploads of a form by writing them to `store`, and adds them to the `spec` of its `command`.
+    /// Hashes the uploads of a form, or makes them `local_files`, and adds them to the `spec` of its `command`.
     pub async fn new(
         directory: &Path,
         source: &SourceOptions,
         form: &BatchForm,
         (spec, command): (&mut Spec, &Command),
-        store: &dyn ChunkStore,
+        local_files: Option<&Arc<LocalFiles>>,
         warnings: &WarningSink,
     ) -> Result<Self, FormError> {
         let mut roots = Vec::new();
@@ -90,9 +91,9 @@ impl UploadPlan {
 
             let found = find(&roots, reserved(command))?;
             warn_of_skipped(&found, warnings)?;
-            let mut plan = Self::hash(found, store).await.map_err(|error| error.to_string())?;
+            let mut plan = Self::hash(found, local_files).await.map_err(|error| error.to_string())?;
             if !matches!(plan.trees[0][..], [] | [TreeEntry::File(..)]) {
-                plan.uploads = Some(plan.write_trees(store).await.map_err(|error| error.0)?);
+                plan.uploads = Some(plan.write_trees(&Discard).await.map_err(|error| error.0)?);
             }
             plan.attach(spec, command.clone()).map(|()| plan)
         };
@@ -100,7 +101,10 @@ impl UploadPlan {
         plan.await.map_err(|error| FormError::new(key, error))
     }
 
-    pub async fn hash(found: Vec<Found<'_>>, store: &dyn ChunkStore) -> Result<Self, BatchError> {
+    pub async fn hash(
+        found: Vec<Found<'_>>,
+        local_files: Option<&Arc<LocalFiles>>,
+    ) -> Result<Self, BatchError> {
         let times = found.iter().filter_map(|it| match it.kind {
             Kind::File { modified } => Some((modified, it.root.is_shared)),
             _ => None,
@@ -112,8 +116,9 @@ impl UploadPlan {
             let (path, tree) = (bytes(&it.name), usize::from(it.root.is_shared));
             plan.trees[tree].push(match &it.kind {
                 Kind::File { .. } => {
-                    let (mut content, is_executable) = send_file(store, &it.path()).await?;
-                    let mut is_handle = store.whole_files().is_some();
+                    let (mut content, is_executable) =
+                        send_or_refer(&Discard, local_files, &it.path()).await?;
+                    let mut is_handle = local_files.is_some();
                     let allowance = SNAPSHOT_FILE_BYTES_MAX.min(SNAPSHOT_BYTES_MAX - snapshot_bytes);
                     if is_handle && !it.root.is_shared && content.size() <= allowance {
                         snapshot_bytes += content.size();
@@ -220,7 +225,7 @@ impl UploadPlan {
     pub async fn send(self, store: &dyn ChunkStore) -> Result<(), BatchError> {
         let sends = self.files.iter().map(|(path, expected)| {
             (expected.size(), async move {
-                let content = send_file_to(store, None, path).await?.0.spill(store).await.map_err(unsent)?;
+                let content = send_file(store, path).await?.0.spill(store).await.map_err(unsent)?;
                 let changed = || storage_error(format!("{} changed during the upload", path.display()));
                 (content == *expected).then_some(()).ok_or_else(changed)
             })

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_jobs::items::{
-    Cause, ChunkStore, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, NamedFile, OutputAttributes,
-    WarningKind, WholeFiles,
+    Cause, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, Keeping, NamedFile, OutputAttributes,
+    WarningKind,
 };
 
 use super::streams::{LiveStreams, Streams};
@@ -36,8 +36,6 @@ pub(crate) struct Capture {
     streams: Arc<Streams>,
     partial_files: Collected,
     stdout_file: Option<Bytes>,
-    /// The shared file system that keeps that file, if the batch has one.
-    pub(crate) in_place: Option<Arc<dyn WholeFiles>>,
     /// The end of standard error.
     pub(crate) tail: Vec<u8>,
     pub(crate) warning: Option<ItemWarning>,
@@ -52,7 +50,6 @@ impl Capture {
             streams: Arc::default(),
             partial_files: Collected::default(),
             stdout_file,
-            in_place: None,
             tail: Vec::new(),
             warning: None,
             is_provisional: false,
@@ -141,8 +138,9 @@ impl Capture {
     pub(crate) async fn finish(
         mut self,
         outcome: Result<Collected, ItemFailure>,
-        store: &dyn ChunkStore,
+        run: &ItemRun,
     ) -> Result<ItemEnd, ItemFailure> {
+        let store = &*run.store;
         let (mut end, Collected { mut files, attributes }) = match outcome {
             Ok(collected) => (ItemEnd::default(), collected),
             Err(failure) => (failure.into(), Collected::default()),
@@ -154,15 +152,17 @@ impl Capture {
         let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
         let streams = self.streams.clone();
         let [stdout, stderr] = &*streams.spools.read().await;
-        let mut in_place = None;
-        if let (Some(files), Some(_), None) = (self.in_place.take(), &self.stdout_file, &end.failure) {
-            in_place = blocking(stdout.keep(&(0..stdout.len()), files)).await?;
+
+        let mut output = None;
+        if let (Some(files), Some(_), None) = (run.keeper(Keeping::Synced), &self.stdout_file, &end.failure) {
+            output = blocking(stdout.keep(&(0..stdout.len()), files)).await?;
         }
-        end.output = match in_place {
+        end.output = match output {
             Some(content) => content,
-            None => stdout.store(0..stdout.len().min(kept), store).await?,
+            None => stdout.store(0..stdout.len().min(kept), run).await?,
         };
-        end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), store).await?;
+        end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), run).await?;
+
         let partial = std::mem::take(&mut self.partial_files);
         if !partial.files.is_empty() {
             // A failed attempt's files are kept only if they stay as private as they were.
@@ -180,8 +180,8 @@ impl Capture {
         if let Some(path) = self.stdout_file.take().filter(|_| end.failure.is_none()) {
             let content = std::mem::take(&mut end.output);
             // Equal whole files may have different handles.
-            let differs = |other: Content| match (&other, store.whole_files()) {
-                (Content::Stored { len, .. }, Some(_)) => *len != content.size(),
+            let differs = |other: Content| match other {
+                Content::Stored { len, .. } if run.keeping() != Keeping::Chunks => len != content.size(),
                 _ => other != content,
             };
             if let Some(position) = files.iter().position(|(file, _)| file.path == path)

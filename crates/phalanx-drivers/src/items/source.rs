@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_jobs::items::{
-    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ItemFailure, ItemRun, WholeFiles,
+    AttemptFiles, CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ItemFailure, ItemRun, Pieces,
 };
 use tokio::sync::Semaphore;
 
@@ -36,6 +36,8 @@ pub(crate) enum Scope {
 pub(crate) struct Source {
     pub(super) cache: Arc<Cache>,
     pub(crate) store: Arc<dyn ChunkStore>,
+    /// The files that bypass the store. The cache is not used beside them.
+    pub(super) files: Option<Arc<dyn AttemptFiles>>,
     pub(super) lease: Arc<Lease>,
     pub(super) holders: Holders,
     user: String,
@@ -55,6 +57,7 @@ impl Source {
         let held = (scope != Scope::Item).then(|| Arc::downgrade(lease));
         Self {
             cache: cache.clone(),
+            files: if common.is_some() { None } else { run.files.clone() },
             store: common.unwrap_or_else(|| run.store.clone()),
             lease: lease.clone(),
             holders: Holders { lease: held.unwrap_or_default(), ..Holders::default() },
@@ -77,7 +80,7 @@ impl Source {
     pub(super) fn key(&self, content: &Content) -> Option<Key> {
         let Content::Stored { len, hash } = *content else { return None };
         let is_cached = self.scope != Scope::Item || len > CHUNK_BYTES as u64;
-        (is_cached && self.store.whole_files().is_none()).then(|| Key::new(&self.user, len, hash))
+        (is_cached && self.files.is_none()).then(|| Key::new(&self.user, len, hash))
     }
 
     /// Passes a cached blob to `read`, which may block, and returns `None` if the blob is damaged.
@@ -226,8 +229,8 @@ impl ChunkStore for Source {
         Box::pin(async move { self.chunk(0, hash).await.map_err(|failure| ContentError(failure.message)) })
     }
 
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        self.store.whole_files()
+    fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
+        self.store.read_file(content)
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use phalanx_jobs::items::{
-    CHUNK_BYTES, ChunkStore, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure, WholeFiles,
+    AttemptFiles, CHUNK_BYTES, Content, ContentWriter, INLINE_BYTES_MAX, ItemFailure, ItemRun, Keeping,
 };
 
 use super::{blocking, disk_failure, unused_name};
@@ -69,11 +69,11 @@ impl Spool {
         Ok(Some(piece.into()))
     }
 
-    /// Returns the blocking work that passes `range` to [`WholeFiles::keep`].
+    /// Returns the blocking work that passes `range` to [`AttemptFiles::keep`].
     pub(crate) fn keep(
         &self,
         range: &Range<u64>,
-        files: Arc<dyn WholeFiles>,
+        files: Arc<dyn AttemptFiles>,
     ) -> impl FnOnce() -> io::Result<Option<Content>> + use<> {
         let [start, end] = [range.start, range.end].map(|at| at.saturating_sub(self.file_len) as usize);
         let file = self.file.clone();
@@ -82,23 +82,20 @@ impl Spool {
         move || files.keep(file.as_deref(), head, &tail)
     }
 
-    /// Copies `range` to `store`.
-    pub(crate) async fn store(
-        &self,
-        mut range: Range<u64>,
-        store: &dyn ChunkStore,
-    ) -> Result<Content, ItemFailure> {
+    /// Makes `range` an output of an attempt.
+    pub(crate) async fn store(&self, mut range: Range<u64>, run: &ItemRun) -> Result<Content, ItemFailure> {
         if self.file_len == 0 && range.end <= INLINE_BYTES_MAX as u64 {
             return Ok(Content::Inline(Bytes::copy_from_slice(
                 &self.buffer[range.start as usize..range.end as usize],
             )));
         }
-        if let Some(files) = store.whole_files().filter(|_| range.end - range.start > INLINE_BYTES_MAX as u64)
+        if range.end - range.start > INLINE_BYTES_MAX as u64
+            && let Some(files) = run.keeper(Keeping::Linked)
             && let Some(content) = blocking(self.keep(&range, files)).await?
         {
             return Ok(content);
         }
-        let mut writer = ContentWriter::new(store);
+        let mut writer = ContentWriter::new(&*run.store);
         while let Some(piece) = self.read(&mut range).await? {
             writer.write(&piece).await?;
         }

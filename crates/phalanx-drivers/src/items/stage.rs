@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
-use phalanx_jobs::items::{CHUNK_BYTES, ItemFailure, NamedFile, TreeEntry, WholeFiles, transfer_files};
+use phalanx_jobs::items::{AttemptFiles, CHUNK_BYTES, ItemFailure, NamedFile, TreeEntry, transfer_files};
 
 use super::cache::{Claim, Hit};
 use super::directory::{Directory, Owner, as_path, give};
@@ -91,7 +91,7 @@ struct Download {
 impl Target {
     async fn fill(self: Arc<Self>) -> Result<(), ItemFailure> {
         let (source, content) = (&self.stager.source, &self.file.content);
-        if let (Some(files), this) = (source.store.whole_files(), self.clone())
+        if let (Some(files), this) = (source.files.clone(), self.clone())
             && source.blocking(move || this.copy_whole(&*files)).await?
         {
             return Ok(());
@@ -144,9 +144,9 @@ impl Target {
     }
 
     /// Returns whether the content is one of `files`, and was copied.
-    fn copy_whole(&self, files: &dyn WholeFiles) -> io::Result<bool> {
+    fn copy_whole(&self, files: &dyn AttemptFiles) -> io::Result<bool> {
         let file = self.create()?;
-        if files.copy_to(&self.file.content, &file)? { self.set_metadata(&file) } else { self.remove() }
+        if files.stage(&self.file.content, &file)? { self.set_metadata(&file) } else { self.remove() }
     }
 
     /// Returns whether the blob was intact, and was copied or linked.

@@ -120,7 +120,7 @@ impl Batch {
             limits_threads: false,
             is_followed: false,
             on_exit: None,
-            in_place: None,
+            files: None,
             reactor: tokio::runtime::Handle::current(),
             stop: Default::default(),
             events: Default::default(),

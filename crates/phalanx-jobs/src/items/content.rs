@@ -23,11 +23,30 @@ pub(super) const FAN_OUT: usize = if cfg!(test) { 3 } else { 1 << 10 };
 /// The BLAKE3 hash of a chunk.
 pub type ChunkHash = [u8; 32];
 
-/// The name of a file on a shared file system: the start of its hash, or random bytes.
+/// The name of a file on a shared file system or in a bucket: the start of a hash, or random bytes.
 pub type FileId = [u8; 24];
 
 /// Precedes a [`FileId`] in the place of a hash. A chunk's hash starts like this with a probability of 2^-64.
-const IN_PLACE_PREFIX: &[u8; 8] = b"in place";
+const EXTERNAL_PREFIX: &[u8; 8] = b"in place";
+
+/// Precedes the number of a local run's file in the place of a hash. Finding a chunk with such a hash is infeasible.
+const LOCAL_PREFIX: &[u8; 24] = b"phalanx local file no. \0";
+
+/// The bytes of some content, in pieces of at most [`CHUNK_BYTES`].
+pub type Pieces<'a> = BoxStream<'a, Result<Bytes, ContentError>>;
+
+/// Where the bytes of some [`Content`] are.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Location<'a> {
+    /// In the value itself.
+    Inline(&'a Bytes),
+    /// In the tree of chunks with this root. A cached local run also names its files by this hash.
+    Chunks(ChunkHash),
+    /// In the file with this number, which belongs to a run inside this process.
+    Local(u64),
+    /// On a shared file system or in a bucket. The batch's spec says which.
+    External(FileId),
+}
 
 /// Why content cannot be stored or read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
@@ -72,8 +91,8 @@ pub trait ChunkStore: Send + Sync {
         Box::pin(std::future::pending())
     }
 
-    /// Returns the files that bypass the chunks, if the batch runs inside its client.
-    fn whole_files(&self) -> Option<std::sync::Arc<dyn super::WholeFiles>> {
+    /// Returns the bytes of `_content` if the store has it as a whole file, instead of as chunks.
+    fn read_file(&self, _content: &Content) -> Option<Pieces<'static>> {
         None
     }
 }
@@ -109,26 +128,56 @@ impl Content {
         }
     }
 
-    /// Returns the handle of a file that stays on a shared file system, and has no chunks.
+    /// Returns the handle of a file at an [external](Location::External) location.
     #[must_use]
-    pub fn in_place(len: u64, id: FileId) -> Self {
+    pub fn external(len: u64, id: FileId) -> Self {
+        Self::handle(len, EXTERNAL_PREFIX, &id)
+    }
+
+    /// Returns the handle of a [local](Location::Local) file.
+    #[must_use]
+    pub fn local(len: u64, number: u64) -> Self {
+        Self::handle(len, LOCAL_PREFIX, &number.to_le_bytes())
+    }
+
+    fn handle(len: u64, prefix: &[u8], name: &[u8]) -> Self {
         let mut hash = ChunkHash::default();
-        hash[..IN_PLACE_PREFIX.len()].copy_from_slice(IN_PLACE_PREFIX);
-        hash[IN_PLACE_PREFIX.len()..].copy_from_slice(&id);
+        hash[..prefix.len()].copy_from_slice(prefix);
+        hash[prefix.len()..].copy_from_slice(name);
         Self::Stored { len, hash }
     }
 
-    /// Returns whether this is a [handle](Self::in_place).
+    /// Returns where the bytes are.
     #[must_use]
-    pub fn is_in_place(&self) -> bool {
-        matches!(self, Self::Stored { hash, .. } if hash.starts_with(IN_PLACE_PREFIX))
+    pub fn location(&self) -> Location<'_> {
+        let hash = match self {
+            Self::Inline(bytes) => return Location::Inline(bytes),
+            Self::Stored { hash, .. } => hash,
+        };
+
+        if let Some(id) = hash.strip_prefix(EXTERNAL_PREFIX).and_then(<[u8]>::first_chunk) {
+            Location::External(*id)
+        } else if let Some(number) = hash.strip_prefix(LOCAL_PREFIX).and_then(<[u8]>::first_chunk) {
+            Location::Local(u64::from_le_bytes(*number))
+        } else {
+            Location::Chunks(*hash)
+        }
     }
 
-    /// Returns the name that the content has on a shared file system, unless it is inline.
+    /// Returns whether the bytes are at an [external](Location::External) location, so that the cluster has no copy.
+    #[must_use]
+    pub fn is_external(&self) -> bool {
+        matches!(self.location(), Location::External(_))
+    }
+
+    /// Returns the name that the content has on a shared file system, if it can be there.
     #[must_use]
     pub fn file_id(&self) -> Option<FileId> {
-        let Self::Stored { hash, .. } = self else { return None };
-        hash.strip_prefix(IN_PLACE_PREFIX).unwrap_or(hash).first_chunk().copied()
+        match self.location() {
+            Location::External(id) => Some(id),
+            Location::Chunks(hash) => hash.first_chunk().copied(),
+            Location::Inline(_) | Location::Local(_) => None,
+        }
     }
 
     /// Returns the first half of the content's hash.
@@ -171,7 +220,7 @@ impl Content {
     }
 
     /// Returns the verified bytes in pieces of at most [`CHUNK_BYTES`].
-    pub fn stream<'a>(&self, store: &'a dyn ChunkStore) -> BoxStream<'a, Result<Bytes, ContentError>> {
+    pub fn stream<'a>(&self, store: &'a dyn ChunkStore) -> Pieces<'a> {
         match *self {
             Self::Inline(ref bytes) => {
                 let bytes = bytes.clone();
@@ -179,10 +228,10 @@ impl Content {
                 starts.map(move |start| Ok(bytes.slice(start..bytes.len().min(start + CHUNK_BYTES)))).boxed()
             }
             Self::Stored { len, hash } => {
-                if let Some(pieces) = store.whole_files().and_then(|files| files.stream(self)) {
+                if let Some(pieces) = store.read_file(self) {
                     return pieces;
                 }
-                if self.is_in_place() {
+                if self.is_external() {
                     let message =
                         "the cluster has no copy of the file: read it in the batch's output directory";
                     return stream::iter([Err(ContentError(message.to_owned()))]).boxed();
@@ -199,7 +248,7 @@ impl Content {
     /// Returns an error if an inner chunk is missing or corrupt.
     pub async fn chunks(&self, store: &dyn ChunkStore) -> Result<Vec<ChunkHash>, ContentError> {
         let Self::Stored { len, hash } = *self else { return Ok(Vec::new()) };
-        if self.is_in_place() {
+        if self.is_external() {
             return Ok(Vec::new());
         }
 
@@ -421,6 +470,23 @@ pub(super) mod tests {
             }
             assert_eq!(matches!(content, Content::Inline(_)), len <= INLINE_BYTES_MAX);
         }
+    }
+
+    /// Stored results and cache keys contain these bytes.
+    #[test]
+    fn handles_are_stable() {
+        let stored = |hash: &[u8; 32]| Content::Stored { len: 3, hash: *hash };
+        let id = *b"abcdefghijklmnopqrstuvwx";
+
+        let external = stored(b"in placeabcdefghijklmnopqrstuvwx");
+        assert_eq!(Content::external(3, id), external);
+        assert_eq!(external.location(), Location::External(id));
+
+        let local = stored(b"phalanx local file no. \0\x07\0\0\0\0\0\0\0");
+        assert_eq!(Content::local(3, 7), local);
+        assert_eq!(local.location(), Location::Local(7));
+
+        assert_eq!(stored(&[1; 32]).location(), Location::Chunks([1; 32]));
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::Resources;
 
-use super::{BatchId, ChunkStore, Content, Item, ItemEnd, ItemWarning, WholeFiles};
+use super::{AttemptFiles, BatchId, ChunkStore, Content, Item, ItemEnd, ItemWarning, Keeping};
 use crate::secrets::SecretValues;
 
 /// Runs the batch items of one job class. Its futures run on the threads for user code.
@@ -138,8 +138,22 @@ pub struct ItemRun {
     pub secrets: Arc<SecretValues>,
     /// The batch's chunks. Its calls wait for as long as the scheduler is unreachable.
     pub store: Arc<dyn ChunkStore>,
-    /// The shared file system that keeps the files of a success, instead of the store.
-    pub in_place: Option<Arc<dyn WholeFiles>>,
+    /// The files that bypass those chunks, if the batch has any.
+    pub files: Option<Arc<dyn AttemptFiles>>,
 }
 
 phalanx_base::opaque_debug!(ItemRun);
+
+impl ItemRun {
+    /// Returns how the attempt's outputs are kept.
+    #[must_use]
+    pub fn keeping(&self) -> Keeping {
+        self.files.as_ref().map_or(Keeping::Chunks, |files| files.keeping())
+    }
+
+    /// Returns the attempt's files, if they keep outputs in this way.
+    #[must_use]
+    pub fn keeper(&self, keeping: Keeping) -> Option<Arc<dyn AttemptFiles>> {
+        self.files.as_ref().filter(|files| files.keeping() == keeping).cloned()
+    }
+}

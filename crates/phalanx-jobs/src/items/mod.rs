@@ -4,6 +4,7 @@ pub mod artifact;
 mod command;
 mod content;
 mod file_name;
+mod files;
 mod inheritance;
 mod item;
 mod launcher;
@@ -15,7 +16,6 @@ pub mod s3;
 mod stop;
 mod tree;
 mod warning;
-mod whole;
 mod window;
 
 use std::fmt;
@@ -32,9 +32,10 @@ pub use crate::context::EventSink;
 pub use command::{Command, Piece, Pool, Transform, Word};
 pub use content::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, INLINE_BYTES_MAX,
-    InputRequest,
+    InputRequest, Location, Pieces,
 };
 pub use file_name::file_name_key;
+pub use files::{AttemptFiles, Keeping, LocalRoute};
 pub use inheritance::{Inheritance, VariableGroup};
 pub use item::{Item, Origin, Repetitions};
 pub use launcher::{ItemRun, Launcher, OnExit, Remainder, UnixUser};
@@ -48,7 +49,6 @@ pub use tree::{
     write_tree,
 };
 pub use warning::{ItemWarning, WarningKind};
-pub use whole::WholeFiles;
 pub use window::transfer_files;
 
 /// The random ID of a batch. The submitter draws it, so that a repeated submission is the same batch.

@@ -40,7 +40,7 @@ impl WaitingItems<'_> {
     fn large_input(&self, index: u64) -> Option<u32> {
         let item = Item::new(Vec::new(), self.pages.file(index).cloned());
         match self.spec.layout().contents(&item).iter().max_by_key(|file| file.size())? {
-            content @ Content::Stored { len, hash } if *len > SMALL_BYTES && !content.is_in_place() => {
+            content @ Content::Stored { len, hash } if *len > SMALL_BYTES && !content.is_external() => {
                 Some(Cached::key(hash))
             }
             _ => None,

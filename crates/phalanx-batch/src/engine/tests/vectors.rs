@@ -85,9 +85,6 @@ fn in_place_names_are_stable() {
     let settings = InPlace { directory: "/o".into(), marker: 0xab, ..InPlace::default() };
     let inputs = settings.marker_path().join(PROTECTED_INPUTS);
     assert_eq!(inputs.to_str(), Some("/o/.phalanx-run-00000000000000ab/inputs"));
-
-    let handle = Content::Stored { len: 3, hash: *b"in placeabcdefghijklmnopqrstuvwx" };
-    assert_eq!(Content::in_place(3, *b"abcdefghijklmnopqrstuvwx"), handle);
 }
 
 #[test]

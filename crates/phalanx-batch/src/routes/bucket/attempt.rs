@@ -1,23 +1,23 @@
 //! Runs an attempt whose input file is an object in S3.
 
 use std::fs::File;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, S3Access, S3Error};
-use phalanx_jobs::items::{Cause, Content, ContentError, ItemEnd, ItemFailure, ItemRun, WholeFiles};
+use phalanx_jobs::items::{
+    AttemptFiles, Cause, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Keeping, Pieces,
+};
 
 use super::{handle_of, profile, split_secrets};
 use crate::model::Spec;
 use crate::model::in_place::ChangedInput;
 use crate::model::s3::S3Url;
-use crate::routes::attempt_store::AttemptStore;
+use crate::routes::attempt_store::{ExternalFiles, attach};
 
 /// How long an attempt repeats a failed request. The item then waits for another attempt.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ pub(crate) async fn run_attempt(
     };
 
     let listed = run.item.file.replace(input.handle.clone());
-    run.store = Arc::new(AttemptStore { chunks: run.store, inputs: Arc::new(InputFiles(input.clone())) });
+    attach(&mut run, input.clone());
     let mut end = launch(run).await?;
 
     if let Some(error) = input.error.get()
@@ -112,30 +112,28 @@ impl Input {
     }
 }
 
-/// Offers the input to the launcher, as a stream.
-struct InputFiles(Arc<Input>);
+impl AttemptFiles for Input {
+    fn stage(&self, _: &Content, _: &File) -> io::Result<bool> {
+        Ok(false)
+    }
 
-impl WholeFiles for InputFiles {
-    fn refer(&self, _: &Path) -> io::Result<Content> {
-        Err(ErrorKind::Unsupported.into())
+    fn keeping(&self) -> Keeping {
+        Keeping::Chunks
     }
 
     fn keep(&self, _: Option<&File>, _: Range<u64>, _: &[u8]) -> io::Result<Option<Content>> {
         Ok(None)
     }
+}
 
-    fn copy_to(&self, _: &Content, _: &File) -> io::Result<bool> {
-        Ok(false)
-    }
-
-    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
-        if *content != self.0.handle {
+impl ExternalFiles for Input {
+    fn read(self: Arc<Self>, content: &Content) -> Option<Pieces<'static>> {
+        if *content != self.handle {
             return None;
         }
 
-        let input = self.0.clone();
-        let pieces = stream::once(input.clone().body()).try_flatten();
-        Some(pieces.map_err(move |error| ContentError(input.error.get_or_init(|| error).to_string())).boxed())
+        let pieces = stream::once(self.clone().body()).try_flatten();
+        Some(pieces.map_err(move |error| ContentError(self.error.get_or_init(|| error).to_string())).boxed())
     }
 }
 

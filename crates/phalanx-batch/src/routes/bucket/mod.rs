@@ -36,7 +36,7 @@ fn profile(keys: &SecretValues) -> &[u8] {
 fn handle_of(location: &str, Object { key, len, etag }: &Object) -> Content {
     let identity = postcard::to_allocvec(&(location, key, etag)).unwrap_or_default();
     let hash = blake3::derive_key("phalanx s3 object 1", &identity);
-    Content::in_place(*len, std::array::from_fn(|at| hash[at]))
+    Content::external(*len, std::array::from_fn(|at| hash[at]))
 }
 
 #[cfg(test)]

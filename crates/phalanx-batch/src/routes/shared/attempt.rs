@@ -1,7 +1,7 @@
 //! Runs an attempt whose inputs and outputs are on a shared file system.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, Write};
 use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
@@ -11,9 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
 use phalanx_jobs::items::{
-    CHUNK_BYTES, Cause, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun, Origin, WholeFiles,
+    AttemptFiles, CHUNK_BYTES, Cause, ChunkStore, Content, ContentError, ItemEnd, ItemFailure, ItemRun,
+    Keeping, Origin, Pieces,
 };
 
 use super::protocol::Problem;
@@ -21,7 +22,7 @@ use super::store::SharedStore;
 use crate::model::Spec;
 use crate::model::in_place::ChangedInput;
 use crate::output::{as_path, blocking};
-use crate::routes::attempt_store::AttemptStore;
+use crate::routes::attempt_store::{ExternalFiles, attach};
 
 /// Returns the `Origin` of the input file at the absolute `path`. `position` is the position, among the item's values, of
 /// the value that names the file.
@@ -115,10 +116,8 @@ pub(crate) async fn run_attempt(
     }
 
     let chunks = run.store.clone();
-    let outputs = Arc::new(Files { store: store.clone(), keeps_outputs: true, has_added: false.into() });
-    let inputs = Arc::new(Files { store: store.clone(), keeps_outputs: false, has_added: false.into() });
-    run.in_place = (!store.settings.stores_chunks).then(|| outputs.clone() as _);
-    run.store = Arc::new(AttemptStore { chunks: chunks.clone(), inputs });
+    let outputs = Arc::new(Files { store: store.clone(), has_added: false.into() });
+    attach(&mut run, outputs.clone());
 
     let mut end = launch(run).await?;
     if end.failure.is_none()
@@ -180,9 +179,6 @@ async fn finish(
 /// The store as one attempt uses it.
 struct Files {
     store: Arc<SharedStore>,
-    /// Whether `keep` adds files to the store. This is false for the instance through which the attempt reads its inputs
-    /// and stores its standard streams, so those streams are stored as chunks.
-    keeps_outputs: bool,
     has_added: AtomicBool,
 }
 
@@ -215,32 +211,30 @@ impl Files {
     }
 }
 
-impl WholeFiles for Files {
-    fn refer(&self, _: &Path) -> io::Result<Content> {
-        Err(ErrorKind::Unsupported.into())
+impl AttemptFiles for Files {
+    fn keeping(&self) -> Keeping {
+        if self.store.settings.stores_chunks { Keeping::Chunks } else { Keeping::Synced }
     }
 
     fn keep(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Option<Content>> {
-        if !self.keeps_outputs {
-            return Ok(None);
-        }
-
         let _guard = self.store.as_user()?;
         self.has_added.store(true, Ordering::Relaxed);
         self.store.add(file, range, tail).map(Some).map_err(|error| self.explain(&error))
     }
 
-    fn copy_to(&self, content: &Content, target: &File) -> io::Result<bool> {
-        if !content.is_in_place() {
+    fn stage(&self, content: &Content, target: &File) -> io::Result<bool> {
+        if !content.is_external() {
             return Ok(false);
         }
 
         let _guard = self.store.as_user()?;
         self.store.copy_to(content, target).map(|()| true).map_err(|error| self.explain(&error))
     }
+}
 
-    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
-        if !content.is_in_place() {
+impl ExternalFiles for Files {
+    fn read(self: Arc<Self>, content: &Content) -> Option<Pieces<'static>> {
+        if !content.is_external() {
             return None;
         }
 

@@ -188,7 +188,7 @@ impl SharedStore {
             name[HASH_BYTES..].copy_from_slice(&id[HASH_BYTES..]);
         }
         self.rename(id, name)?;
-        Ok(Content::in_place(len, name))
+        Ok(Content::external(len, name))
     }
 
     /// Syncs the store directory, which makes the entries of the added files durable. The first successful call also

@@ -40,8 +40,7 @@ impl Connection {
     }
 
     pub(super) fn uplink<'a>(&'a self, meter: &'a dyn TransferMeter) -> Uplink<'a> {
-        let whole_files = self.local_files.clone().map(|files| files as _);
-        Uplink { batches: &self.batches, meter, whole_files, on_wait: report_wait }
+        Uplink { batches: &self.batches, meter, local_files: self.local_files.clone(), on_wait: report_wait }
     }
 
     /// Returns the store for transfers that no progress bar shows.

@@ -1,6 +1,6 @@
 //! `phalanx batch run --dry-run`: prints the command of each item, and runs nothing.
 
-use phalanx_batch::internal::Spec;
+use phalanx_batch::internal::{Place, Spec};
 use phalanx_commands::form::placeholders::show_word;
 use phalanx_commands::staging::definition::Definition;
 use phalanx_commands::staging::part::{Part, expand_command};
@@ -67,8 +67,8 @@ async fn check(connection: &Connection, parts: &[Part]) -> Result<(), Failure> {
 /// Prints the heading of a step, and its template if the items are the results of another step.
 fn print_step(Part { spec, command, .. }: &Part, format: Format) -> Result<(), Failure> {
     let words = command.words.iter().map(|word| show_word(word, &spec.columns));
-    if let Some(objects) = spec.s3_input() {
-        return print_objects(spec, &objects.url.to_string(), words.collect(), format);
+    if let Place::Bucket(url) = spec.route().inputs {
+        return print_objects(spec, &url.to_string(), words.collect(), format);
     }
 
     let Some(step) = &spec.step else { return Ok(()) };

@@ -5,17 +5,14 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use clap::Args;
-use futures_util::future::BoxFuture;
 use phalanx_batch::internal::{Change, Status};
 use phalanx_commands::form::BatchForm;
 use phalanx_commands::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
-use phalanx_commands::staging::content::Discard;
 use phalanx_commands::staging::in_place::Marker;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::s3::profile_from_environment;
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError, STOP_GRACE, WholeFiles};
+use phalanx_jobs::items::{BatchId, STOP_GRACE};
 use phalanx_operator::forms::TimeSpan;
 use rustix::process::{Signal, getpid, kill_process};
 use rustix::stdio::{dup2_stderr, dup2_stdout};
@@ -370,22 +367,4 @@ fn fault(status: &Status) -> Option<String> {
     let mut reasons =
         status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
     reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
-}
-
-/// A store that discards chunks, like [`Discard`]. In a local run, the store refers to input files where they are, so that
-/// they need not be hashed.
-pub(super) struct PlanningStore(pub(super) Option<Arc<LocalFiles>>);
-
-impl ChunkStore for PlanningStore {
-    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
-        Discard.put(chunk)
-    }
-
-    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
-        Discard.get(hash)
-    }
-
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        Some(self.0.clone()?)
-    }
 }

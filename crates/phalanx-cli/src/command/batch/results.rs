@@ -110,7 +110,7 @@ pub(super) async fn summarize(
     let is_spent = status.state == BatchState::Failed && !status.is_open && batch.succeeded == batch.items;
     // The message of such a failure has its own advice, and no retry of items can cure it.
     let is_permanent = |group: &FailureGroup| group.count == 0 && group.cause == Cause::Storage;
-    let workers_save = |spec: &Spec| spec.in_place().is_some() || spec.s3_output().is_some();
+    let workers_save = |spec: &Spec| spec.route().results.is_published();
     let cannot_save =
         status.parts().iter().any(|it| workers_save(&it.spec) && it.totals.failures.iter().any(is_permanent));
     if status.state == BatchState::Cancelled && batch.succeeded > 0 && workers_save(&status.parts()[0].spec) {
@@ -182,21 +182,18 @@ pub(super) fn report_published(status: &Status, format: Format, is_strict: bool)
         status.parts().iter().filter_map(|part| part.totals.fields.get::<DirectoryReport>().ok()?);
     let Some(report) = reports.next_back() else { return Vec::new() };
 
-    if let Some(url) = specs().find_map(Spec::s3_output)
-        && format == Format::Table
-    {
-        print_totals(report.totals, url.to_string().as_ref());
-        if report.totals.replaced > 0 {
-            errln!("they replaced {}", plural(report.totals.replaced, "different object"));
-        }
-    }
-    let Some(settings) = specs().find_map(Spec::in_place) else { return Vec::new() };
+    let place = status.parts()[0].spec.route().results;
+    let Some(path) = place.path() else { return Vec::new() };
 
     let mut rules = Rules::of(specs());
     rules.is_strict |= is_strict;
-    let warnings = earlier_files::report(&report, settings.path(), rules);
+    let warnings =
+        if place.keeps_replaced_files() { earlier_files::report(&report, &path, rules) } else { Vec::new() };
     if format == Format::Table {
-        print_totals(report.totals, settings.path());
+        print_totals(report.totals, &path);
+        if !place.keeps_replaced_files() && report.totals.replaced > 0 {
+            errln!("they replaced {}", plural(report.totals.replaced, "different object"));
+        }
     }
     warnings
 }

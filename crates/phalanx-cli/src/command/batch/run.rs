@@ -35,7 +35,7 @@ use super::flags::{
 };
 use super::follow::Reader;
 use super::live::LiveReader;
-use super::local::{HostArguments, Local, Options, PlanningStore, stalled};
+use super::local::{HostArguments, Local, Options, stalled};
 use super::login_node::use_login_context;
 use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
@@ -281,11 +281,14 @@ impl Run {
             (Some(name), _) if schedule.is_none() || self.name.is_some() => name.clone(),
             (name, _) => format!("{}-{:08x}", name.as_deref().unwrap_or("batch"), id.0 >> 32),
         };
-        let store = PlanningStore(self.target.local_files());
+        let local_files = self.target.local_files();
         let in_place = if form.local.in_place { definition.out() } else { None };
-        let access = LocalAccess { out: self.out.as_deref().or(in_place.as_deref()), store: &store };
+        let access = LocalAccess {
+            out: self.out.as_deref().or(in_place.as_deref()),
+            local_files: local_files.as_ref(),
+        };
         let mut parts = definition.prepare(&name, id, Some(access)).await?;
-        if let Some(files) = &store.0 {
+        if let Some(files) = &local_files {
             for part in &parts {
                 let is_saved = self.destination(part, &parts).is_some();
                 files.claims.add_batch(part.id, &part.spec, &part.command, is_saved);
@@ -308,9 +311,9 @@ impl Run {
         use_login_context(&self.target, &connection, &mut parts).await?;
         let has_directory = parts.iter().any(|part| part.command.directory.is_some());
         let inherits_directory =
-            parts[0].spec.inheritance().directory && (self.hosts.slurm || store.0.is_some());
+            parts[0].spec.inheritance().directory && (self.hosts.slurm || local_files.is_some());
         let hint = file_hint(&parts, has_directory || inherits_directory);
-        let paths = self.open_paths(&parts, store.0.as_ref())?;
+        let paths = self.open_paths(&parts, local_files.as_ref())?;
         let key_inputs =
             Vec::from_iter(parts.iter().filter_map(|part| KeyInputs::of(definition, part, self.local)));
         let stream = parts[0].stream.take();

@@ -12,12 +12,12 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use phalanx_batch::BatchError;
 use phalanx_batch::internal::{InputRoot, Spec, StepPlan, TrackedOutput, plan_pipeline};
-use phalanx_jobs::items::{BatchId, ChunkStore, Command, Piece};
+use phalanx_jobs::items::{BatchId, Command, Piece};
 
-use super::content::Discard;
 use super::directory::check_step_output;
 use super::part::{Part, resolve_directory};
 use super::source::{LIST, Source, SourceOptions, check_separators};
@@ -28,6 +28,7 @@ use super::{dependencies, environment, in_place, missing_inputs, s3};
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{Values, spelling_warning};
 use crate::form::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, check_names, naming_step};
+use crate::local_files::LocalFiles;
 use crate::text::{escape, plural};
 
 /// A batch, pipeline or schedule as its author wrote it.
@@ -53,13 +54,13 @@ pub struct Definition {
 pub struct LocalAccess<'a> {
     /// The output directory. It is skipped when a directory is searched for items, so that results do not become inputs.
     pub out: Option<&'a Path>,
-    /// The chunk store to which uploads are written while they are hashed.
-    pub store: &'a dyn ChunkStore,
+    /// The files of a local run, which are referred to instead of being hashed.
+    pub local_files: Option<&'a Arc<LocalFiles>>,
 }
 
 impl<'a> LocalAccess<'a> {
     pub fn new(out: Option<&'a Path>) -> Self {
-        Self { out, store: &Discard }
+        Self { out, local_files: None }
     }
 }
 
@@ -241,7 +242,7 @@ impl Definition {
 
     /// Returns whether the CLI command runs the items itself, or on workers that it starts.
     fn runs_here(&self, access: Option<LocalAccess<'_>>) -> bool {
-        self.has_hosts || access.is_some_and(|access| access.store.whole_files().is_some())
+        self.has_hosts || access.is_some_and(|access| access.local_files.is_some())
     }
 
     /// Checks the output names that are known before any item runs.
@@ -370,7 +371,8 @@ impl Definition {
         }
         part.is_local = options.is_local() || source.file_columns.is_some();
         part.uploads =
-            UploadPlan::new(&self.directory, options, form, (spec, command), access.store, warnings).await?;
+            UploadPlan::new(&self.directory, options, form, (spec, command), access.local_files, warnings)
+                .await?;
         dependencies::attach(part, form, &self.directory, access.out)
             .map_err(|error| FormError::new("depends", error))?;
 

@@ -8,7 +8,7 @@ use bollard::query_parameters::DownloadFromContainerOptionsBuilder;
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_jobs::items::{ChunkStore, ItemFailure};
+use phalanx_jobs::items::{ItemFailure, ItemRun};
 use tar::EntryType;
 
 use super::archive::DIRECTORY;
@@ -60,7 +60,7 @@ pub(super) async fn leftover(
 pub(super) async fn collect(
     api: &Api,
     container: &str,
-    store: &dyn ChunkStore,
+    run: &ItemRun,
     spools: &Path,
     bytes_max: u64,
 ) -> Result<Collected, ItemFailure> {
@@ -112,5 +112,5 @@ pub(super) async fn collect(
     drop(ranges);
 
     let files = blocking(move || Ok(links.expand(files, |file| file.location.clone()))).await??;
-    files.store(store, |file| spool.store(file.location, store).boxed()).await
+    files.store(&*run.store, |file| spool.store(file.location, run).boxed()).await
 }

@@ -187,7 +187,7 @@ impl ContainerLauncher {
         let staged = (template, &invocation, modified);
         let files = Box::pin(self.collect(&control, watched, &mut capture, staged, item)).await;
         removal.remove_exited().await;
-        capture.finish(files, &*item.store).await
+        capture.finish(files, item).await
     }
 
     /// Stores the files of a container that has ended. The staged files have the time `modified`.
@@ -199,7 +199,7 @@ impl ContainerLauncher {
         (template, invocation, modified): (&Template, &Invocation, u64),
         item: &ItemRun,
     ) -> Result<Collected, ItemFailure> {
-        let collect = |limit| files::collect(api, container, &*item.store, &self.spools, limit);
+        let collect = |limit| files::collect(api, container, item, &self.spools, limit);
         if let Err(failure) = watched {
             capture.salvage(&failure, collect).await;
             return Err(failure);

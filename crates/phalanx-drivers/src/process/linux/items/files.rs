@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ItemFailure, ItemRun, TreeEntry, WholeFiles};
+use phalanx_jobs::items::{AttemptFiles, CHUNK_BYTES, Content, ItemFailure, ItemRun, Keeping, TreeEntry};
 
 use super::directory::{Directory, Owner, as_path};
 use super::site::Site;
@@ -186,13 +186,13 @@ fn open(
     out: &Directory,
     output: &Output<Location>,
     owner: Owner,
-    store: &dyn ChunkStore,
+    linker: Option<&dyn AttemptFiles>,
 ) -> io::Result<Opened> {
     let path = output.location.link_target.as_ref().unwrap_or(&output.path);
     let mut file = out.read(as_path(path), owner)?;
     let len = output.len;
 
-    if let Some(files) = store.whole_files()
+    if let Some(files) = linker
         && let Some(content) = files.keep(Some(&file), 0..len, &[])?
     {
         return Ok(Opened::Kept(content));
@@ -258,12 +258,12 @@ impl Listed {
     ) -> Result<Self, ItemFailure> {
         let directory = site.directory.clone();
         let owner = site.owner;
-        let store = run.store.clone();
+        let linker = run.keeper(Keeping::Linked);
         let prepare = move || {
             let out = directory.descend(path.as_ref(), None)?;
             let mut outputs = list(&out, bytes_max);
             for output in outputs.iter_mut().flat_map(|outputs| &mut outputs.files).take(EAGER_FILES_MAX) {
-                output.location.opened = Some(Box::new(open(&out, output, owner, &*store)?));
+                output.location.opened = Some(Box::new(open(&out, output, owner, linker.as_deref())?));
             }
             Ok((Arc::new(out), outputs))
         };
@@ -278,39 +278,39 @@ impl Listed {
     /// Returns whether the files can still be stored after they have been removed from `out/`.
     pub(super) fn is_detached(&self, run: &ItemRun) -> bool {
         // A large file needs its name to get another one, in the cache or on a shared file system.
-        let is_linked = run.caches_outputs || run.in_place.is_some();
+        let is_linked = run.caches_outputs || run.keeping() == Keeping::Synced;
         let needs_name = |file: &Output<Location>| is_linked && file.len > CHUNK_BYTES as u64;
         self.outputs.files.iter().all(|file| file.location.opened.is_some() && !needs_name(file))
     }
 
-    /// Keeps the files `in_place`, or else stores them, and moves the large ones into the cache.
+    /// Gives the files to a `syncer`, or else stores them, and moves the large ones into the cache.
     pub(super) async fn store(
         self,
         template: &Template,
         run: &ItemRun,
-        in_place: Option<&Arc<dyn WholeFiles>>,
+        syncer: Option<&Arc<dyn AttemptFiles>>,
     ) -> Result<Collected, ItemFailure> {
         let Self { ref out, owner, outputs } = self;
         let source = &template.source(run, Scope::Item);
         let save = move |mut output: Output<Location>| async move {
             let path = output.path.clone();
             let directory = out.clone();
-            let store = run.store.clone();
+            let linker = run.keeper(Keeping::Linked);
             // A file with several names must stay in place, because it is read once for each.
             let is_movable = output.location.link_target.is_none();
 
             let opened = match output.location.opened.take() {
                 Some(opened) => *opened,
-                None => source.blocking(move || open(&directory, &output, owner, &*store)).await?,
+                None => source.blocking(move || open(&directory, &output, owner, linker.as_deref())).await?,
             };
-            if let (Opened::Bytes(spool), Some(files)) = (&opened, in_place)
+            if let (Opened::Bytes(spool), Some(files)) = (&opened, syncer)
                 && let Some(content) = source.blocking(spool.keep(&(0..spool.len()), files.clone())).await?
             {
                 return Ok(content);
             }
             let content = match opened {
                 Opened::Kept(content) => content,
-                Opened::Bytes(spool) => spool.store(0..spool.len(), &*run.store).await?,
+                Opened::Bytes(spool) => spool.store(0..spool.len(), run).await?,
             };
             if run.caches_outputs && is_movable {
                 source.adopt(&content, out, as_path(&path)).await;

@@ -363,7 +363,6 @@ impl ProcessLauncher {
         let invocation = template.expand(run, slot.site.path.as_os_str().as_bytes())?;
         let mut capture =
             Capture::new(slot.site.spools.clone(), invocation.stdout_file.clone(), policy.item_bytes_max);
-        capture.in_place.clone_from(&run.in_place);
         files::stage_input(&slot.site, template, &invocation, run).await.map_err(before_start)?;
         if run.inputs.is_some() && slot.site.inputs.is_none() {
             let staged =
@@ -399,7 +398,7 @@ impl ProcessLauncher {
             // attempt may succeed.
             failure.cause = Cause::Shortage;
         }
-        capture.finish(files, &*run.store).await
+        capture.finish(files, run).await
     }
 
     async fn run_pooled(&self, batch: &Batch, run: &ItemRun, pool: Pool) -> Result<ItemEnd, ItemFailure> {
@@ -461,9 +460,7 @@ impl ProcessLauncher {
             let written = capture.write(Stream::Stdout, output).await;
             capture.is_provisional = slot.is_opaque() && !slot.is_spent;
             batch.put(slot, run);
-            return capture
-                .finish(failure.map_or(written, Err).map(|()| Collected::default()), &*run.store)
-                .await;
+            return capture.finish(failure.map_or(written, Err).map(|()| Collected::default()), run).await;
         }
     }
 

@@ -1,6 +1,8 @@
 //! Stores the files of a program that has exited with 0, and lets the next item start as early as possible.
 
-use phalanx_jobs::items::{CHUNK_BYTES, INLINE_BYTES_MAX, ItemFailure, ItemRun, Remainder, WarningKind};
+use phalanx_jobs::items::{
+    CHUNK_BYTES, INLINE_BYTES_MAX, ItemFailure, ItemRun, Keeping, Remainder, WarningKind,
+};
 
 use super::Batch;
 use super::background::{OpenFile, Straggler};
@@ -60,11 +62,12 @@ impl Success<'_> {
             Err(failure) => return self.reset(slot).await.and(Err(failure)),
         };
 
+        let syncer = self.run.keeper(Keeping::Synced);
         if listed.is_detached(self.run) {
             let remainder = self.remainder(&slot.site, listed.bytes(), DEPTH_STORING);
             self.reset(slot).await?;
             self.pass_on(remainder);
-            return listed.store(&self.batch.template, self.run, self.run.in_place.as_ref()).await;
+            return listed.store(&self.batch.template, self.run, syncer.as_ref()).await;
         }
 
         // The next item would need a further slot, which must cost less than waiting for this one.
@@ -72,7 +75,7 @@ impl Success<'_> {
         if upload_bytes <= listed.bytes() && slot.site.share.is_none() && self.run.inputs.is_none() {
             self.pass_on(self.remainder(&slot.site, listed.bytes(), DEPTH_WITH_SLOT));
         }
-        let stored = listed.store(&self.batch.template, self.run, self.run.in_place.as_ref()).await;
+        let stored = listed.store(&self.batch.template, self.run, syncer.as_ref()).await;
         self.reset(slot).await.and(stored)
     }
 
@@ -94,8 +97,8 @@ impl Success<'_> {
             return Some(Remainder { bytes, depth_max: DEPTH_SCANNING });
         }
 
-        let has_transfers = bytes > INLINE_BYTES_MAX as u64 && self.run.store.whole_files().is_none();
-        let has_syncs = bytes > 0 && self.run.in_place.is_some();
+        let has_transfers = bytes > INLINE_BYTES_MAX as u64 && self.run.keeping() == Keeping::Chunks;
+        let has_syncs = bytes > 0 && self.run.keeping() == Keeping::Synced;
         (has_transfers || has_syncs).then_some(Remainder { bytes, depth_max })
     }
 

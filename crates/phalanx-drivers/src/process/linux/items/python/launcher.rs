@@ -319,7 +319,7 @@ impl PythonLauncher {
             (interpreter, is_warm) = self.get(&batch, &key, run).await?;
         };
         drop(interpreter);
-        capture.finish(Err(failure), &*run.store).await
+        capture.finish(Err(failure), run).await
     }
 
     /// Returns the interpreter to the pool, and stores its response.
@@ -356,9 +356,9 @@ impl PythonLauncher {
             let line = format!("phalanx: warning: {}\n", warning.describe("a call"));
             capture.write(Stream::Stderr, line.as_bytes()).await?;
         }
-        let mut end = capture.finish(outcome, &*run.store).await?;
+        let mut end = capture.finish(outcome, run).await?;
         end.output = match file {
-            Some(file) => file.store(0..file.len(), &*run.store).await?,
+            Some(file) => file.store(0..file.len(), run).await?,
             None if output.len() <= INLINE_OUTPUT_BYTES_MAX => Content::Inline(output),
             None => Content::write(&*run.store, &output).await?,
         };

@@ -4,24 +4,23 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::mem::take;
 use std::ops::Range;
-use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use futures_util::stream::{StreamExt, TryStreamExt};
 use phalanx_jobs::items::{
-    BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, INLINE_BYTES_MAX, ItemEnd, ItemFailure,
-    ItemRun, ItemWarning, Launcher, WholeFiles,
+    AttemptFiles, BatchId, Cause, ChunkHash, ChunkStore, Content, ContentError, INLINE_BYTES_MAX, ItemEnd,
+    ItemFailure, ItemRun, Keeping, Launcher, LocalRoute, Pieces,
 };
-use phalanx_jobs::{JobClass, JobHandler};
 use tokio::time::timeout;
 
 use super::cache::LocalCache;
+use super::claims::Use;
 use super::lock;
-use super::space::{backlog_bytes_max, is_disk_full, space_hint};
+use super::space::{is_disk_full, space_hint};
 use super::store::{LocalFiles, Output, number_of};
 
 /// How long a chunk waits for a full disk. A cluster would wait for minutes, until an operator frees space.
@@ -30,66 +29,40 @@ const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The size of the small outputs that stay in a cached result. More would take a detour through the node's store.
 const INLINE_TOTAL_MAX: u64 = 8 << 10;
 
-/// A driver that runs only the items of a local run.
-pub struct LocalHandler<H>(pub H, pub Arc<LocalFiles>);
-
-impl<C: JobClass, H: JobHandler<C>> JobHandler<C> for LocalHandler<H> {
-    fn extension_tags(&self) -> &'static [u16] {
-        self.0.extension_tags()
-    }
-
-    fn launcher(&self) -> Option<Arc<dyn Launcher>> {
-        let (driver, files) = (self.0.launcher()?, self.1.clone());
-        Some(Arc::new(LocalLauncher { driver, backlog_bytes_max: backlog_bytes_max(), files }))
-    }
-}
-
-struct LocalLauncher {
-    driver: Arc<dyn Launcher>,
-    files: Arc<LocalFiles>,
-    backlog_bytes_max: u64,
-}
-
-impl Launcher for LocalLauncher {
-    fn check(&self, template: &Bytes) -> Result<(), String> {
-        self.driver.check(template)
-    }
-
-    fn items_max(&self) -> Option<usize> {
-        self.driver.items_max()
-    }
-
-    fn takes_secrets(&self) -> bool {
-        self.driver.takes_secrets()
-    }
-
-    fn run(self: Arc<Self>, mut run: ItemRun) -> BoxFuture<'static, ItemEnd> {
+impl LocalRoute for LocalFiles {
+    fn run(self: Arc<Self>, launcher: Arc<dyn Launcher>, mut run: ItemRun) -> BoxFuture<'static, ItemEnd> {
         Box::pin(async move {
-            let (batch, index) = (run.batch, run.index);
+            let item = (run.batch, run.index);
             let inputs: Vec<_> = run.layout.contents(&run.item).iter().filter_map(number_of).collect();
-            let _running = self.files.claims.admit(batch, self.backlog_bytes_max).await;
-            let files = self.files.clone();
+            let _running = self.claims.admit(run.batch, self.backlog_bytes_max()).await;
+
             let attempt = Arc::new(Attempt {
-                files,
-                batch,
+                files: self.clone(),
+                batch: run.batch,
+                chunks: run.store,
                 outputs: Mutex::default(),
                 input_error: Arc::default(),
                 inline_bytes: 0.into(),
             });
-            run.store = Arc::new(AttemptStore { chunks: run.store, attempt: attempt.clone() });
-            let mut end = self.driver.clone().run(run).await;
+            run.store = attempt.clone();
+            run.files = Some(attempt.clone());
+
+            let mut end = launcher.run(run).await;
             end.failure = end.failure.map(|failure| attempt.explain(failure));
-            self.files.claims.finish((batch, index), &inputs, &end, take(&mut lock(&attempt.outputs)));
+            self.claims.finish(item, &inputs, &end, take(&mut lock(&attempt.outputs)));
             end
         })
     }
 
-    fn check_pool(&self, batch: BatchId) -> BoxFuture<'static, Option<ItemWarning>> {
-        self.driver.check_pool(batch)
+    fn read(&self, content: &Content) -> Option<Pieces<'static>> {
+        self.stream(content)
     }
 
-    fn release(&self, batch: BatchId) {
-        self.driver.release(batch);
+    fn release_delivered(&self, batch: BatchId, indexes: &[u64]) {
+        for index in indexes {
+            self.claims.release(batch, Use::Save, *index);
+        }
+        self.claims.note_caught_up(batch, Use::Save, false);
     }
 }
 
@@ -97,6 +70,8 @@ impl Launcher for LocalLauncher {
 struct Attempt {
     files: Arc<LocalFiles>,
     batch: BatchId,
+    /// The node's store, which still holds the lists of files, and has the inputs that are in a bucket.
+    chunks: Arc<dyn ChunkStore>,
     outputs: Mutex<Vec<Output>>,
     input_error: Arc<OnceLock<String>>,
     inline_bytes: AtomicU64,
@@ -115,9 +90,9 @@ impl Attempt {
     }
 }
 
-impl WholeFiles for Attempt {
-    fn refer(&self, path: &Path) -> io::Result<Content> {
-        self.files.refer(path)
+impl AttemptFiles for Attempt {
+    fn keeping(&self) -> Keeping {
+        Keeping::Linked
     }
 
     fn keep(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Option<Content>> {
@@ -140,27 +115,17 @@ impl WholeFiles for Attempt {
         Ok(Some(content))
     }
 
-    fn copy_to(&self, content: &Content, target: &File) -> io::Result<bool> {
-        self.files.copy_to(content, target).inspect_err(|error| {
+    fn stage(&self, content: &Content, target: &File) -> io::Result<bool> {
+        let Some(file) = self.files.entry(content) else { return Ok(false) };
+        file.copy_to(target).map(|()| true).inspect_err(|error| {
             if let ErrorKind::NotFound | ErrorKind::PermissionDenied | ErrorKind::InvalidData = error.kind() {
                 self.input_error.get_or_init(|| error.to_string());
             }
         })
     }
-
-    fn stream(&self, content: &Content) -> Option<BoxStream<'static, Result<Bytes, ContentError>>> {
-        let first = self.input_error.clone();
-        Some(self.files.stream(content)?.inspect_err(move |error| _ = first.set(error.0.clone())).boxed())
-    }
 }
 
-/// The node's store, which still holds the lists of files.
-struct AttemptStore {
-    chunks: Arc<dyn ChunkStore>,
-    attempt: Arc<Attempt>,
-}
-
-impl ChunkStore for AttemptStore {
+impl ChunkStore for Attempt {
     fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
         let mut put = self.chunks.put(chunk);
         Box::pin(async move {
@@ -179,7 +144,9 @@ impl ChunkStore for AttemptStore {
         self.chunks.get(hash)
     }
 
-    fn whole_files(&self) -> Option<Arc<dyn WholeFiles>> {
-        Some(self.attempt.clone())
+    fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
+        let Some(pieces) = self.files.stream(content) else { return self.chunks.read_file(content) };
+        let first = self.input_error.clone();
+        Some(pieces.inspect_err(move |error| _ = first.set(error.0.clone())).boxed())
     }
 }
