@@ -51,7 +51,7 @@ fn deliver(path: &Path, message: &Message) -> BoxFuture<'static, Result<(), Deli
 
     let input = format!("{}\n", json!(message));
     Box::pin(async move {
-        let outcome = program::run(command, &input).await;
+        let outcome = program::run_as_group(command, &input).await;
         outcome
             .map(drop)
             .map_err(|failure| DeliveryError { details: failure.to_string(), summary: failure.summary })

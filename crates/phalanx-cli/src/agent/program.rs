@@ -7,6 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use std::{fmt, io};
 
+use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::net::unix::pipe::Receiver;
 use tokio::time::{Instant, interval};
 
@@ -105,8 +106,26 @@ fn spawn(mut command: Command, input: &str) -> io::Result<(Child, Output, Output
     Ok((command.stdin(stdin).stdout(out).stderr(err).spawn()?, stdout, stderr))
 }
 
+/// The processes that are killed when a program exceeds its time limit.
+#[derive(Clone, Copy)]
+enum Victims {
+    /// Only the program. Its children may include a worker that it has started.
+    Program,
+    /// The program's process group.
+    Group,
+}
+
 /// Runs a program. Its `input` must fit into a pipe.
 pub(super) async fn run(command: Command, input: &str) -> Result<Printed, Failure> {
+    run_and_kill(command, input, Victims::Program).await
+}
+
+/// Like [`run`], but kills the program's children too if it exceeds its time limit.
+pub(super) async fn run_as_group(command: Command, input: &str) -> Result<Printed, Failure> {
+    run_and_kill(command, input, Victims::Group).await
+}
+
+async fn run_and_kill(command: Command, input: &str, victims: Victims) -> Result<Printed, Failure> {
     let program = Path::new(command.get_program()).to_owned();
     let (mut child, mut stdout, mut stderr) = spawn(command, input).map_err(|error| {
         Failure::not_run(match std::env::current_dir() {
@@ -133,7 +152,12 @@ pub(super) async fn run(command: Command, input: &str) -> Result<Printed, Failur
             Ok(None) if Instant::now() < deadline => {}
             Ok(None) => {
                 // The program may have exited in the meantime.
-                let _ = child.kill();
+                let _ = match victims {
+                    Victims::Program => child.kill(),
+                    Victims::Group => {
+                        kill_process_group(Pid::from_child(&child), Signal::KILL).map_err(Into::into)
+                    }
+                };
                 let _ = child.wait();
                 break Err((
                     FailureKind::Unknown,

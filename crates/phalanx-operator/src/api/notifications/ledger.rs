@@ -165,6 +165,19 @@ impl Ledger {
         has_capacity
     }
 
+    /// Returns the notices that may be delivered now. Those about one finding keep their order, even if the first fails.
+    pub(super) fn deliverable(&self) -> Vec<Message> {
+        let mut findings = BTreeSet::new();
+        let mut messages = Vec::new();
+        for Pending { message, .. } in &self.pending {
+            let is_finding = matches!(&*message.kind, "finding" | "finding-cleared");
+            if !is_finding || findings.insert(&message.name) {
+                messages.push(message.clone());
+            }
+        }
+        messages
+    }
+
     pub(super) fn remove(&mut self, id: &str) {
         self.pending.retain(|pending| pending.message.id != id);
     }
@@ -248,6 +261,21 @@ mod tests {
 
     fn node(name: &str) -> NodeId {
         NodeId::new(name).unwrap()
+    }
+
+    #[test]
+    fn notice_that_a_finding_has_cleared_waits_for_the_finding() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        for (id, kind, name) in
+            [("1", "finding", "full"), ("2", "finding-cleared", "full"), ("3", "finding", "down")]
+        {
+            ledger.add(Message::new(id.to_owned(), kind, name, &[]));
+        }
+        let ids = |ledger: &Ledger| String::from_iter(ledger.deliverable().into_iter().map(|it| it.id));
+
+        assert_eq!(ids(&ledger), "13");
+        ledger.remove("1");
+        assert_eq!(ids(&ledger), "23");
     }
 
     fn failure(id: u64, round: u32) -> BatchEnd {

@@ -183,16 +183,16 @@ impl Sender {
         // The time of each failed notice's next attempt, and its backoff.
         let mut retries = BTreeMap::<String, (Instant, Duration)>::new();
         loop {
-            let Some(Ledger { pending, .. }) = self.own_ledger().await else {
+            let Some(ledger) = self.own_ledger().await else {
                 sleep(POLL_INTERVAL).await;
                 continue;
             };
-            retries.retain(|id, _| pending.iter().any(|it| it.message.id == *id));
+            retries.retain(|id, _| ledger.pending.iter().any(|it| it.message.id == *id));
 
             // Notices that have not failed yet come first, so that a notice for which the program always fails does not
             // delay others.
             let due_at = |message: &Message| retries.get(&message.id).map(|(due_at, _)| *due_at);
-            let next = pending.into_iter().map(|it| it.message).min_by_key(due_at);
+            let next = ledger.deliverable().into_iter().min_by_key(due_at);
             let Some(message) = next.filter(|it| due_at(it).is_none_or(|due_at| due_at <= Instant::now()))
             else {
                 sleep(POLL_INTERVAL).await;
