@@ -11,6 +11,8 @@
 //! | `batch/ID\0m` | the [`Archive`] of merged and expired pages |
 //! | `batch/ID\0f` | the items that a step was [`Fed`] from its `each` step, or from a bucket |
 //! | `batch/ID\0u` | the [`Publication`] of a batch whose files are in place or in S3 |
+//! | `batch/ID\0d` | the number of its pages of results that have been delivered there |
+//! | `batch/ID\0o` | the name of a later batch that has delivered its results to the same place |
 //! | `batch/ID\0c` | the scheduler's checkpoint, and the first page that it does not cover |
 //! | `batch/ID\0l` | present if a merge has dropped items, and its conflict was dismissed |
 //! | `batch/ID\0x INDEX` | the last attempt of an item that a cancellation has stopped |
@@ -55,6 +57,8 @@ pub(super) const CHECKPOINT: char = 'c';
 pub(super) const ARCHIVE: char = 'm';
 pub(super) const FED: char = 'f';
 pub(super) const PUBLICATION: char = 'u';
+pub(super) const DELIVERED: char = 'd';
+pub(super) const OVERTAKEN: char = 'o';
 pub(super) const LOST: char = 'l';
 pub(super) const STOPPED: char = 'x';
 
@@ -272,6 +276,24 @@ impl Archive {
     }
 }
 
+/// The progress of a publisher. Version 0.1.15 ignores these keys, and delivers all results again.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Delivery {
+    /// The number of pages of results whose files have all been saved, and are durable.
+    pub(crate) pages: u64,
+    pub(super) revision: Option<u64>,
+    pub(super) overtaken_by: Option<String>,
+}
+
+impl Delivery {
+    fn read(view: &View, id: BatchId) -> Result<Result<Self, BatchError>, StateError> {
+        let pages = optional(view.entry(&child_key(id, DELIVERED))?);
+        let overtaken_by =
+            view.entry(&child_key(id, OVERTAKEN))?.map(|entry| decode(&entry.value)).transpose();
+        Ok(pages.and_then(|(pages, revision)| Ok(Self { pages, revision, overtaken_by: overtaken_by? })))
+    }
+}
+
 /// A batch in the local replica, with the revisions on which changes are conditional.
 #[derive(Debug)]
 pub(crate) struct Stored {
@@ -288,6 +310,7 @@ pub(crate) struct Stored {
     pub(super) archive: Archive,
     pub(super) archive_revision: Option<u64>,
     pub(super) publication_revision: Option<u64>,
+    pub(crate) delivery: Delivery,
 }
 
 impl Stored {
@@ -309,18 +332,20 @@ impl Stored {
         let fed = if is_fed { view.entry(&child_key(id, FED))? } else { None };
         let is_published = root.as_ref().is_ok_and(|root| root.is_published());
         let publication = if is_published { view.entry(&child_key(id, PUBLICATION))? } else { None };
+        let delivery = if is_published { Delivery::read(view, id)? } else { Ok(Delivery::default()) };
         let claim = view.entry(&claim_key(id))?;
         let entries = [settings?, progress?, claim, fed, view.entry(&child_key(id, ARCHIVE))?, publication];
         // A removal after the changes that were reported has deleted the root too.
         if known.is_some() && entries[0].is_none() {
             return Self::read(view, id, None);
         }
-        Ok(Some(root.and_then(|root| Self::decode(root, entries, known))))
+        Ok(Some(root.and_then(|root| Self::decode(root, entries, delivery?, known))))
     }
 
     fn decode(
         root: Arc<Root>,
         entries: [Option<StateEntry>; 6],
+        delivery: Delivery,
         known: Option<&Self>,
     ) -> Result<Self, BatchError> {
         let [Some(settings), Some(progress), claim, fed, archive, publication] = entries else {
@@ -390,6 +415,7 @@ impl Stored {
             archive,
             archive_revision,
             publication_revision,
+            delivery,
         })
     }
 

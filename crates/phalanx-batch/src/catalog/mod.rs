@@ -11,6 +11,7 @@ mod archive;
 mod audit;
 mod cache;
 mod compactor;
+mod delivery;
 mod edits;
 mod ends;
 mod expiry;

@@ -1,5 +1,7 @@
 //! The pages of items and results. They are stored in the cluster state while there is space, and then as chunks.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, ItemEnd, ItemWarning};
@@ -167,19 +169,30 @@ impl Catalog {
         cursor: u64,
         filter: Filter,
     ) -> Result<(Vec<ItemResult>, u64), BatchError> {
-        self.scan_with(id, stored, cursor, filter, &|result| filter.apply(result, &stored.entry.header)).await
+        self.scan_pages(id, stored, cursor..stored.entry.progress.pages, filter).await
     }
 
-    /// Like [`scan`](Self::scan), but `filter` only skips pages, and `select` decides on each attempt.
-    pub(super) async fn scan_with(
+    /// Like [`scan`](Self::scan), but reads only the pages at these `positions`.
+    pub(crate) async fn scan_pages(
         &self,
         id: BatchId,
         stored: &Stored,
-        mut cursor: u64,
+        positions: Range<u64>,
+        filter: Filter,
+    ) -> Result<(Vec<ItemResult>, u64), BatchError> {
+        self.scan_with(id, positions, filter, &|result| filter.apply(result, &stored.entry.header)).await
+    }
+
+    /// Like [`scan_pages`](Self::scan_pages), but `filter` only skips pages, and `select` decides on each attempt.
+    pub(super) async fn scan_with(
+        &self,
+        id: BatchId,
+        positions: Range<u64>,
         filter: Filter,
         select: &(dyn Fn(ItemResult) -> Option<ItemResult> + Sync),
     ) -> Result<(Vec<ItemResult>, u64), BatchError> {
-        let (end, mut visited) = (stored.entry.progress.pages, 0);
+        let Range { start: mut cursor, end } = positions;
+        let mut visited = 0;
         let (mut selected, mut selected_bytes, mut scanned_bytes) = (Vec::new(), 0, 0);
         while cursor < end {
             for page in self.pages(id, Series::Results, cursor..end, |node| filter.may_match(node)).await? {

@@ -138,7 +138,8 @@ impl Catalog {
 
         let mut cursor = stored.archive.expired.pages;
         while cursor < stored.entry.progress.pages && Instant::now() < deadline {
-            let (results, next) = self.scan_with(id, stored, cursor, filter, &select).await?;
+            let (results, next) =
+                self.scan_with(id, cursor..stored.entry.progress.pages, filter, &select).await?;
             cursor = next;
 
             let affected = search.with_lost_outputs(results).await?;

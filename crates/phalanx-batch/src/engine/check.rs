@@ -79,12 +79,12 @@ pub(super) async fn check(
 }
 
 /// The outcome of the search for a connected worker that accepts a batch.
-pub(crate) enum Search {
+pub(super) enum Search {
     Found { worker: NodeId, warnings: Vec<String> },
     Failed { problem: String, has_silent: bool },
 }
 
-pub(crate) async fn find_worker(
+pub(super) async fn find_worker(
     service: &ControlService,
     nodes: &[ListedNode],
     spec: &Spec,

@@ -8,7 +8,7 @@
 mod accountant;
 mod attempts;
 mod bitmap;
-pub(crate) mod check;
+mod check;
 mod collector;
 mod compat;
 mod inspection;
@@ -16,9 +16,10 @@ mod intake;
 mod lookup;
 mod meter;
 mod prefetch;
-pub(crate) mod protocol;
+mod protocol;
 pub(crate) mod quota_monitor;
 mod ranges;
+mod route_access;
 mod runner;
 mod runner_driver;
 mod scheduler;
@@ -59,6 +60,7 @@ use crate::engine::quota_monitor::QuotaMonitor;
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{Activity, Spec, WaitReason};
 use crate::publisher;
+use crate::routes::{Cluster, bucket};
 use crate::store::{Files, InputRequests};
 
 /// The messages of schedulers and runners, for fuzzing.
@@ -113,7 +115,7 @@ pub(crate) struct Schedulers {
     queries: Queries,
     catalog: Catalog,
     service: ControlService,
-    vault: Vault,
+    cluster: Cluster,
     view: watch::Receiver<Arc<ClusterView>>,
     spawn: Arc<dyn Spawn>,
 }
@@ -138,10 +140,12 @@ impl Schedulers {
             collector::Collector { catalog: catalog.clone(), files: files.clone(), service: service.clone() }
                 .run(workers),
         );
-        publisher::start(cx, catalog.clone(), files.clone(), vault.clone());
+        let cluster = route_access::cluster(cx, files.clone(), vault.clone());
+        publisher::start(cx, catalog.clone(), files.clone(), cluster.clone());
         let supply = Supply::default();
         cx.spawn(
-            Driver::new(cx, catalog.clone(), files, vault.clone(), monitor, supply.clone()).run(queries),
+            Driver::new(cx, catalog.clone(), files, vault, cluster.clone(), monitor, supply.clone())
+                .run(queries),
         );
         cx.spawn(sweeper::run(catalog.clone(), service.clone(), collect));
         cx.class::<SchedulerClass>(handle.clone());
@@ -150,7 +154,7 @@ impl Schedulers {
             queries: handle,
             catalog,
             service,
-            vault,
+            cluster,
             view: cx.control.membership.view(),
             spawn: cx.node.spawn.clone(),
         }
@@ -189,7 +193,7 @@ impl Schedulers {
             return Ok(None);
         }
 
-        let checked = publisher::check_buckets(self.service.clone(), self.vault.clone(), spec.clone());
+        let checked = bucket::check_buckets(self.cluster.clone(), spec.clone());
         self.on_node(checked)
             .await
             .unwrap_or_else(|| Err(BatchError::unavailable("the node is shutting down")))

@@ -26,12 +26,13 @@ use serde::{Deserialize, Serialize};
 
 use super::meter::Receipt;
 use crate::model::quota::Amount;
+pub(super) use crate::model::shortened;
 use crate::model::{Items, RunId, Spec};
 use crate::routes::{bucket, shared};
 
 builtin_class! {
     /// The class of a worker's runner, whose requests are [`Call`]s.
-    pub(crate) RunnerClass = "phalanx.batch-runner"
+    pub(super) RunnerClass = "phalanx.batch-runner"
 }
 
 /// How long a runner keeps an exchange open while nothing changes.
@@ -55,12 +56,9 @@ pub(super) const RUNNING_MAX: usize = 1_024;
 /// The number of consecutive failures from which a worker may be broken.
 pub(super) const FAILURES_IN_A_ROW: u64 = 3;
 
-/// The limit on a text that a worker sends.
-const TEXT_BYTES_MAX: usize = 512;
-
 /// A request to a runner.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Call {
+pub(super) enum Call {
     /// Returns an `Option<Reply>`, which is `None` if a later exchange has replaced this one.
     Exchange(Exchange),
     /// Returns an `Option<String>`: why the worker could never run the items.
@@ -96,7 +94,7 @@ pub(super) struct Stopped {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Exchange {
+pub(super) struct Exchange {
     /// Greater than that of the caller's earlier exchanges.
     pub(super) sequence: u64,
     /// The run of the worker to which the orders refer, once it is known.
@@ -480,13 +478,7 @@ pub(super) fn bounded(mut end: ItemEnd) -> ItemEnd {
     end
 }
 
-pub(crate) fn shortened(mut text: String) -> String {
-    let fits = (0..=TEXT_BYTES_MAX.min(text.len())).rfind(|len| text.is_char_boundary(*len));
-    text.truncate(fits.unwrap_or(0));
-    text
-}
-
-pub(crate) fn encode(value: &impl Serialize) -> Bytes {
+pub(super) fn encode(value: &impl Serialize) -> Bytes {
     fields::encode(value).expect("the engine's types have an encoding").into()
 }
 

@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
-use super::publisher::verify_hits;
 use super::ranges::Ranges;
 use super::scheduler::{Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler};
 use super::supply::Supply;
@@ -36,7 +35,9 @@ use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::options::Held;
 use crate::model::{Activity, Items};
 use crate::reuse::Found;
+use crate::routes::Cluster;
 use crate::routes::bucket::split_secrets;
+use crate::routes::shared::verify_hits;
 use crate::store::Files;
 
 /// The delay before a failed claim, commit or read is repeated.
@@ -96,6 +97,7 @@ pub(super) struct Driver {
     catalog: Catalog,
     files: Files,
     vault: Vault,
+    cluster: Cluster,
     monitor: QuotaMonitor,
     service: ControlService,
     wall_clock: Arc<dyn WallClock>,
@@ -129,12 +131,14 @@ impl Driver {
         catalog: Catalog,
         files: Files,
         vault: Vault,
+        cluster: Cluster,
         monitor: QuotaMonitor,
         supply: Supply,
     ) -> Self {
         Self {
             supply,
             vault,
+            cluster,
             monitor,
             core: Scheduler::default(),
             me: cx.node.boot.node.clone(),
@@ -412,11 +416,11 @@ impl Driver {
 
         let catalog = self.catalog.clone();
         let files = self.files.clone();
-        let service = self.service.clone();
+        let cluster = self.cluster.clone();
         self.spawn(id, async move {
             let mut found = look_up(&catalog, &files, id, &mut lookup, secrets).await;
             if let (Ok(items), true) = (&mut found, lookup.header.spec.route().results.has_hidden_files())
-                && let Err(error) = Box::pin(verify_hits(&catalog, &files, &service, id, items)).await
+                && let Err(error) = Box::pin(verify_hits(&catalog, &files, &cluster, id, items)).await
             {
                 found = Err(error);
             }

@@ -40,3 +40,6 @@ pub(crate) const JOINS: Feature = Feature::new("joins of steps", Release::V0_1_1
 pub(crate) const REFRESH: Feature = Feature::new("--refresh", Release::V0_1_15);
 pub(crate) const RERUNS: Feature = Feature::new("retries of items with lost files", Release::V0_1_15);
 pub(crate) const S3: Feature = Feature::new("s3:// URLs", Release::V0_1_15);
+
+/// A worker's protection of delivered and newer results, and of changed objects. Older workers still save files without it.
+pub(crate) const PROTECTED_RESULTS: Feature = Feature::new("the protection of results", Release::V0_1_16);

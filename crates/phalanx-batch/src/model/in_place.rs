@@ -66,6 +66,12 @@ impl InPlace {
         self.path().join(format!("{MARKER_PREFIX}{:016x}", self.marker))
     }
 
+    /// Returns the path of the file in the marker that a worker creates to show which Unix user will own the results.
+    #[must_use]
+    pub fn owner_path(&self) -> PathBuf {
+        self.marker_path().join("owner")
+    }
+
     /// Returns the settings on which a cached result depends.
     pub(crate) fn for_cache_key(&self) -> Self {
         Self { directory: self.directory.clone(), stores_chunks: self.stores_chunks, ..Self::default() }
@@ -103,6 +109,13 @@ pub struct SavedTotals {
     pub obsolete: u64,
 }
 
+impl SavedTotals {
+    /// Returns the totals with one more file of this size.
+    pub(crate) fn with_file(self, bytes: u64) -> Self {
+        Self { files: self.files + 1, bytes: self.bytes.saturating_add(bytes), ..self }
+    }
+}
+
 /// Files in an output directory that deserve the user's attention.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFiles {
@@ -117,7 +130,7 @@ impl OtherFiles {
     pub const COUNTED_MAX: u64 = 10_000;
 }
 
-/// A summary of the output directory at the end of an in-place batch. It is stored as a field in the totals of each step.
+/// A summary of the output directory or prefix at the end of a batch. It is stored as a field in the totals of each step.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectoryReport {
     /// Statistics on the batch's result files.

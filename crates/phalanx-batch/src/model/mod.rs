@@ -398,3 +398,12 @@ impl Status {
         if self.steps.is_empty() { std::slice::from_ref(self) } else { &self.steps }
     }
 }
+
+/// The limit on a text that a worker sends.
+pub(crate) const TEXT_BYTES_MAX: usize = 512;
+
+pub(crate) fn shortened(mut text: String) -> String {
+    let fits = (0..=TEXT_BYTES_MAX.min(text.len())).rfind(|len| text.is_char_boundary(*len));
+    text.truncate(fits.unwrap_or(0));
+    text
+}

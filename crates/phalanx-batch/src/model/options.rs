@@ -459,9 +459,19 @@ impl Extension for AtQuota {
     const IS_CRITICAL: bool = false;
 }
 
+/// Marks a batch whose results cannot be saved in their directory or bucket for now.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SavingBlocked;
+
+impl Extension for SavingBlocked {
+    const TAG: u16 = 5;
+    const IS_CRITICAL: bool = false;
+}
+
 impl Extensible for Activity {
     const KIND: u8 = 8;
-    const TAGS: &'static [u16] = &[SecondsLeft::TAG, Held::TAG, AwaitedWorkers::TAG, AtQuota::TAG];
+    const TAGS: &'static [u16] =
+        &[SecondsLeft::TAG, Held::TAG, AwaitedWorkers::TAG, AtQuota::TAG, SavingBlocked::TAG];
 }
 
 impl Activity {
@@ -481,6 +491,12 @@ impl Activity {
     #[must_use]
     pub fn is_at_quota(&self) -> bool {
         matches!(self.fields.get(), Ok(Some(AtQuota)))
+    }
+
+    /// Returns whether results cannot be saved in their directory or bucket for now.
+    #[must_use]
+    pub fn is_saving_blocked(&self) -> bool {
+        matches!(self.fields.get(), Ok(Some(SavingBlocked)))
     }
 
     /// Estimates the time until the batch's `remaining` items have results.

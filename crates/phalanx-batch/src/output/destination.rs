@@ -95,7 +95,35 @@ pub fn list_outputs<'a>(index: u64, end: &'a ItemEnd, store: &'a dyn ChunkStore)
     outputs.flatten_stream().map(move |output| (index, output)).boxed()
 }
 
+/// Returns the path of an earlier step's file whose name another item has taken.
+fn path_apart(step: &str, item: u64, output: &[u8]) -> Bytes {
+    [format!("{step}@{item}/").as_bytes(), output].concat().into()
+}
+
 impl Directory {
+    /// Counts an output that an earlier session has saved as a result, whatever has happened to its file since.
+    pub(crate) fn note_delivered(&self, destination: &Destination, index: u64, output: &Output) {
+        let path = match output {
+            Output::EmptyDirectory(path) => destination.path_of(path),
+            Output::File { file, .. } => {
+                let path = destination.path_of(&file.path);
+                // The earlier session has reported no conflict, or else it has used the other path.
+                if self.claim(index, &path).is_err()
+                    && let Destination::EarlierStep(step) = destination
+                {
+                    let _ = self.claim(index, &path_apart(step, index + 1, &file.path));
+                }
+
+                self.totals.update(|totals| totals.with_file(file.content.size()));
+                path
+            }
+        };
+
+        if let Some(manifest) = &self.manifest {
+            manifest.borrow_mut().note_delivered(&path);
+        }
+    }
+
     /// Saves an output of the item at `index`. Returns whether it is a file that was already there.
     pub async fn save_output(
         &self,
@@ -125,7 +153,7 @@ impl Directory {
         if let Destination::EarlierStep(step) = destination
             && outcome.as_ref().is_err_and(is_name_taken)
         {
-            target.path = [format!("{step}@{item}/").as_bytes(), &file.path].concat().into();
+            target.path = path_apart(step, item, &file.path);
             outcome = self.save(index, &target, attributes, store).await;
         }
 

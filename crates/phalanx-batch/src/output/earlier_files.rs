@@ -7,14 +7,19 @@ use std::{fs, io};
 
 use phalanx_base::planted;
 use phalanx_base::sorted::SharedSort;
-use rustix::fs::{AtFlags, FileType, linkat, renameat, statat, unlinkat};
+use rustix::fs::{AtFlags, FileType, renameat, statat, unlinkat};
+use rustix::io::Errno;
 
 use super::manifest::{Manifest, Version};
-use super::{Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
+use super::names::{first_free, link_to_free, move_to_free};
+use super::{Delegation, Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
 use crate::model::error::BatchError;
 use crate::model::in_place::{OtherFiles, SavedTotals};
 use crate::model::options::TrackedOutput;
 use crate::model::{Spec, Status};
+
+/// The name in a session's scratch directory through which a replaced file is removed.
+const DISPLACED: &[u8] = b"displaced";
 
 /// Returns a relative path and its parents, from the longest.
 fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
@@ -107,42 +112,53 @@ impl Directory {
     /// Moves a file to the same path below [`REPLACED`]. Earlier files there stay.
     pub(super) fn set_aside(&self, path: &[u8]) -> io::Result<()> {
         let (directory, name) = split_path(path);
-        let target = self.create_aside(directory)?;
-        Ok(renameat(
-            self.descend(directory, open_directory)?,
-            name,
-            &target,
-            free_name(&target, name, None)?,
-        )?)
+        let source = self.descend(directory, open_directory)?;
+        move_to_free((&source, name), (&self.create_aside(directory)?, name))
     }
 
-    /// Keeps a file that is about to be replaced below [`REPLACED`].
-    pub(super) fn prepare_replacement(&self, path: &[u8]) -> io::Result<()> {
-        // A worker that was frozen here may have been replaced meanwhile, and must not remove its successor's file.
-        if self.delegation.is_some() {
-            let (directory, name) = split_path(path);
-            let source = self.descend(directory, open_directory)?;
-            let target = self.create_aside(directory)?;
-            if linkat(source, name, &target, free_name(&target, name, None)?, AtFlags::empty()).is_ok() {
-                return Ok(());
-            }
+    /// Like [`set_aside`](Self::set_aside), for a file whose name a result is about to take.
+    pub(super) fn displace(&self, path: &[u8]) -> io::Result<()> {
+        let Some(Delegation { scratch, .. }) = &self.delegation else { return self.set_aside(path) };
+
+        let (directory, name) = split_path(path);
+        let source = self.descend(directory, open_directory)?;
+        let target = self.create_aside(directory)?;
+        let Ok(kept) = link_to_free((&source, name), (&target, name)) else { return self.set_aside(path) };
+
+        // A worker that was frozen here may have been replaced meanwhile, and must not remove its successor's file. This
+        // fails then, because the successor has deleted the scratch directory.
+        renameat(&source, name, scratch, DISPLACED)?;
+
+        // Another run may have replaced the file since it was linked.
+        let inode = |parent, name: &[u8]| statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| it.st_ino);
+        if inode(scratch, DISPLACED)? != inode(&target, &kept)? {
+            return move_to_free((scratch, DISPLACED), (&target, name));
         }
-        self.set_aside(path)
+        Ok(unlinkat(scratch, DISPLACED, AtFlags::empty())?)
     }
 
     /// Creates and opens a directory below [`REPLACED`].
     fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
         let mut target = self.enter(&self.root, REPLACED.as_bytes())?;
         for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
-            target = self.enter(&target, &free_name(&target, part, Some(FileType::Directory))?)?;
+            let check = |name: &[u8]| match file_type(&target, name) {
+                Ok(Some(kind)) if kind != FileType::Directory => Err(Errno::EXIST),
+                _ => Ok(()),
+            };
+            target = self.enter(&target, &first_free(part, check)?)?;
         }
         Ok(target)
+    }
+
+    /// Returns the manifest, unless the results that it lists may be newer than those of this run.
+    fn manifest_for_retiring(&self) -> Option<&RefCell<Manifest>> {
+        if self.overtaken_by.is_some() { None } else { self.manifest.as_ref() }
     }
 
     /// Retires the earlier results that are in the way of a new one, because a file has become a directory or the
     /// reverse.
     pub(super) fn clear_way(&self, path: &[u8], kind: FileType) -> io::Result<()> {
-        let Some(manifest) = &self.manifest else { return Ok(()) };
+        let Some(manifest) = self.manifest_for_retiring() else { return Ok(()) };
         let is_file = kind != FileType::Directory;
 
         let known = manifest.borrow();
@@ -160,7 +176,7 @@ impl Directory {
 
     /// Moves the batch's earlier results that this run does not have to [`REPLACED`].
     pub(super) fn retire_obsolete(&self) -> Result<(), BatchError> {
-        let Some(manifest) = &self.manifest else { return Ok(()) };
+        let Some(manifest) = self.manifest_for_retiring() else { return Ok(()) };
         let leftovers = manifest.borrow().own_leftovers();
 
         // If the file system ignores case, a new result may have taken over the file under another spelling.
@@ -239,16 +255,4 @@ impl Directory {
         }
         found
     }
-}
-
-/// Returns `name`, or else `name` with the first version number, that is free in `parent` or has the `accepted` type.
-fn free_name(parent: &OwnedFd, name: &[u8], accepted: Option<FileType>) -> io::Result<Vec<u8>> {
-    let mut free = name.to_vec();
-    let mut version = 1;
-    while file_type(parent, &free)?.is_some_and(|kind| Some(kind) != accepted) {
-        version += 1;
-        // A name has at most 255 bytes.
-        free = [&name[..name.len().min(240)], format!(".~{version}~").as_bytes()].concat();
-    }
-    Ok(free)
 }

@@ -3,7 +3,7 @@
 //! A run appends an entry for each result, so that a killed run leaves its records too, and compacts the file at its end.
 //! Without a record, a file counts as the user's own. A lost or damaged manifest therefore never causes a file to be moved.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::os::fd::OwnedFd;
@@ -51,6 +51,8 @@ pub(super) struct Manifest {
     earlier: Records,
     /// The paths that this run has saved or removed.
     changes: BTreeMap<Vec<u8>, Option<Version>>,
+    /// The paths that an earlier session of this run has saved.
+    delivered: BTreeSet<Vec<u8>>,
 }
 
 fn read(root: &OwnedFd) -> Option<Records> {
@@ -75,7 +77,12 @@ fn encode(path: &[u8], record: Record) -> io::Result<Vec<u8>> {
 
 impl Manifest {
     pub(super) fn open(root: &OwnedFd, batch: Option<[u8; 16]>) -> Self {
-        Self { batch, earlier: read(root).unwrap_or_default(), changes: BTreeMap::new() }
+        Self {
+            batch,
+            earlier: read(root).unwrap_or_default(),
+            changes: BTreeMap::new(),
+            delivered: BTreeSet::new(),
+        }
     }
 
     /// Returns the version in which an earlier run of any batch has saved a path.
@@ -85,7 +92,7 @@ impl Manifest {
 
     /// Returns whether this run has saved a path.
     pub(super) fn is_current(&self, path: &[u8]) -> bool {
-        matches!(self.changes.get(path), Some(Some(_)))
+        matches!(self.changes.get(path), Some(Some(_))) || self.delivered.contains(path)
     }
 
     /// Returns the files that this run has saved, with their sizes.
@@ -98,7 +105,7 @@ impl Manifest {
 
     /// Returns whether an earlier run of any batch has saved a path, and this run has not so far.
     pub(super) fn is_left_over(&self, path: &[u8]) -> bool {
-        self.earlier.contains_key(path) && !self.changes.contains_key(path)
+        self.earlier.contains_key(path) && !self.changes.contains_key(path) && !self.delivered.contains(path)
     }
 
     /// Returns the paths that are [left over](Self::is_left_over), and start with `prefix`.
@@ -133,6 +140,11 @@ impl Manifest {
             | OFlags::NONBLOCK
             | OFlags::CLOEXEC;
         File::from(openat(root, NAME, flags, Mode::from_raw_mode(0o666))?).write_all(&encode(path, record)?)
+    }
+
+    /// Notes that an earlier session of this run has saved a path. Its record stays as it is.
+    pub(super) fn note_delivered(&mut self, path: &[u8]) {
+        self.delivered.insert(path.to_vec());
     }
 
     /// Notes that a path is no result any more.

@@ -3,6 +3,7 @@
 mod destination;
 mod earlier_files;
 mod manifest;
+mod names;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -23,11 +24,12 @@ use futures_util::{StreamExt, TryStreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
 use phalanx_jobs::items::{ChunkStore, Content, NamedFile, file_name_key};
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, statat};
 use rustix::io::Errno;
 
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
+use self::names::rename_to_new;
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
@@ -44,6 +46,14 @@ pub const STEPS: &str = ".steps";
 
 /// The empty directory in [`STEPS`] that distinguishes it from a user's own directory of that name.
 pub const STEPS_MARKER: &str = ".phalanx";
+
+/// How often a result displaces a file, while other writers keep creating its name.
+const DISPLACEMENTS_MAX: usize = 16;
+
+/// Returns why a batch may not replace a file, because the batch `later` has overtaken it.
+pub(crate) fn overtaken_reason(later: &str) -> String {
+    format!("a different file has that name, and may be a result of the later batch {later}")
+}
 
 /// Returns whether a file or directory is one that a run has kept beside its results. Inputs and uploads skip those.
 pub fn is_kept_aside(path: &Path) -> bool {
@@ -129,6 +139,8 @@ pub struct Directory {
     names: TemporaryNames,
     /// Set if a worker saves the files on behalf of the batch's submitter.
     delegation: Option<Delegation>,
+    /// The name of a later batch that has saved its results here. No file is then replaced or retired.
+    pub(crate) overtaken_by: Option<String>,
     /// The totals so far.
     pub totals: Cell<SavedTotals>,
 }
@@ -201,6 +213,7 @@ impl Directory {
             manifest: None,
             names,
             delegation,
+            overtaken_by: None,
             totals: Cell::default(),
         })
     }
@@ -311,12 +324,10 @@ impl Directory {
     ) -> io::Result<bool> {
         self.claim(index, &file.path)?;
         self.clear_way(&file.path, FileType::RegularFile)?;
-        let written = self.write(file, attributes, store).await?;
+        let written = self.write(file, attributes, self.overtaken_by.as_deref(), store).await?;
         self.record(&file.path, written == Written::Unchanged)?;
 
-        let mut totals = self.totals.get();
-        totals.files += 1;
-        totals.bytes += file.content.size();
+        let mut totals = self.totals.get().with_file(file.content.size());
         totals.unchanged += u64::from(written == Written::Unchanged);
         if let Written::Replaced { was_result } = written {
             totals.replaced += 1;
@@ -337,7 +348,7 @@ impl Directory {
         check_path(&file.path)?;
         let path = [format!("{REPLACED}/item-{}/", index + 1).as_bytes(), &file.path].concat();
         let file = NamedFile { path: path.into(), ..file.clone() };
-        self.write(&file, attributes, store).await?;
+        self.write(&file, attributes, None, store).await?;
         Ok(self.path.join(as_path(&file.path)))
     }
 
@@ -345,6 +356,7 @@ impl Directory {
         &self,
         file: &NamedFile,
         attributes: FileAttributes,
+        overtaken_by: Option<&str>,
         store: &dyn ChunkStore,
     ) -> io::Result<Written> {
         let (directory, name) = split_path(&file.path);
@@ -388,13 +400,43 @@ impl Directory {
         }
 
         set_time(&temporary.file, attributes.modified);
+        self.name(&temporary, &parent, &file.path, overtaken_by)
+    }
+
+    /// Gives a complete file its `path`, whose directory is `parent`. Any file that has the path moves below [`REPLACED`].
+    fn name(
+        &self,
+        temporary: &Temporary<'_>,
+        parent: &OwnedFd,
+        path: &[u8],
+        overtaken_by: Option<&str>,
+    ) -> io::Result<Written> {
+        let (_, name) = split_path(path);
         let mut written = Written::Created;
-        if file_type(&parent, name)?.is_some_and(|kind| kind != FileType::Directory) {
-            written = Written::Replaced { was_result: self.is_unchanged_result(&file.path) };
-            self.prepare_replacement(&file.path)?;
+
+        for _ in 0..DISPLACEMENTS_MAX {
+            match rename_to_new((temporary.parent, temporary.name.as_bytes()), (parent, name)) {
+                Ok(()) => return Ok(written),
+                Err(Errno::EXIST) => {}
+                Err(error) => return Err(error.into()),
+            }
+
+            if file_type(parent, name)? == Some(FileType::Directory) {
+                return Err(Errno::ISDIR.into());
+            }
+            if let Some(later) = overtaken_by {
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, overtaken_reason(later)));
+            }
+
+            // A further file comes from a concurrent writer.
+            let was_result = written == Written::Created && self.is_unchanged_result(path);
+            match self.displace(path) {
+                Ok(()) => written = Written::Replaced { was_result },
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
         }
-        renameat(temporary.parent, &temporary.name, &parent, name)?;
-        Ok(written)
+        Err(io::Error::other("another program keeps creating a file of that name"))
     }
 
     /// Opens a subdirectory by applying `open` to each component of its path, which may be empty.

@@ -29,6 +29,11 @@ impl Rules {
         }
         rules
     }
+
+    /// Returns whether a file that is not a result fails the run.
+    pub(crate) fn forbids_other_files(self) -> bool {
+        self.is_strict && self.is_tracked
+    }
 }
 
 /// A condition of a destination that the user should know about.
@@ -71,7 +76,7 @@ impl DirectoryReport {
 
         if let Some(others) = &self.others {
             let is_warning =
-                rules.is_strict && rules.is_tracked && !phalanx_base::planted!("strict-accepts-other-files");
+                rules.forbids_other_files() && !phalanx_base::planted!("strict-accepts-other-files");
             findings.push(Finding { kind: FindingKind::Others(others.clone()), is_warning });
         }
         findings

@@ -260,27 +260,60 @@ impl WholeFile {
         blocking(move || self.copy_to(&target)).await
     }
 
-    /// Links an output as `name` in `parent`, with the mode and time of `model`, a new file there. Fails on another
-    /// file system, and if the output could differ from `model` in its owners or extended attributes, such as an ACL.
+    /// Links an output as `name` in `parent`, with the mode, ACL and time of `model`, a new file there. Fails on
+    /// another file system, and if the output differs from `model` in its owners.
     fn link(&self, model: &File, parent: &OwnedFd, name: &str) -> io::Result<File> {
         let file = self.open()?;
         self.check(&file)?;
         let (ours, theirs) = (file.metadata()?, model.metadata()?);
         let identity = |it: &Metadata| (it.dev(), it.uid(), it.gid());
-        let has_attributes = |file| rustix::fs::flistxattr(file, &mut [0_u8; 0]).is_ok_and(|len| len > 0);
         // Equal outputs of a cached batch share one file, but the saved ones must not change together.
         if self.kind == Kind::Input
             || (self.is_shared() && ours.nlink() > 1)
             || identity(&ours) != identity(&theirs)
-            || [&file, model].into_iter().any(has_attributes)
         {
             return Err(io::ErrorKind::Unsupported.into());
         }
         file.set_permissions(theirs.permissions())?;
+        copy_acl(model, &file)?;
         file.set_modified(theirs.modified()?)?;
         linkat(CWD, &self.path, parent, name, AtFlags::empty())?;
         Ok(file)
     }
+}
+
+/// Gives `file` the access control list of `model`, or removes its own if `model` has none.
+#[cfg(target_os = "linux")]
+fn copy_acl(model: &File, file: &File) -> io::Result<()> {
+    use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
+    use rustix::io::Errno;
+
+    /// The limit on the value of an extended attribute.
+    const BYTES_MAX: usize = 64 << 10;
+
+    let read = |file: &File, name: &str| {
+        let mut value = Vec::with_capacity(BYTES_MAX);
+        match fgetxattr(file, name, rustix::buffer::spare_capacity(&mut value)) {
+            Ok(_) => Ok(Some(value)),
+            Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
+            Err(error) => Err(error),
+        }
+    };
+
+    for name in ["system.posix_acl_access", "system.nfs4_acl"] {
+        match (read(model, name)?, read(file, name)?) {
+            (wanted, present) if wanted == present => {}
+            (Some(wanted), _) => fsetxattr(file, name, &wanted, XattrFlags::empty())?,
+            (None, _) => fremovexattr(file, name)?,
+        }
+    }
+    Ok(())
+}
+
+/// Fails, so that the file is copied, and inherits its list as any new file does.
+#[cfg(not(target_os = "linux"))]
+fn copy_acl(_: &File, _: &File) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
 }
 
 /// Returns the error for an output of an in-place batch that no longer has its bytes.

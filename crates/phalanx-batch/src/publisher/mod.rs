@@ -5,53 +5,41 @@
 //! results to one worker, in a *session*. Once the files are durable, the node records a
 //! [`Publication`](crate::model::entry::Publication). Only then does the batch end.
 //!
-//! A session's progress is not recorded. After any failure, a new session starts with the first result, and skips the
-//! files that are already saved.
+//! The node also records how many results have been *delivered*: saved, and durable. After a failure or a retry, a new
+//! session leaves those alone. Of the later results, it skips the files that are already saved.
 //!
 //! The *hidden files* of an in-place batch are those in its `.phalanx-run-*` directory, where attempts leave their
 //! outputs.
 
-mod buckets;
-mod hits;
-mod listing;
 mod run;
-mod uploads;
-mod worker;
+mod session;
 
 use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::{AbortHandle, BoxFuture, FutureExt, abortable};
 use futures_util::stream::FuturesUnordered;
-use phalanx_base::Entropy;
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_jobs::ControlService;
-use phalanx_jobs::items::BatchId;
+use phalanx_jobs::items::{BatchId, LocalRoute};
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
-use phalanx_vault::internal::Vault;
 
-pub(crate) use self::hits::verify_hits;
-pub(crate) use self::listing::check_buckets;
 use self::run::Run;
-use self::worker::clean;
 use crate::catalog::{Catalog, Group};
 use crate::model::BatchState;
 use crate::model::error::BatchErrorKind;
+use crate::routes::{self, Cluster, Subject};
 use crate::store::{BatchIndex, Files};
 
 #[derive(Clone)]
 struct Publisher {
     catalog: Catalog,
     files: Files,
-    service: ControlService,
-    vault: Vault,
-    entropy: Arc<dyn Entropy>,
+    cluster: Cluster,
+    local: Option<Arc<dyn LocalRoute>>,
 }
 
-pub(crate) fn start(cx: &ControlContext, catalog: Catalog, files: Files, vault: Vault) {
-    let service = cx.control.service.clone();
-    let publisher =
-        Publisher { catalog, files, service, vault, entropy: cx.node.environment.entropy.clone() };
+pub(crate) fn start(cx: &ControlContext, catalog: Catalog, files: Files, cluster: Cluster) {
+    let publisher = Publisher { catalog, files, cluster, local: cx.node.jobs.local_route().cloned() };
     cx.spawn(publisher.run(cx.owned(|name: &String| hashed_key(name))));
 }
 
@@ -121,7 +109,7 @@ impl Publisher {
         let is_absent =
             || self.catalog.group(group.id).is_err_and(|error| error.kind() == BatchErrorKind::NotFound);
         if is_absent() && self.catalog.confirm_complete().await && is_absent() {
-            clean(&self.service, &group, None).await;
+            routes::clean(&self.cluster, &Subject::of(&group), None).await;
         }
     }
 }

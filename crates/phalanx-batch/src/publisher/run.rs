@@ -1,28 +1,21 @@
 //! Publishes the result files of one batch or pipeline to its output directory or S3 bucket.
 //!
-//! Files are saved through a session with a worker. If the session fails, a new one starts again from the first result. The
-//! *members* of a group are the steps of the pipeline, or the single batch.
+//! Files are saved through a [`Session`], and a new one follows if it fails. The *members* of a group are the steps of the
+//! pipeline, or the single batch.
 
 use std::time::Duration;
 
-use futures_util::StreamExt;
-use phalanx_base::NodeId;
-use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::BatchId;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::buckets::Buckets;
-use super::uploads::Uploads;
-use super::worker::{CALL_BYTES, Worker, clean};
-use super::{Publisher, listing};
+use super::Publisher;
+use super::session::Session;
 use crate::catalog::{Group, Stored};
-use crate::model::backend::Filter;
+use crate::model::BatchState;
 use crate::model::entry::{Entry, Phase, Publication};
-use crate::model::error::BatchError;
-use crate::model::in_place::{DirectoryReport, Unsaved};
-use crate::model::{BatchState, encoded_len};
-use crate::output::{Destination, FindingKind, Output, Rules, list_outputs};
-use crate::routes::shared::{Problem, Request, Response, SavedOutput, SessionRequest, Synced};
+use crate::model::in_place::Unsaved;
+use crate::output::{FindingKind, Rules};
+use crate::routes::{self, Problem, Subject, Synced, bucket};
 
 /// The initial and the maximum backoff. The backoff doubles after each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -31,30 +24,11 @@ const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The interval of the requests that keep an idle session open.
 const KEEP_ALIVE: Duration = Duration::from_secs(120);
 
-enum Session {
-    /// A session with a worker that writes to the output directory.
-    Directory {
-        worker: Worker,
-        id: u64,
-    },
-    Bucket(Box<Uploads>),
-}
-
 pub(super) struct Run {
     publisher: Publisher,
     id: BatchId,
-    session: Option<Session>,
-    /// For each member, the number of result pages that the current session has saved.
-    cursors: SortedMap<BatchId, u64>,
-    /// The workers whose sessions have failed since the last success.
-    failed: Vec<NodeId>,
+    session: Session,
     backoff: Duration,
-    keep_alive_at: Instant,
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "an argument of `map_err`")]
-fn text(error: BatchError) -> Problem {
-    Problem::Temporary(error.to_string())
 }
 
 fn publication(entry: &Entry) -> Publication {
@@ -67,27 +41,19 @@ fn ended_members(group: &Group) -> impl Iterator<Item = (BatchId, &Stored)> {
     members.filter(|(_, stored)| stored.entry.is_publishing() && stored.entry.ending().is_some())
 }
 
-/// Returns the reason to fail a strict batch or pipeline, if `report` shows a problem in its output directory.
-fn strict_failure(group: &Group, report: &DirectoryReport) -> Option<Unsaved> {
-    let reason = match report.failure(Rules { allows_replacing: true, ..Rules::of(group.specs()) })? {
+/// Returns the failure of a strict batch or pipeline whose destination has this condition.
+fn strict_failure(kind: &FindingKind) -> Unsaved {
+    let reason = match kind {
         FindingKind::Replaced(_) => "its results have replaced other files",
         FindingKind::Changed(_) => "results were deleted or changed after they had been saved",
         FindingKind::Others(_) => "its output directory has files that are not results",
     };
-    Some(Unsaved { count: 1, first: format!("the batch is strict, and {reason}") })
+    Unsaved { count: 1, first: format!("the batch is strict, and {reason}") }
 }
 
 impl Run {
     pub(super) fn new(publisher: Publisher, id: BatchId) -> Self {
-        Self {
-            publisher,
-            id,
-            session: None,
-            cursors: SortedMap::new(),
-            failed: Vec::new(),
-            backoff: BACKOFF_MIN,
-            keep_alive_at: Instant::now(),
-        }
+        Self { session: Session::new(publisher.clone()), publisher, id, backoff: BACKOFF_MIN }
     }
 
     /// Publishes new results whenever the catalog changes, until the future is dropped.
@@ -103,9 +69,8 @@ impl Run {
                 continue;
             }
 
-            let deadline =
-                if self.session.is_some() { self.keep_alive_at } else { Instant::now() + KEEP_ALIVE };
-            if let Ok(Err(_)) = timeout_at(deadline, entries.changed()).await {
+            let since = if self.session.is_open() { self.session.used_at } else { Instant::now() };
+            if let Ok(Err(_)) = timeout_at(since + KEEP_ALIVE, entries.changed()).await {
                 return;
             }
         }
@@ -115,11 +80,8 @@ impl Run {
     /// the second consecutive failure on, because another worker usually takes over.
     async fn fail(&mut self, group: &Group, problem: &Problem) {
         tracing::debug!(batch = group.name(), %problem, "cannot save the files of a batch; retrying");
-        self.failed.extend(self.session.take().map(|session| match session {
-            Session::Directory { worker, .. } => worker.name,
-            Session::Bucket(uploads) => uploads.worker().clone(),
-        }));
-        self.cursors.clear();
+        let worker = self.session.reset();
+        self.session.failed.extend(worker.map(|worker| worker.name));
 
         if let Problem::MarkerDeleted = problem {
             let _ = self.fail_members(group, problem).await;
@@ -146,7 +108,8 @@ impl Run {
         if changes.is_empty() {
             return Ok(());
         }
-        self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
+        self.publisher.catalog.record_publications(changes).await?;
+        Ok(())
     }
 
     /// Records why the files of one member cannot be published for now, and clears that reason for all other members. `None`
@@ -164,7 +127,8 @@ impl Run {
         if changes.is_empty() {
             return Ok(());
         }
-        self.publisher.catalog.record_publications(changes).await.map(drop).map_err(text)
+        self.publisher.catalog.record_publications(changes).await?;
+        Ok(())
     }
 
     /// Saves the new results, and completes the publication of each member whose items have all ended.
@@ -176,141 +140,45 @@ impl Run {
         if !entries().any(Entry::is_publishing) {
             return Ok(());
         }
-        if let Some(buckets) = self.buckets(group)
-            && entries().any(Entry::awaits_listing)
-        {
-            listing::prepare(&self.publisher.catalog, &buckets, group, &mut self.failed).await?;
+        if entries().any(Entry::awaits_listing) {
+            let Publisher { catalog, cluster, .. } = &self.publisher;
+            self.let_items_start(group);
+            bucket::prepare(catalog, cluster, group, &mut self.session.failed).await?;
             self.backoff = BACKOFF_MIN;
             return Ok(());
         }
 
         for (id, stored) in group.members.iter().filter(|(_, it)| it.entry.header.phase != Phase::Cancelled) {
-            self.save_member(group, *id, stored).await?;
+            self.session.advance(group, *id, stored).await?;
         }
-        if self.session.is_some() && self.keep_alive_at <= Instant::now() {
-            self.save(group, group.id, &Destination::Top, Vec::new()).await?;
+        if self.session.is_open() && self.session.used_at.elapsed() >= KEEP_ALIVE {
+            self.session.keep_alive(group).await?;
         }
 
         if ended_members(group).next().is_some() {
             self.end_members(group).await?;
         } else {
+            if self.session.is_sync_due(group) {
+                let synced = self.session.sync(group).await?;
+                self.session.record_delivery(group, &synced).await?;
+            }
             self.set_obstacle(group, None).await?;
         }
-        self.failed.clear();
+
+        self.let_items_start(group);
+        self.session.failed.clear();
         self.backoff = BACKOFF_MIN;
         Ok(())
     }
 
-    /// Returns a handle for accessing the group's S3 buckets, or `None` if the group does not use S3.
-    fn buckets(&self, group: &Group) -> Option<Buckets> {
-        let Publisher { service, vault, .. } = &self.publisher;
-        let keys = group.first().header.spec.s3()?.keys;
-        Some(Buckets { service: service.clone(), vault: vault.clone(), keys })
-    }
-
-    async fn save_member(&mut self, group: &Group, id: BatchId, stored: &Stored) -> Result<(), Problem> {
-        let Entry { header, progress, .. } = &stored.entry;
-        let mut cursor = self.cursors.get(&id).copied().unwrap_or(0);
-        if cursor > progress.pages {
-            return Err("the cluster state was restored, recovered or merged".to_owned().into());
+    /// Tells a local run that no result waits for this publisher. Such a run holds its items back while many do.
+    fn let_items_start(&self, group: &Group) {
+        let Some(local) = &self.publisher.local else { return };
+        for (id, stored) in &group.members {
+            if group.destination(&stored.entry.header.spec).is_some() {
+                local.release_delivered(*id, &[]);
+            }
         }
-        let Some(destination) = group.destination(&header.spec) else { return Ok(()) };
-
-        let catalog = self.publisher.catalog.clone();
-        let chunks = self.publisher.files.store(group.id, header.spec.data_set.as_deref());
-        while cursor < progress.pages {
-            let (results, next) = catalog.scan(id, stored, cursor, Filter::Final).await.map_err(text)?;
-            let successes = results.into_iter().filter(|result| result.end.failure.is_none());
-            let mut results = Vec::from_iter(successes.map(|result| (result.index, result.end)));
-            catalog.name_outputs(id, stored, &mut results).await.map_err(text)?;
-
-            let mut outputs = Vec::new();
-            let mut bytes = 0;
-            for (index, end) in &results {
-                let mut listed = list_outputs(*index, end, &*chunks);
-                while let Some((index, output)) = listed.next().await {
-                    let output = output
-                        .map_err(|error| format!("cannot list the files of item {}: {error}", index + 1))?;
-                    bytes += encoded_len(&output);
-                    outputs.push((index, output));
-                    if bytes >= CALL_BYTES {
-                        self.save(group, id, &destination, std::mem::take(&mut outputs)).await?;
-                        bytes = 0;
-                    }
-                }
-            }
-            if !outputs.is_empty() {
-                self.save(group, id, &destination, outputs).await?;
-            }
-
-            cursor = next;
-            self.cursors.insert(id, cursor);
-        }
-        Ok(())
-    }
-
-    async fn save(
-        &mut self,
-        group: &Group,
-        batch: BatchId,
-        destination: &Destination,
-        outputs: Vec<SavedOutput>,
-    ) -> Result<(), Problem> {
-        let size = |(_, output): &SavedOutput| match output {
-            Output::File { file, .. } => file.content.size(),
-            Output::EmptyDirectory(_) => 0,
-        };
-        let bytes = outputs.iter().map(size).fold(0, u64::saturating_add);
-        let request = SessionRequest::Save { batch, destination: destination.clone(), outputs };
-        self.call(group, request, bytes).await.map(drop)
-    }
-
-    /// Sends a request to the session. Opens a session first if there is none.
-    async fn call(
-        &mut self,
-        group: &Group,
-        request: SessionRequest,
-        file_bytes: u64,
-    ) -> Result<Response, Problem> {
-        let session = match self.session.take() {
-            Some(session) => session,
-            None => self.open(group).await?,
-        };
-        let response = match self.session.insert(session) {
-            Session::Directory { worker, id } => {
-                worker.call(Request::Session(*id, request), file_bytes).await
-            }
-            Session::Bucket(uploads) => {
-                uploads.serve(group, request).await.map_err(|it| it.to_string().into())
-            }
-        };
-        self.keep_alive_at = Instant::now() + KEEP_ALIVE;
-        response
-    }
-
-    async fn open(&mut self, group: &Group) -> Result<Session, Problem> {
-        let Publisher { service, files, entropy, .. } = &self.publisher;
-        if let Some((buckets, url)) = self.buckets(group).zip(group.first().header.spec.s3_output()) {
-            let uploads =
-                Uploads::open(buckets, files.clone(), entropy.clone(), (group, url), &mut self.failed).await;
-            return Ok(Session::Bucket(Box::new(uploads.map_err(|error| error.to_string())?)));
-        }
-
-        let worker = match Worker::find(service, group, &self.failed).await {
-            Err(_) if !self.failed.is_empty() => {
-                self.failed.clear();
-                Worker::find(service, group, &[]).await?
-            }
-            found => found?,
-        };
-
-        let id = entropy.bits64();
-        let output = group.first().header.spec.fields.get().ok().flatten();
-        if let Err(problem) = worker.call(Request::Open { session: id, output }, 0).await {
-            self.failed.push(worker.name);
-            return Err(problem);
-        }
-        Ok(Session::Directory { worker, id })
     }
 
     /// Makes the saved files durable. Then records a publication for each member whose items have ended.
@@ -318,59 +186,59 @@ impl Run {
         let entries = || group.members.iter().map(|(_, stored)| &stored.entry);
         let is_last = entries().all(|entry| entry.ending().is_some());
         let has_succeeded = entries().all(|entry| entry.state_of_items() == BatchState::Succeeded);
+        let place = group.first().header.spec.route().results;
 
-        // Without an open session there are no files to sync, so no worker is needed. The exception is an in-place batch that
-        // has succeeded, whose output directory still has to be checked.
-        let spec = &group.first().header.spec;
-        let is_in_place = spec.in_place().is_some();
-        let mut synced = Synced::default();
-        if self.session.is_some() || (has_succeeded && is_in_place) {
-            let request =
-                if is_last { SessionRequest::Finish { has_succeeded } } else { SessionRequest::Sync };
-            let Response::Synced(response) = self.call(group, request, 0).await? else {
-                return Err("the worker has sent an invalid response".to_owned().into());
-            };
-            synced = response;
-        }
+        // Without an open session there are no files to sync, so no worker is needed. The exception is a batch that has
+        // succeeded, whose destination still has to be inspected.
+        let synced = match (self.session.is_open() || (has_succeeded && place.is_published()), is_last) {
+            (true, true) => self.session.finish(group, has_succeeded).await?,
+            (true, false) => self.session.sync(group).await?,
+            (false, _) => Synced::default(),
+        };
 
-        let Synced { unsaved, report } = synced;
-        let refusal = match &report {
-            Some(report) if has_succeeded => strict_failure(group, report),
+        let rules = Rules { allows_replacing: true, ..Rules::of(group.specs()) };
+        let refusal = match &synced.report {
+            Some(report) if has_succeeded => report.failure(rules),
             _ => None,
         };
 
+        if let Some(FindingKind::Changed(_)) = refusal {
+            // A retry must not succeed without the results that are gone.
+            let changes = Vec::from_iter(group.members.iter().map(|(id, stored)| (*id, &**stored, 0)));
+            self.publisher.catalog.record_deliveries(&changes).await?;
+        } else {
+            self.session.record_delivery(group, &synced).await?;
+        }
+
         let mut changes = Vec::new();
         for (id, stored) in ended_members(group) {
-            let own = unsaved.iter().find(|(member, _)| *member == id).map(|(_, it)| it);
+            let own = synced.unsaved.iter().find(|(member, _)| *member == id).map(|(_, it)| it.clone());
             let publication = Publication {
                 covers: stored.entry.ending(),
                 // Delete the hidden files only after a success, because a retry of a failed batch needs them.
-                is_cleaning: has_succeeded && is_in_place,
-                unsaved: own.or(refusal.as_ref()).cloned(),
-                report: report.clone(),
+                is_cleaning: has_succeeded && place.has_hidden_files(),
+                unsaved: own.or_else(|| refusal.as_ref().map(strict_failure)),
+                report: synced.report.clone(),
                 ..Publication::default()
             };
             changes.push((id, stored, publication));
         }
 
-        let is_recorded = self.publisher.catalog.record_publications(changes).await.map_err(text)?;
-        if is_last && !(is_recorded && has_succeeded) {
-            self.session = None;
-            self.cursors.clear();
+        // The session's worker is kept only to delete the hidden files.
+        let is_recorded = self.publisher.catalog.record_publications(changes).await?;
+        if is_last && !(is_recorded && has_succeeded && place.has_hidden_files()) {
+            self.session.reset();
         }
         Ok(())
     }
 
     async fn clean(&mut self, group: &Group) -> Result<(), Problem> {
-        let worker = match self.session.take() {
-            Some(Session::Directory { worker, .. }) => Some(worker),
-            _ => None,
-        };
-        clean(&self.publisher.service, group, worker).await;
+        routes::clean(&self.publisher.cluster, &Subject::of(group), self.session.reset()).await;
 
         let cleaning = group.members.iter().filter(|(_, it)| publication(&it.entry).is_cleaning);
         let changes = cleaning
             .map(|(id, it)| (*id, &**it, Publication { is_cleaning: false, ..publication(&it.entry) }));
-        self.publisher.catalog.record_publications(changes.collect()).await.map(drop).map_err(text)
+        self.publisher.catalog.record_publications(changes.collect()).await?;
+        Ok(())
     }
 }

@@ -112,6 +112,9 @@ fn activity(steps: &[Status]) -> Option<Activity> {
             // A marker always fits.
             _ = sum.fields.set(&crate::model::options::Held);
         }
+        if part.is_saving_blocked() {
+            _ = sum.fields.set(&crate::model::options::SavingBlocked);
+        }
         if part.is_at_quota() {
             _ = sum.fields.set(&crate::model::options::AtQuota);
         }

@@ -12,6 +12,7 @@ use crate::catalog::{Group, Stored};
 use crate::model::backend::{Filter, Response, WAIT_MAX};
 use crate::model::entry::Entry;
 use crate::model::error::{BatchError, BatchErrorKind};
+use crate::model::options::SavingBlocked;
 use crate::model::{BatchState, ItemResult, Items, PAGE_BYTES_MAX, Status, encoded_len};
 
 /// The number of batches in one page of a list.
@@ -93,7 +94,7 @@ impl Session {
             let _ = totals.fields.set(report);
         }
 
-        let activity = match state {
+        let mut activity = match state {
             BatchState::Running if stored.entry.ending().is_some() => {
                 publication_reason(&stored.entry).map(|reason| self.parts.schedulers.idle_activity(reason))
             }
@@ -109,6 +110,13 @@ impl Session {
             }
             _ => None,
         };
+        if let Some(activity) = &mut activity
+            && stored.entry.publication.as_ref().is_some_and(|it| it.obstacle.is_some())
+        {
+            // A marker always fits.
+            let _ = activity.fields.set(&SavingBlocked);
+        }
+
         Status {
             id,
             spec,

@@ -24,6 +24,7 @@ use crate::text::escape;
 /// accepted its batch.
 pub struct Marker {
     path: PathBuf,
+    owner_path: PathBuf,
     /// The output directory and those of its parents that did not exist, from the innermost.
     created: Vec<PathBuf>,
     is_submitted: AtomicBool,
@@ -42,7 +43,12 @@ impl Marker {
 
         let mut settings =
             InPlace { directory: bytes(&out), marker: SystemEntropy::new().bits64(), ..InPlace::default() };
-        let marker = Self { path: settings.marker_path(), created, is_submitted: false.into() };
+        let marker = Self {
+            path: settings.marker_path(),
+            owner_path: settings.owner_path(),
+            created,
+            is_submitted: false.into(),
+        };
         fs::create_dir(&marker.path)?;
 
         let metadata = marker.path.metadata()?;
@@ -63,6 +69,18 @@ impl Marker {
     /// Leaves the marker to the cluster.
     pub(super) fn hand_over(&self) {
         self.is_submitted.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns a note if a worker has shown that the results will belong to another Unix user than the submitter.
+    pub(super) fn owner_note(&self) -> Option<String> {
+        let owner = self.owner_path.symlink_metadata().ok()?.uid();
+        if owner == self.path.metadata().ok()?.uid() {
+            return None;
+        }
+        Some(format!(
+            "the results will belong to the workers' Unix user with the ID {owner}; to change or delete them yourself, give \
+             the output directory a group that you both have, make it setgid, and submit with umask 002"
+        ))
     }
 
     /// Deletes the marker and the hidden files in it. Call this once a cluster that ends with the command has stopped.

@@ -5,6 +5,7 @@
 //!
 //! This module is only for crates of this workspace at the same version. Its API is not stable.
 
+mod aws_profile;
 pub mod content;
 pub mod definition;
 pub mod dependencies;

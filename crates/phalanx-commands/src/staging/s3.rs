@@ -6,32 +6,13 @@ use phalanx_batch::internal::{S3Files, S3Input, S3Url, Status, Totals};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::Word;
 
+use super::aws_profile::KEY_VARIABLES;
+pub use super::aws_profile::profile_from_environment;
 use super::part::Part;
 use crate::form::{BatchForm, FormError};
 
 /// The name of the secret with the keys, unless the batch names another one.
 const DEFAULT_SECRET: &str = "s3";
-
-/// The environment variables with keys.
-const KEY_VARIABLES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-
-/// The environment variables that select the endpoint.
-const ENDPOINT_VARIABLES: [&str; 5] =
-    ["AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"];
-
-/// Returns the secret that the environment variables of this process stand for, for a cluster that has no vault of its own.
-pub fn profile_from_environment() -> Result<String, String> {
-    let value = |name: &str| env::var(name).ok().filter(|value| !value.is_empty());
-    if let Some(name) = KEY_VARIABLES[..2].iter().find(|name| value(name).is_none()) {
-        return Err(format!(
-            "an s3:// URL needs keys, but {name} is not set; for a profile of the AWS CLI, run \
-             `eval \"$(aws configure export-credentials --format env)\"`"
-        ));
-    }
-
-    let names = KEY_VARIABLES.into_iter().chain(ENDPOINT_VARIABLES);
-    Ok(names.filter_map(|name| Some(format!("{name}={}\n", value(name)?))).collect())
-}
 
 /// Returns why a batch or step has failed before any item ran, if its buckets are the reason. A retry checks them again.
 pub fn listing_failure(status: &Status) -> Option<&str> {

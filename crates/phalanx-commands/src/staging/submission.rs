@@ -57,6 +57,11 @@ impl<'a> Submission<'a> {
         for part in parts {
             self.send(part).await?;
         }
+
+        // The marker is deleted when the batch has succeeded.
+        if let Some(note) = marker.as_ref().and_then(|marker| marker.owner_note()) {
+            self.warnings.note(&note);
+        }
         self.writer.finish().await?;
 
         if let Some(marker) = marker {

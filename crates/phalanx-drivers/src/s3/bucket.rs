@@ -1,18 +1,17 @@
-//! Lists and downloads objects, and checks the permission to write.
+//! Lists objects, and checks the permission to write.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{StreamExt, stream};
-use phalanx_jobs::items::CHUNK_BYTES;
-use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, Page, S3Error, Upload, Written};
-use reqwest::{Method, Response, StatusCode};
+use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, Page, S3Error, Terms, Upload, Written};
+use reqwest::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
-use super::client::{Action, Client, Failure, Request, header, read_piece};
+use super::checksum::BodyHash;
+use super::client::{Action, Client, Failure, Request};
+use super::download::{download, version};
 use super::upload::Uploader;
-use super::xml::{Listing, decode_key};
+use super::xml::{Listing, OpenUpload, decode_key};
 
 /// The number of objects in a page. With the longest keys, a page still fits into one message between nodes.
 const PAGE_OBJECTS: &str = "500";
@@ -48,32 +47,10 @@ impl S3Bucket {
                 return Err(invalid());
             }
             let modified = humantime::parse_rfc3339_weak(&listed.last_modified).map_err(|_| invalid())?;
-            objects.push((Object { key, len: listed.size, etag: unquoted(&listed.etag) }, modified));
+            objects
+                .push((Object { key, len: listed.size, version: version(&listed.etag, modified) }, modified));
         }
         Ok(Page { objects, next })
-    }
-
-    async fn download(&self, key: &str) -> Result<Download, Failure> {
-        let response = self.client.send(&Request::new(Method::GET, key)).await?;
-        let Some((len, etag)) = response.content_length().zip(header(&response, "etag")) else {
-            return Err(Failure::broken("the response lacks the object's size or ETag"));
-        };
-        let object = Object { key: key.to_owned(), len, etag: unquoted(etag) };
-
-        let reader = Reader {
-            client: self.client.clone(),
-            object: object.clone(),
-            response: Some(response),
-            received: 0,
-            buffer: Bytes::new(),
-        };
-        let body = stream::try_unfold(reader, |mut reader| async move {
-            match reader.next().await {
-                Ok(piece) => Ok(piece.map(|piece| (piece, reader))),
-                Err(failure) => Err(reader.client.explain(Action::Read, &reader.object.key, &failure)),
-            }
-        });
-        Ok(Download { object, body: body.boxed() })
     }
 
     /// Checks the permission to write below `prefix`, without writing anything. The check sends a part of a multipart
@@ -82,7 +59,11 @@ impl S3Bucket {
     async fn probe(&self, prefix: &str) -> Result<(), Failure> {
         let key = format!("{prefix}phalanx-check");
         let query = [("partNumber", "1"), ("uploadId", "none")];
-        let request = Request { query: &query, ..Request::new(Method::PUT, &key) };
+        let request = Request {
+            query: &query,
+            headers: &[BodyHash::of(&[]).header()],
+            ..Request::new(Method::PUT, &key)
+        };
 
         // Some servers, such as moto, answer with an internal error every time. Only a real upload can test those.
         let is_inconclusive = |failure: &Failure| failure.status == Some(StatusCode::INTERNAL_SERVER_ERROR);
@@ -103,7 +84,36 @@ impl S3Bucket {
         // status 403, because write-only access keys cannot list.
         match self.page(&key, None).await {
             Err(failure) if failure.status != Some(StatusCode::FORBIDDEN) => Err(failure),
-            _ => Ok(()),
+            _ => self.probe_encryption(&key).await,
+        }
+    }
+
+    /// Checks that the bucket accepts the encryption of new objects. A server decides that when an upload starts, so this
+    /// starts one, provided that the keys may abort it again.
+    async fn probe_encryption(&self, key: &str) -> Result<(), Failure> {
+        let abort = async |id: &str| {
+            self.client
+                .send_once(&Request { query: &[("uploadId", id)], ..Request::new(Method::DELETE, key) })
+                .await
+        };
+        if abort("none")
+            .await
+            .is_err_and(|failure| !matches!(&*failure.code, "NoSuchUpload" | "InvalidArgument"))
+        {
+            return Ok(());
+        }
+
+        let headers = &self.client.profile.encryption;
+        let create = Request { query: &[("uploads", "")], headers, ..Request::new(Method::POST, key) };
+        match self.client.fetch(&create).await {
+            Ok(OpenUpload { upload_id, .. }) => {
+                // An upload that stays has no parts, and so costs nothing.
+                let _ = abort(&upload_id).await;
+                Ok(())
+            }
+            // A server without multipart uploads still takes small results.
+            Err(failure) if failure.code == "NotImplemented" && headers.is_empty() => Ok(()),
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -120,9 +130,9 @@ impl Bucket for S3Bucket {
     }
 
     fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Result<Download, S3Error>> {
-        Box::pin(
-            async move { self.download(key).await.map_err(|it| self.client.explain(Action::Read, key, &it)) },
-        )
+        Box::pin(async move {
+            download(&self.client, key).await.map_err(|it| self.client.explain(Action::Read, key, &it))
+        })
     }
 
     fn check_writable<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<(), S3Error>> {
@@ -131,65 +141,12 @@ impl Bucket for S3Bucket {
         })
     }
 
-    fn put<'a>(&'a self, upload: &'a Upload, body: Body<'a>) -> BoxFuture<'a, Result<Written, S3Error>> {
-        Box::pin(Uploader { client: &self.client, buffers: &self.buffers, upload }.run(body))
-    }
-}
-
-fn unquoted(etag: &str) -> String {
-    etag.trim_matches('"').to_owned()
-}
-
-/// Reads one version of an object. If the download is interrupted, resumes it with a range request.
-struct Reader {
-    client: Arc<Client>,
-    object: Object,
-    response: Option<Response>,
-    received: u64,
-    /// The received bytes that have not been returned yet.
-    buffer: Bytes,
-}
-
-impl Reader {
-    async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
-        let mut backoff = self.client.backoff();
-        while self.buffer.is_empty() && self.received < self.object.len {
-            match self.receive().await {
-                Ok(()) => {}
-                Err(failure) if failure.status == Some(StatusCode::PRECONDITION_FAILED) => {
-                    return Err(Failure::broken("the object was replaced during its download"));
-                }
-                Err(failure) => backoff.wait(failure).await?,
-            }
-        }
-
-        let piece = self.buffer.split_to(self.buffer.len().min(CHUNK_BYTES));
-        Ok((!piece.is_empty()).then_some(piece))
-    }
-
-    /// Fills the buffer. After a failure, the next call sends a new request.
-    async fn receive(&mut self) -> Result<(), Failure> {
-        let mut response = match self.response.take() {
-            Some(response) => response,
-            None => self.resume().await?,
-        };
-
-        self.buffer =
-            read_piece(&mut response).await?.ok_or_else(|| Failure::broken("the response is incomplete"))?;
-        self.received += self.buffer.len() as u64;
-        self.response = Some(response);
-        Ok(())
-    }
-
-    async fn resume(&self) -> Result<Response, Failure> {
-        let Object { key, len, etag } = &self.object;
-        let headers = [("if-match", format!("\"{etag}\"")), ("range", format!("bytes={}-", self.received))];
-        let response =
-            self.client.send_once(&Request { headers: &headers, ..Request::new(Method::GET, key) }).await?;
-
-        // A proxy may ignore `If-Match` or `Range`, so check that the response is the rest of the same version.
-        let is_rest = response.content_length() == Some(len - self.received)
-            && header(&response, "etag").map(unquoted).as_ref() == Some(etag);
-        if is_rest { Ok(response) } else { Err(Failure::broken("the server cannot resume the download")) }
+    fn put<'a>(
+        &'a self,
+        upload: &'a Upload,
+        terms: Terms,
+        body: Body<'a>,
+    ) -> BoxFuture<'a, Result<Written, S3Error>> {
+        Box::pin(Uploader { client: &self.client, buffers: &self.buffers, upload, terms }.run(body))
     }
 }

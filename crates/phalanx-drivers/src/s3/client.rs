@@ -13,17 +13,14 @@ use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequest;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use phalanx_jobs::items::s3::S3Error;
-use reqwest::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
-use reqwest::redirect::Policy;
+use reqwest::header::{ACCEPT_ENCODING, CONTENT_LENGTH, HeaderMap, HeaderValue};
 use reqwest::{Method, Response, StatusCode};
-use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::profile::Profile;
+use super::sites::{Site, Sites, is_region};
 use super::xml::{self, ErrorDocument};
-
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long to wait for a response, or for the next piece of its body.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,26 +54,6 @@ const INVALID_OBJECT_CODES: [&str; 7] = [
     "XMinioParentIsObject",
 ];
 
-/// Creates the HTTP client that all buckets share. It does not follow redirects, because one could lead to an endpoint that
-/// is not allowed.
-pub(super) fn connection_pool() -> Result<reqwest::Client, String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-
-    let failed = |error: &dyn Error| format!("the worker cannot create an HTTP client: {error}");
-    let tls = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| failed(&error))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-
-    // Never decompress an object that has a `Content-Encoding`, even if another crate enables those features of reqwest.
-    let builder = reqwest::Client::builder().no_gzip().no_brotli().no_zstd().no_deflate();
-    let builder =
-        builder.use_preconfigured_tls(tls).redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
-    builder.build().map_err(|error| failed(&error))
-}
-
 /// A request about an object, or about the bucket if the key is empty.
 pub(super) struct Request<'a> {
     pub(super) method: Method,
@@ -84,11 +61,12 @@ pub(super) struct Request<'a> {
     pub(super) query: &'a [(&'a str, &'a str)],
     pub(super) headers: &'a [(&'static str, String)],
     pub(super) body: Bytes,
+    pub(super) accepts_gzip: bool,
 }
 
 impl<'a> Request<'a> {
     pub(super) fn new(method: Method, key: &'a str) -> Self {
-        Self { method, key, query: &[], headers: &[], body: Bytes::new() }
+        Self { method, key, query: &[], headers: &[], body: Bytes::new(), accepts_gzip: false }
     }
 }
 
@@ -98,19 +76,21 @@ pub(super) struct Failure {
     pub(super) status: Option<StatusCode>,
     /// The server's error code, which is empty if it has sent none.
     pub(super) code: String,
+    /// The region in which the server expects the request, if it was signed for another one.
+    region: Option<String>,
     reason: String,
 }
 
 impl Failure {
     /// Returns the failure of a request that got no usable response. Such a failure counts as temporary.
     pub(super) fn broken(reason: impl Into<String>) -> Self {
-        Self { status: None, code: String::new(), reason: reason.into() }
+        Self { status: None, code: String::new(), region: None, reason: reason.into() }
     }
 
     /// Returns a failure that the client has detected itself, and that a retry cannot fix, such as an invalid TLS
     /// certificate. It gets the status 400, so that it does not count as temporary.
-    fn permanent(code: &str, reason: String) -> Self {
-        Self { status: Some(StatusCode::BAD_REQUEST), code: code.to_owned(), reason }
+    pub(super) fn permanent(code: &str, reason: String) -> Self {
+        Self { status: Some(StatusCode::BAD_REQUEST), code: code.to_owned(), region: None, reason }
     }
 
     fn of_transport(error: &reqwest::Error) -> Self {
@@ -119,18 +99,29 @@ impl Failure {
             Some(rustls::Error::InvalidMessage(_)) if error.is_connect() => {
                 Self::permanent("", "the server does not speak TLS: use an http:// endpoint".to_owned())
             }
-            Some(rustls::Error::InvalidCertificate(_)) => {
-                Self::permanent("", format!("{cause}; for a private CA, set SSL_CERT_FILE on the workers"))
+            Some(rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer)) => {
+                Self::permanent(
+                    "",
+                    format!("{cause}; for a private CA, set AWS_CA_BUNDLE in the workers' environment"),
+                )
             }
+            Some(rustls::Error::InvalidCertificate(_)) => Self::permanent("", cause.to_string()),
             _ => Self::broken(cause.to_string()),
         }
     }
 
     pub(super) fn is_temporary(&self) -> bool {
         let is_overload = |status: StatusCode| matches!(status.as_u16(), 408 | 429 | 500 | 502..);
-        self.status.is_none_or(is_overload) || matches!(&*self.code, "RequestTimeout" | "OperationAborted")
+        self.status.is_none_or(is_overload)
+            || matches!(
+                &*self.code,
+                "RequestTimeout" | "OperationAborted" | "BadDigest" | "ConditionalRequestConflict"
+            )
     }
 }
+
+/// The code of the failure for a bucket in a region whose endpoint the worker does not allow.
+const ENDPOINT_NOT_ALLOWED: &str = "PhalanxEndpointNotAllowed";
 
 /// Returns the innermost cause of an error. `io::Error::source` skips the error that an I/O error wraps, so this function
 /// unwraps that one with `get_ref`.
@@ -175,9 +166,10 @@ impl Backoff {
 
 pub(super) struct Client {
     http: reqwest::Client,
-    profile: Profile,
+    sites: Arc<Sites>,
+    pub(super) profile: Profile,
     bucket: String,
-    /// The URL of the bucket.
+    /// The URL of the bucket at the configured endpoint.
     pub(super) location: String,
     retry_timeout: Duration,
 }
@@ -185,12 +177,18 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(
         http: reqwest::Client,
+        sites: Arc<Sites>,
         profile: Profile,
         bucket: &str,
         retry_timeout: Duration,
     ) -> Self {
-        let location = format!("{}/{}", profile.endpoint, utf8_percent_encode(bucket, QUERY));
-        Self { http, profile, bucket: bucket.to_owned(), location, retry_timeout }
+        let location = format!("{}/{}", profile.site.endpoint, utf8_percent_encode(bucket, QUERY));
+        Self { http, sites, profile, bucket: bucket.to_owned(), location, retry_timeout }
+    }
+
+    /// Returns where the requests go, or why the worker may not send them there.
+    pub(super) fn site(&self) -> Result<Site, String> {
+        self.sites.find(&self.profile.site, &self.location)
     }
 
     pub(super) fn backoff(&self) -> Backoff {
@@ -199,17 +197,23 @@ impl Client {
 
     /// Converts the failure of a request for `key` into an error with a message for the user.
     pub(super) fn explain(&self, action: Action, key: &str, failure: &Failure) -> S3Error {
-        let (verb, permission) = match action {
-            Action::List => ("list", "s3:ListBucket"),
-            Action::Read => ("read", "s3:GetObject"),
-            Action::Write => ("write to", "s3:PutObject"),
+        if failure.code == ENDPOINT_NOT_ALLOWED {
+            return S3Error::NotAllowed(failure.reason.clone());
+        }
+
+        let verb = match action {
+            Action::List => "list",
+            Action::Read => "read",
+            Action::Write => "write to",
         };
-        let Self { bucket, profile: Profile { endpoint, .. }, .. } = self;
+        let endpoint = self.site().unwrap_or_else(|_| self.profile.site.clone()).endpoint;
         let key = String::from_iter(key.escape_debug().take(MESSAGE_CHARS_MAX));
 
-        let mut message = format!("cannot {verb} s3://{bucket}/{key} at {endpoint}: {}", failure.reason);
+        let mut message =
+            format!("cannot {verb} s3://{}/{key} at {endpoint}: {}", self.bucket, failure.reason);
         if failure.code == "AccessDenied" {
-            message += &format!("; the keys need the permission {permission}");
+            message += "; ";
+            message += self.permission_hint(action);
         }
 
         // `NoSuchUpload` is temporary too: a worker that completes an upload aborts the other uploads of the same key, and
@@ -220,6 +224,22 @@ impl Client {
             S3Error::InvalidObject(message)
         } else {
             S3Error::Refused(message)
+        }
+    }
+
+    fn permission_hint(&self, action: Action) -> &'static str {
+        match action {
+            _ if self.profile.credential.is_none() => {
+                "the request has no keys, because AWS_SKIP_SIGNATURE is set"
+            }
+            Action::List => {
+                "the keys need the permission s3:ListBucket, and Requester Pays needs AWS_REQUEST_PAYER=requester"
+            }
+            Action::Read => "the keys need the permission s3:GetObject, and with KMS also kms:Decrypt",
+            Action::Write => {
+                "the keys need the permission s3:PutObject, and with KMS also kms:GenerateDataKey; if the bucket's policy \
+                 demands encryption, set AWS_SERVER_SIDE_ENCRYPTION"
+            }
         }
     }
 
@@ -252,9 +272,23 @@ impl Client {
         }
     }
 
+    /// Sends a request without retrying it, except to the bucket's own region.
     pub(super) async fn send_once(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let site = || self.site().map_err(|reason| Failure::permanent(ENDPOINT_NOT_ALLOWED, reason));
+
+        let first = site()?;
+        match self.send_to(&first, request).await {
+            Err(Failure { region: Some(region), .. }) if region != first.region => {
+                self.sites.note_region(&self.location, &region);
+                self.send_to(&site()?, request).await
+            }
+            sent => sent,
+        }
+    }
+
+    async fn send_to(&self, site: &Site, request: &Request<'_>) -> Result<Response, Failure> {
         let invalid = || Failure::permanent("InvalidURI", "the key cannot be used in a URL".to_owned());
-        let signed = self.sign(request).ok_or_else(invalid)?;
+        let signed = self.sign(site, request).ok_or_else(invalid)?;
 
         let limit = IDLE_TIMEOUT + Duration::from_secs(request.body.len() as u64 / BYTES_PER_SECOND_MIN);
         let response = timeout(limit, self.http.execute(signed)).await.map_err(|_| silence())?;
@@ -268,13 +302,13 @@ impl Client {
         Err(self.refusal(status, &headers, &read_document(response).await?))
     }
 
-    fn sign(&self, request: &Request<'_>) -> Option<reqwest::Request> {
+    fn sign(&self, site: &Site, request: &Request<'_>) -> Option<reqwest::Request> {
         // A URL parser would resolve the segments `.` and `..`, so the request would refer to another object.
         if request.key.split('/').any(|name| matches!(name, "." | "..")) {
             return None;
         }
 
-        let mut url = self.location.clone();
+        let mut url = format!("{}/{}", site.endpoint, utf8_percent_encode(&self.bucket, QUERY));
         if !request.key.is_empty() {
             url += &format!("/{}", utf8_percent_encode(request.key, PATH));
         }
@@ -289,11 +323,19 @@ impl Client {
         for (name, value) in request.headers {
             signed.headers_mut().insert(*name, HeaderValue::from_str(value).ok()?);
         }
-        let Profile { credential, region, .. } = &self.profile;
-        AwsAuthorizer::new(credential, "s3", region).try_authorize(&mut signed, None).ok()?;
+        if self.profile.pays {
+            signed.headers_mut().insert("x-amz-request-payer", HeaderValue::from_static("requester"));
+        }
+        if let Some(credential) = &self.profile.credential {
+            AwsAuthorizer::new(credential, "s3", &site.region).try_authorize(&mut signed, None).ok()?;
+        }
 
         let mut builder =
             self.http.request(request.method.clone(), url).headers(signed.into_parts().0.headers);
+        if request.accepts_gzip {
+            // Proxies change this header, so it is not signed.
+            builder = builder.header(ACCEPT_ENCODING, "gzip");
+        }
         if matches!(request.method, Method::PUT | Method::POST) {
             // S3 requires the length even of an empty body.
             builder = builder.header(CONTENT_LENGTH, request.body.len()).body(request.body.clone());
@@ -303,16 +345,22 @@ impl Client {
 
     /// Converts an error response, or a response with an unexpected body, into a failure.
     fn refusal(&self, status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Failure {
-        let ErrorDocument { code, message } = xml::parse(body).unwrap_or_default();
-        let region = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
-        let is_misdirected = status.is_redirection() || code == "AuthorizationHeaderMalformed";
+        let ErrorDocument { code, message, region } = xml::parse(body).unwrap_or_default();
+
+        // The response to HEAD has no body, and so no code.
+        let is_misdirected = status.is_redirection()
+            || code == "AuthorizationHeaderMalformed"
+            || (status == StatusCode::BAD_REQUEST
+                && matches!(&*code, "" | "IllegalLocationConstraintException"));
+        let named = headers.get("x-amz-bucket-region").and_then(|value| value.to_str().ok());
+        let region = named.map(str::to_owned).or(region).filter(|region| is_misdirected && is_region(region));
 
         let wrong = |name| {
             format!("{code}: replace {name}, which a cluster reads from the batch's secret in its vault")
         };
-        let reason = match (&*code, region) {
-            (_, Some(region)) if is_misdirected => {
-                format!("the bucket is in the region {region}: set AWS_REGION")
+        let reason = match (&*code, &region) {
+            (_, Some(region)) if status.is_redirection() => {
+                format!("the bucket is in the region {region}, which this endpoint does not serve")
             }
             ("InvalidAccessKeyId", _) => wrong("AWS_ACCESS_KEY_ID"),
             ("SignatureDoesNotMatch", _) => wrong("AWS_SECRET_ACCESS_KEY"),
@@ -325,7 +373,12 @@ impl Client {
             ("", _) => format!("HTTP {status}"),
             _ => self.profile.redact(&format!("{code}: {}", message.trim_end_matches('.'))),
         };
-        Failure { status: Some(status), code, reason: reason.chars().take(MESSAGE_CHARS_MAX).collect() }
+        Failure {
+            status: Some(status),
+            code,
+            region,
+            reason: reason.chars().take(MESSAGE_CHARS_MAX).collect(),
+        }
     }
 }
 

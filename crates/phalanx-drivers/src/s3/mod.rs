@@ -5,8 +5,13 @@
 //! drivers must be enabled.
 
 mod bucket;
+mod checksum;
 mod client;
+mod download;
+mod existing;
 mod profile;
+mod sites;
+mod tls;
 mod upload;
 mod xml;
 
@@ -18,6 +23,10 @@ use tokio::sync::Semaphore;
 
 use self::client::Client;
 use self::profile::{Profile, parse_endpoint};
+use self::sites::Sites;
+
+/// The end of the name of a bucket of S3 Express One Zone, which has other hosts and its own authentication.
+const DIRECTORY_BUCKET_SUFFIX: &str = "--x-s3";
 
 /// The S3 endpoints that a worker may contact. Pass them to the method `s3` of the node's builder.
 ///
@@ -30,8 +39,7 @@ use self::profile::{Profile, parse_endpoint};
 /// # Ok::<(), phalanx_drivers::s3::InvalidEndpoint>(())
 /// ```
 pub struct Endpoints {
-    /// The normalized URLs, or `None` if every endpoint is allowed.
-    allowed: Option<Vec<String>>,
+    sites: Arc<Sites>,
     /// The connection pool. Loading the system's certificates takes time, so it is created on first use.
     http: OnceLock<Result<reqwest::Client, String>>,
     /// Limits the memory that buffers the parts of uploads. One permit is one MiB.
@@ -62,7 +70,7 @@ impl Endpoints {
         }
 
         Ok(Self {
-            allowed: (!allows_all).then_some(allowed),
+            sites: Arc::new(Sites::new((!allows_all).then_some(allowed))),
             http: OnceLock::new(),
             buffers: Arc::new(Semaphore::new(upload::BUFFERS_MIB as usize)),
         })
@@ -77,16 +85,16 @@ impl S3Access for Endpoints {
         retry_timeout: Duration,
     ) -> Result<Arc<dyn Bucket>, S3Error> {
         let profile = Profile::parse(profile).map_err(S3Error::Refused)?;
-        let endpoint = &profile.endpoint;
-        if self.allowed.as_ref().is_some_and(|allowed| !allowed.contains(endpoint)) {
-            return Err(S3Error::NotAllowed(format!(
-                "the worker does not allow the endpoint {endpoint}: add it to drivers.s3.endpoints in the worker's \
-                 configuration, and restart the worker"
-            )));
+        if bucket.ends_with(DIRECTORY_BUCKET_SUFFIX) {
+            let message = format!(
+                "{bucket} is a directory bucket, which is not supported: use a general purpose bucket"
+            );
+            return Err(S3Error::Refused(message));
         }
 
-        let http = self.http.get_or_init(client::connection_pool).clone().map_err(S3Error::NotAllowed)?;
-        let client = Arc::new(Client::new(http, profile, bucket, retry_timeout));
+        let http = self.http.get_or_init(tls::connection_pool).clone().map_err(S3Error::NotAllowed)?;
+        let client = Arc::new(Client::new(http, self.sites.clone(), profile, bucket, retry_timeout));
+        client.site().map_err(S3Error::NotAllowed)?;
         Ok(Arc::new(bucket::S3Bucket { client, buffers: self.buffers.clone() }))
     }
 }
@@ -126,7 +134,11 @@ mod tests {
                 let lines = BufReader::new(&stream).lines().map_while(Result::ok);
                 let request: String = lines.take_while(|line| !line.is_empty()).collect();
 
-                let status = if request.starts_with("PUT") { put_status } else { 200 };
+                let status = match request.split(' ').next() {
+                    Some("PUT") => put_status,
+                    Some("GET") => 200,
+                    _ => 501,
+                };
                 let body = "<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>";
                 let length = body.len();
                 write!(

@@ -1,15 +1,19 @@
-//! Writes an object with one request or in parts. The signature of each request covers its body.
+//! Writes an object with one request or in parts. Each request has a checksum of its body.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use phalanx_jobs::items::s3::{Body, S3Error, Upload, Written};
+use phalanx_base::hex;
+use phalanx_jobs::items::s3::{Body, Overwrite, S3Error, Terms, Upload, Written};
 use quick_xml::escape::escape;
-use reqwest::Method;
+use reqwest::{Method, StatusCode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
+use super::checksum::BodyHash;
 use super::client::{Action, Client, Failure, Request, header};
+use super::existing::{BATCH, DIGEST, Existing, MD5, inspect};
 use super::xml::{CompletedUpload, OpenUpload, OpenUploads, decode_key};
 
 /// The limit on the memory that buffers the parts of all uploads on a worker.
@@ -24,13 +28,13 @@ const PARTS_MAX: u64 = 10_000;
 /// The number of an object's parts that are sent at once.
 const PARTS_IN_FLIGHT: usize = 3;
 
-const DIGEST: &str = "x-amz-meta-phalanx-digest";
-const BATCH: &str = "x-amz-meta-phalanx-batch";
+type Header = (&'static str, String);
 
 pub(super) struct Uploader<'a> {
-    pub(super) client: &'a Client,
+    pub(super) client: &'a Arc<Client>,
     pub(super) buffers: &'a Semaphore,
     pub(super) upload: &'a Upload,
+    pub(super) terms: Terms,
 }
 
 /// The body of one request, and the permit that counts it toward the worker's limit on upload buffers.
@@ -67,71 +71,126 @@ impl<'a> Splitter<'a> {
 
 impl<'a> Uploader<'a> {
     pub(super) async fn run(self, body: Body<'a>) -> Result<Written, S3Error> {
-        let Upload { key, len, .. } = self.upload;
-        let (written, is_present) = self.compare().await.map_err(|failure| self.explain(&failure))?;
+        let existing = inspect(self.client, self.upload, self.terms).await?;
+        let has_parts = self.upload.len > PART_BYTES;
 
-        let mut splitter = Splitter { body, buffers: self.buffers, rest: Bytes::new() };
-        if *len > PART_BYTES {
-            if !is_present {
-                self.put_parts(splitter).await?;
-            }
-            self.abort_others().await?;
-        } else if !is_present {
-            let part = splitter.take(*len).await?;
-            let request = Request {
-                headers: &self.metadata(),
-                body: part.bytes.clone(),
-                ..Request::new(Method::PUT, key)
+        let written = self.effect(&existing);
+        if written != Written::Kept && !matches!(existing, Existing::Equal { .. }) {
+            let splitter = Splitter { body, buffers: self.buffers, rest: Bytes::new() };
+            let condition = self.condition(&existing);
+            let is_written = if has_parts {
+                self.put_parts(splitter, condition).await?
+            } else {
+                self.put_whole(splitter, condition).await?
             };
-            self.client.send(&request).await.map_err(|failure| self.explain(&failure))?;
+
+            if !is_written {
+                return match existing {
+                    Existing::Unknown => Ok(Written::Kept),
+                    _ => Err(self
+                        .explain(&Failure::broken("another client has written the object at the same time"))),
+                };
+            }
+        }
+
+        if has_parts && written != Written::Kept {
+            self.abort_others().await?;
         }
         Ok(written)
+    }
+
+    /// Returns what the upload will do to the `existing` object.
+    fn effect(&self, existing: &Existing) -> Written {
+        match (existing, self.terms.overwrite) {
+            (Existing::Nothing | Existing::Unknown, _) => Written::New,
+            (Existing::Equal { is_own: true } | Existing::Result { is_own: true, .. }, _) => Written::New,
+            (Existing::Equal { .. }, _) => Written::Unchanged,
+            (Existing::Result { .. }, Overwrite::Anything | Overwrite::Results) => Written::Superseded,
+            (Existing::Foreign, Overwrite::Anything) => Written::Replaced,
+            (Existing::Result { .. } | Existing::Foreign, _) => Written::Kept,
+        }
+    }
+
+    /// Returns the header that makes the server refuse the upload if the key has changed since it was inspected.
+    fn condition(&self, existing: &Existing) -> Option<Header> {
+        match existing {
+            _ if self.terms.overwrite == Overwrite::Anything => None,
+            Existing::Result { etag, .. } => Some(("if-match", etag.clone()?)),
+            _ => Some(("if-none-match", "*".to_owned())),
+        }
+    }
+
+    /// Calls `send` with `condition`, and again without it if the server has no conditional writes. Returns false if the
+    /// condition has failed.
+    async fn send_if<F: Future<Output = Result<(), Failure>>>(
+        &self,
+        condition: Option<Header>,
+        send: impl Fn(Option<Header>) -> F,
+    ) -> Result<bool, S3Error> {
+        let is_conditional = condition.is_some();
+        let mut sent = send(condition).await;
+        if is_conditional && sent.as_ref().is_err_and(|failure| failure.code == "NotImplemented") {
+            sent = send(None).await;
+        }
+
+        match sent {
+            Ok(()) => Ok(true),
+            Err(failure) if is_conditional && failure.status == Some(StatusCode::PRECONDITION_FAILED) => {
+                Ok(false)
+            }
+            Err(failure) => Err(self.explain(&failure)),
+        }
     }
 
     fn explain(&self, failure: &Failure) -> S3Error {
         self.client.explain(Action::Write, &self.upload.key, failure)
     }
 
-    fn metadata(&self) -> [(&'static str, String); 2] {
-        let Upload { digest, batch, .. } = self.upload;
-        let digest = String::from_iter(digest.iter().map(|byte| format!("{byte:02x}")));
-        [(DIGEST, digest), (BATCH, batch.to_string())]
+    /// Returns the headers that describe the new object.
+    fn headers(&self) -> Vec<Header> {
+        let Upload { key, digest, batch, .. } = self.upload;
+        let mut headers = vec![(DIGEST, hex::encode(digest)), (BATCH, batch.to_string())];
+        headers.extend(mime_guess::from_path(key).first_raw().map(|kind| ("content-type", kind.to_owned())));
+        headers.extend(self.client.profile.encryption.iter().cloned());
+        headers
     }
 
-    /// Compares the upload with the object that is stored under its key. Returns whether the upload counts as new,
-    /// unchanged or a replacement, and whether that object already has the same content.
-    async fn compare(&self) -> Result<(Written, bool), Failure> {
-        let existing = match self.client.send(&Request::new(Method::HEAD, &self.upload.key)).await {
-            Ok(response) => response,
-            Err(failure) if failure.is_temporary() => return Err(failure),
-            // The object may not exist, or the access keys may lack the permission to read it. Any other problem makes the
-            // upload itself fail too, and is reported then.
-            Err(_) => return Ok((Written::New, false)),
-        };
+    /// Writes the object with one request. Returns false if the condition has failed.
+    async fn put_whole(
+        &self,
+        mut splitter: Splitter<'a>,
+        condition: Option<Header>,
+    ) -> Result<bool, S3Error> {
+        let part = splitter.take(self.upload.len).await?;
+        let hash = BodyHash::of(&part.bytes);
 
-        let [has_digest, is_own] =
-            self.metadata().map(|(name, value)| header(&existing, name) == Some(&value));
-        let is_present =
-            has_digest && header(&existing, "content-length") == Some(&self.upload.len.to_string());
-        let written = match (is_own, is_present) {
-            (true, _) => Written::New,
-            (false, true) => Written::Unchanged,
-            (false, false) => Written::Replaced,
+        let send = |condition: Option<Header>| {
+            let mut headers = self.headers();
+            headers.extend([hash.header(), (MD5, hash.hex())]);
+            headers.extend(condition);
+
+            let body = part.bytes.clone();
+            async move {
+                let request =
+                    Request { headers: &headers, body, ..Request::new(Method::PUT, &self.upload.key) };
+                self.client.send(&request).await.map(drop)
+            }
         };
-        Ok((written, is_present))
+        self.send_if(condition, send).await
     }
 
-    async fn put_parts(&self, splitter: Splitter<'a>) -> Result<(), S3Error> {
+    /// Writes the object in parts. Returns false if the condition has failed.
+    async fn put_parts(&self, splitter: Splitter<'a>, condition: Option<Header>) -> Result<bool, S3Error> {
         let create = Request {
             query: &[("uploads", "")],
-            headers: &self.metadata(),
+            headers: &self.headers(),
             ..Request::new(Method::POST, &self.upload.key)
         };
         let OpenUpload { upload_id, .. } =
             self.client.fetch(&create).await.map_err(|it| self.explain(&it))?;
 
-        let outcome = self.complete(&upload_id, splitter).await;
-        if outcome.is_err() {
+        let outcome = self.complete(&upload_id, splitter, condition).await;
+        if outcome != Ok(true) {
             // If this fails too, the next upload of the key aborts this one.
             let _ = self.abort(&upload_id).await;
         }
@@ -139,7 +198,12 @@ impl<'a> Uploader<'a> {
     }
 
     /// Sends all parts of an upload, and joins them.
-    async fn complete(&self, id: &str, splitter: Splitter<'a>) -> Result<(), S3Error> {
+    async fn complete(
+        &self,
+        id: &str,
+        splitter: Splitter<'a>,
+        condition: Option<Header>,
+    ) -> Result<bool, S3Error> {
         let Upload { key, len, .. } = self.upload;
         let part_bytes = PART_BYTES.max(len.div_ceil(PARTS_MAX));
         let parts = stream::try_unfold((splitter, 0), |(mut splitter, sent)| async move {
@@ -160,9 +224,16 @@ impl<'a> Uploader<'a> {
         }
         body += "</CompleteMultipartUpload>";
 
-        let request =
-            Request { query: &[("uploadId", id)], body: body.into(), ..Request::new(Method::POST, key) };
-        self.client.fetch::<CompletedUpload>(&request).await.map(drop).map_err(|it| self.explain(&it))
+        let send = |condition: Option<Header>| {
+            let body = Bytes::from(body.clone());
+            async move {
+                let headers = condition.as_slice();
+                let request =
+                    Request { query: &[("uploadId", id)], headers, body, ..Request::new(Method::POST, key) };
+                self.client.fetch::<CompletedUpload>(&request).await.map(drop)
+            }
+        };
+        self.send_if(condition, send).await
     }
 
     /// Sends one part, and returns its ETag.
@@ -170,6 +241,7 @@ impl<'a> Uploader<'a> {
         let number = number.to_string();
         let request = Request {
             query: &[("partNumber", &number), ("uploadId", id)],
+            headers: &[BodyHash::of(&part.bytes).header()],
             body: part.bytes.clone(),
             ..Request::new(Method::PUT, &self.upload.key)
         };
@@ -207,15 +279,4 @@ impl<'a> Uploader<'a> {
 
 fn ignore_permanent(failure: Failure) -> Result<(), Failure> {
     if failure.is_temporary() { Err(failure) } else { Ok(()) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Later uploads recognize the objects of earlier releases by these headers.
-    #[test]
-    fn metadata_names_are_stable() {
-        assert_eq!([DIGEST, BATCH], ["x-amz-meta-phalanx-digest", "x-amz-meta-phalanx-batch"]);
-    }
 }

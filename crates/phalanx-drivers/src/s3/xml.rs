@@ -11,6 +11,8 @@ pub(super) struct ErrorDocument {
     pub(super) code: String,
     #[serde(default)]
     pub(super) message: String,
+    /// The region of the bucket, if the request was signed for another one.
+    pub(super) region: Option<String>,
 }
 
 /// The response to `ListObjectsV2`. `IsTruncated` is required, so that no other document counts as an empty listing.
@@ -30,7 +32,7 @@ pub(super) struct Listing {
 pub(super) struct ListedObject {
     pub(super) key: String,
     pub(super) size: u64,
-    #[serde(rename = "ETag")]
+    #[serde(default, rename = "ETag")]
     pub(super) etag: String,
     pub(super) last_modified: String,
 }

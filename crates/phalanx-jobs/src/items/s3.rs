@@ -36,8 +36,13 @@ pub trait Bucket: Send + Sync {
     /// Checks that objects may be written below `prefix`, without writing one.
     fn check_writable<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Result<(), S3Error>>;
 
-    /// Writes an object, unless it exists with the upload's digest. `body` is then not read.
-    fn put<'a>(&'a self, upload: &'a Upload, body: Body<'a>) -> BoxFuture<'a, Result<Written, S3Error>>;
+    /// Writes an object, unless it exists with the upload's digest, or `terms` protect it. `body` is then not read.
+    fn put<'a>(
+        &'a self,
+        upload: &'a Upload,
+        terms: Terms,
+        body: Body<'a>,
+    ) -> BoxFuture<'a, Result<Written, S3Error>>;
 }
 
 /// One version of an object.
@@ -47,8 +52,17 @@ pub struct Object {
     pub key: String,
     /// The size in bytes.
     pub len: u64,
+    /// What distinguishes this version from others.
+    pub version: Version,
+}
+
+/// The property of an object that changes with its content.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Version {
     /// The ETag, without quotes.
-    pub etag: String,
+    Etag(String),
+    /// The modification time in Unix seconds, if the server has no ETags.
+    Modified(u64),
 }
 
 /// A part of a listing.
@@ -83,6 +97,27 @@ pub struct Upload {
     pub batch: super::BatchId,
 }
 
+/// How an upload treats an object that has its key.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Terms {
+    /// The objects that the upload may replace.
+    pub overwrite: Overwrite,
+    /// Whether to download the object if nothing else shows that it has the digest in its metadata.
+    pub verifies: bool,
+}
+
+/// The objects that an upload may replace.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Overwrite {
+    /// Any object.
+    #[default]
+    Anything,
+    /// Only a result of a batch that has not been changed since.
+    Results,
+    /// No object.
+    Nothing,
+}
+
 /// The effect of an upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Written {
@@ -90,8 +125,12 @@ pub enum Written {
     New,
     /// Another batch has written the same content.
     Unchanged,
-    /// The key had an object with another digest, or with none.
+    /// The key had another object, which was not an unchanged result.
     Replaced,
+    /// The key had an unchanged result of another batch.
+    Superseded,
+    /// Nothing was written, because the [`Terms`] protect the object that has the key.
+    Kept,
 }
 
 /// Why a request has failed. No message contains a key of the profile.

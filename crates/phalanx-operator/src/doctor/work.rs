@@ -90,7 +90,11 @@ pub(super) fn orphaned_tasks(facts: &Facts) -> Vec<Finding> {
 pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
     let finding = |(name, batch): (&String, &BatchView)| {
         let description = format!("Batch {name} makes no progress. {}", batch.waiting.join(" "));
-        let remedy = if batch.at_quota {
+        let remedy = if batch.saving_blocked {
+            format!(
+                "Remove that cause, and the batch continues by itself. Or run `phalanx batch cancel {name}`."
+            )
+        } else if batch.at_quota {
             format!(
                 "Run `phalanx usage` to see the quota of {}. Free some of it, have an admin raise it with `phalanx \
                  quota set`, or cancel the batch.",

@@ -151,7 +151,7 @@ impl Catalog {
             (it.is_final && it.end.failure.is_none() && !reruns.is_repetition(&it)).then_some(it)
         };
         let (mut results, mut cursor) =
-            self.scan_with(source, upstream, first, Filter::Final, &select).await?;
+            self.scan_with(source, first..upstream.entry.progress.pages, Filter::Final, &select).await?;
         if results.iter().any(|result| result.end.tree().is_some()) {
             // A tree yields many items, so take as few results as possible, and keep the items out of the state.
             results = self.results(source, first).await?;

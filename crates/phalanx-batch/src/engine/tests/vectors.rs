@@ -73,7 +73,7 @@ fn fields_of_version_0_1_15_are_stable() {
 #[test]
 fn in_place_messages_are_stable() {
     use crate::engine::protocol::Call;
-    type Reply = Result<crate::routes::shared::Response, crate::routes::shared::Problem>;
+    type Reply = Result<crate::routes::shared::Response, crate::routes::Problem>;
 
     test_kit::check_vectors!("in-place": Call, Reply);
 }

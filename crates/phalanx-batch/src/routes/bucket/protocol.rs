@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use bytes::Bytes;
 use phalanx_jobs::internal::SecretValues;
 use phalanx_jobs::items::Content;
-use phalanx_jobs::items::s3::{Upload, Written};
+use phalanx_jobs::items::s3::{Terms, Upload, Written};
 use serde::{Deserialize, Serialize};
 
 /// A request about one bucket. Returns a `Result<Response, S3Error>`.
@@ -38,6 +38,13 @@ pub(crate) enum Request {
         id: u64,
         bytes: Bytes,
     },
+    /// Like `Put`, but may leave an existing object alone. Since 0.1.16.
+    PutOnTerms {
+        id: u64,
+        upload: Upload,
+        terms: Terms,
+        bytes: Bytes,
+    },
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,4 +67,11 @@ pub(crate) struct ListedFile {
     pub(crate) path: String,
     pub(crate) handle: Content,
     pub(crate) modified: SystemTime,
+}
+
+impl ListedFile {
+    /// Returns whether this is an empty object whose key ends with a slash, as web consoles create for a directory.
+    pub(super) fn is_directory(&self) -> bool {
+        (self.path.is_empty() || self.path.ends_with('/')) && self.handle.size() == 0
+    }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Spawn, fields};
-use phalanx_jobs::items::s3::{Bucket, S3Access, S3Error, Upload};
+use phalanx_jobs::items::s3::{Bucket, S3Access, S3Error, Terms, Upload, Written};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
@@ -49,6 +49,13 @@ impl Server {
         Self { access, spawn, uploads: SortedMap::new() }
     }
 
+    fn inbox(&mut self, id: u64, first: Bytes, reply: Reply) -> Inbox {
+        // The control node waits for each response.
+        let (sender, calls) = mpsc::channel(1);
+        self.uploads.insert(id, sender);
+        Inbox { first: Some(first), reply: Some(reply), calls }
+    }
+
     /// Starts to serve a call.
     pub(crate) fn serve(&mut self, call: Call, reply: oneshot::Sender<Bytes>) {
         let Call { keys, bucket, is_urgent, request } = call;
@@ -72,12 +79,13 @@ impl Server {
                 reply.send(&page);
             })),
             Request::Put { id, upload, bytes } => {
-                // The control node waits for each response.
-                let (sender, calls) = mpsc::channel(1);
-                self.uploads.insert(id, sender);
-
-                let inbox = Inbox { first: Some(bytes), reply: Some(reply), calls };
-                self.spawn.spawn_user(Box::pin(async move { inbox.upload(open(), &upload).await }));
+                let inbox = self.inbox(id, bytes, reply);
+                self.spawn.spawn_user(Box::pin(async move { inbox.upload(open(), &upload, None).await }));
+            }
+            Request::PutOnTerms { id, upload, terms, bytes } => {
+                let inbox = self.inbox(id, bytes, reply);
+                self.spawn
+                    .spawn_user(Box::pin(async move { inbox.upload(open(), &upload, Some(terms)).await }));
             }
             Request::Continue { id, bytes } => match self.uploads.get(&id).map(mpsc::Sender::try_reserve) {
                 Some(Ok(slot)) => slot.send((bytes, reply)),
@@ -106,10 +114,20 @@ struct Inbox {
 }
 
 impl Inbox {
-    async fn upload(mut self, bucket: Result<Arc<dyn Bucket>, S3Error>, upload: &Upload) {
+    async fn upload(
+        mut self,
+        bucket: Result<Arc<dyn Bucket>, S3Error>,
+        upload: &Upload,
+        terms: Option<Terms>,
+    ) {
         let body =
             stream::unfold(&mut self, |inbox| async move { Some((inbox.next().await, inbox)) }).boxed();
-        let written = async move { bucket?.put(upload, body).await }.await;
+        let mut written = async move { bucket?.put(upload, terms.unwrap_or_default(), body).await }.await;
+
+        // A control node that sends no terms does not know this variant.
+        if terms.is_none() && written == Ok(Written::Superseded) {
+            written = Ok(Written::Replaced);
+        }
 
         // An earlier part may fail while the next bytes are in flight.
         if self.reply.is_none() {

@@ -17,11 +17,11 @@ use phalanx_jobs::items::{
     Keeping, Origin, Pieces,
 };
 
-use super::protocol::Problem;
 use super::store::SharedStore;
 use crate::model::Spec;
 use crate::model::in_place::ChangedInput;
 use crate::output::{as_path, blocking};
+use crate::routes::Problem;
 use crate::routes::attempt_store::{ExternalFiles, attach};
 
 /// Returns the `Origin` of the input file at the absolute `path`. `position` is the position, among the item's values, of
@@ -36,9 +36,16 @@ pub fn origin_of(position: u32, path: &Path, metadata: &Metadata) -> Origin {
     }
 }
 
+/// Checks that this worker can run the batch of `store`. Performs blocking I/O.
+pub(crate) fn admit(store: &SharedStore) -> Result<(), String> {
+    check_inputs(store)?;
+    store.announce_owner();
+    Ok(())
+}
+
 /// Checks that this worker sees the batch's input directory. An empty directory fails the check, because it is probably a
 /// mount point with nothing mounted on it. Performs blocking I/O.
-pub(crate) fn check_inputs(store: &SharedStore) -> Result<(), String> {
+fn check_inputs(store: &SharedStore) -> Result<(), String> {
     let Some(directory) = store.settings.input_directory.as_deref().map(as_path) else { return Ok(()) };
     let problem = match store.as_user().and_then(|_guard| fs::read_dir(directory).map(|mut it| it.next())) {
         Ok(Some(_)) => return Ok(()),

@@ -1,4 +1,4 @@
-//! The worker's side of an *in-place* batch, which reads and writes its files on a shared file system.
+//! The route of an *in-place* batch, which reads and writes its files on a shared file system.
 //!
 //! - The *marker* is a hidden directory that the submitting client creates in the output directory.
 //! - The *store* is a directory inside the marker, which holds outputs under internal names.
@@ -7,15 +7,16 @@
 //!
 //! An [`attempt`] leaves its outputs in the [`store`], and reports their handles. A control node sends a result to the
 //! [`session`] only after the result is recorded. If an item runs twice, the files of the attempt that was not recorded
-//! therefore never appear in the output directory. After a failure, any worker can run a new session, which starts again
-//! with the first result.
+//! therefore never appear in the output directory. After a failure, any worker can run a new session.
 
 mod attempt;
+mod hits;
 mod markers;
 mod protocol;
 mod session;
 mod store;
 mod user;
+mod writer;
 
 use std::sync::Arc;
 
@@ -26,11 +27,15 @@ use phalanx_jobs::items::{BatchId, Launcher};
 use tokio::sync::oneshot;
 
 pub use self::attempt::origin_of;
-pub(crate) use self::attempt::{check_inputs, run_attempt};
+pub(crate) use self::attempt::{admit, run_attempt};
+pub(crate) use self::hits::verify_hits;
 use self::markers::SeenMarkers;
-pub(crate) use self::protocol::{Call, Problem, Request, Response, SavedOutput, SessionRequest, Synced};
+use self::protocol::Request;
+pub(crate) use self::protocol::{Call, Response};
 use self::session::SessionHandle;
 pub(crate) use self::store::SharedStore;
+pub(super) use self::writer::{DirectoryWriter, clean};
+use super::Problem;
 use crate::model::in_place::InPlace;
 
 /// The sessions that run on one worker, keyed by the ID of their batch or pipeline.

@@ -5,9 +5,10 @@ use phalanx_jobs::items::{BatchId, Content};
 use phalanx_jobs::wire::ClassId;
 use serde::{Deserialize, Serialize};
 
-use crate::model::in_place::{DirectoryReport, InPlace, Unsaved};
+use crate::model::in_place::InPlace;
 use crate::model::options::TrackedOutput;
-use crate::output::{Destination, Output};
+use crate::output::Destination;
+use crate::routes::{Outputs, SavedOutput, Synced};
 
 /// A request about one batch or pipeline. The worker replies with a `Result<Response, Problem>`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -45,10 +46,11 @@ pub(crate) enum SessionRequest {
     /// Like `Sync`, but also ends the session. If the batch has succeeded and all its outputs were saved, the session
     /// first moves the results that only earlier runs produced to `.replaced`.
     Finish { has_succeeded: bool },
+    /// Counts outputs that an earlier session has saved as results. Since 0.1.16.
+    Delivered(Outputs),
+    /// Names a later batch, whose results the session must neither replace nor retire. Since 0.1.16.
+    Overtaken(String),
 }
-
-/// The index of an item, and one of its outputs.
-pub(crate) type SavedOutput = (u64, Output);
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
@@ -56,27 +58,4 @@ pub(crate) enum Response {
     Synced(Synced),
     /// For each file of an `Adopt` request, whether it was intact and is now in the store.
     Adopted(Vec<bool>),
-}
-
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Synced {
-    pub(crate) unsaved: Vec<(BatchId, Unsaved)>,
-    /// The summary of the output directory. Only the response to `Finish` has one.
-    pub(crate) report: Option<DirectoryReport>,
-}
-
-/// Why a worker cannot use the output directory.
-#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
-pub(crate) enum Problem {
-    /// A later try, or another worker, may succeed.
-    #[error("{0}")]
-    Temporary(String),
-    #[error("the batch's .phalanx-run-* directory in the output directory was deleted or moved")]
-    MarkerDeleted,
-}
-
-impl From<String> for Problem {
-    fn from(reason: String) -> Self {
-        Self::Temporary(reason)
-    }
 }

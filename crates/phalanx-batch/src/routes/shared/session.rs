@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::Reply;
-use super::protocol::{Problem, Response, SavedOutput, SessionRequest, Synced};
+use super::protocol::{Response, SessionRequest};
 use super::store::{SharedStore, create_private, remove_tree};
 use crate::model::error::BatchError;
 use crate::model::in_place::{PROTECTED_INPUTS, Unsaved};
@@ -26,6 +26,7 @@ use crate::output::{
     Delegation, Destination, Directory, Outcome, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
     edited_output, has_unusable_name,
 };
+use crate::routes::{Outputs, Problem, SavedOutput, Synced};
 
 /// How long a session waits for a request, before it assumes that its control node is gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -169,6 +170,11 @@ impl Session {
                 SessionRequest::Save { batch, destination, outputs } => {
                     self.save(batch, &destination, outputs).await.map(|()| Response::Done)
                 }
+                SessionRequest::Delivered(outputs) => self.note_delivered(outputs).map(|()| Response::Done),
+                SessionRequest::Overtaken(later) => {
+                    self.note_overtaken(&later);
+                    Ok(Response::Done)
+                }
                 SessionRequest::Sync => {
                     self.sync().await.map(Response::Synced).map_err(|error| error.to_string())
                 }
@@ -189,17 +195,48 @@ impl Session {
         }
     }
 
+    /// Opens the directory of the earlier steps, if `destination` is the first to need it.
+    fn prepare(&mut self, destination: &Destination) -> Result<(), String> {
+        if !matches!(destination, Destination::EarlierStep(_)) || self.earlier_steps.is_some() {
+            return Ok(());
+        }
+
+        let created = self.results.create_path(format!("{STEPS}/{STEPS_MARKER}").as_bytes());
+        created.map_err(|error| self.store.explain(&error))?;
+
+        let directory = self.earlier_steps.insert(open_directory(&self.store, &self.scratch, STEPS)?);
+        directory.overtaken_by.clone_from(&self.results.overtaken_by);
+        Ok(())
+    }
+
+    fn directory(&self, destination: &Destination) -> &Directory {
+        match (destination, &self.earlier_steps) {
+            (Destination::EarlierStep(_), Some(directory)) => directory,
+            _ => &self.results,
+        }
+    }
+
+    fn note_delivered(&mut self, Outputs { destination, outputs, .. }: Outputs) -> Result<(), String> {
+        self.prepare(&destination)?;
+        for (index, output) in &outputs {
+            self.directory(&destination).note_delivered(&destination, *index, output);
+        }
+        Ok(())
+    }
+
+    fn note_overtaken(&mut self, later: &str) {
+        for directory in [&mut self.results].into_iter().chain(&mut self.earlier_steps) {
+            directory.overtaken_by = Some(later.to_owned());
+        }
+    }
+
     async fn save(
         &mut self,
         batch: BatchId,
         destination: &Destination,
         outputs: Vec<SavedOutput>,
     ) -> Result<(), String> {
-        if matches!(destination, Destination::EarlierStep(_)) && self.earlier_steps.is_none() {
-            let created = self.results.create_path(format!("{STEPS}/{STEPS_MARKER}").as_bytes());
-            created.map_err(|error| self.store.explain(&error))?;
-            self.earlier_steps = Some(open_directory(&self.store, &self.scratch, STEPS)?);
-        }
+        self.prepare(destination)?;
         if self.last_item != outputs.first().map(|(index, _)| (batch, *index)) && !outputs.is_empty() {
             self.time = SaveTime::default();
         }
@@ -245,10 +282,7 @@ impl Session {
             }));
         }
 
-        let directory = match (destination, &self.earlier_steps) {
-            (Destination::EarlierStep(_), Some(directory)) => directory,
-            _ => &self.results,
-        };
+        let directory = self.directory(destination);
         match directory.save_output(destination, (index, Ok(output)), &self.time, &NoChunks).await {
             Ok(_) => Ok(Ok(())),
             Err(error)

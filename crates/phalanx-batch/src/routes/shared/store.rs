@@ -15,12 +15,12 @@ use phalanx_jobs::items::{BatchId, Content, FileId, Launcher, UnixUser};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat};
 
 use super::markers::{MarkerState, SeenMarkers};
-use super::protocol::Problem;
 use super::user::UserGuard;
 use crate::model::in_place::InPlace;
 use crate::output::{
     HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, edited_output, hash_of,
 };
+use crate::routes::Problem;
 
 /// The store of one batch or pipeline. Its methods perform blocking I/O.
 pub(crate) struct SharedStore {
@@ -110,6 +110,11 @@ impl SharedStore {
             Err(error) => self.explain(&error),
         };
         Err(reason.into())
+    }
+
+    /// Shows the submitter who will own the results. This is only a note, so errors are ignored.
+    pub(super) fn announce_owner(&self) {
+        let _ = self.as_user().and_then(|_guard| File::create_new(self.settings.owner_path()));
     }
 
     /// Checks that the worker can still write to the store. Creates the store if it does not exist.

@@ -16,17 +16,43 @@ pub(super) fn report(contents: &DirectoryReport, path: &Path, rules: Rules) -> V
         errln!("moved {} to {kept}", plural(superseded + obsolete, "earlier result"));
     }
 
-    let mut warnings = Vec::new();
-    for Finding { kind, is_warning } in contents.verdict(rules) {
-        let mut text = describe_finding(&kind);
-        if let FindingKind::Replaced(_) = kind {
-            text += &format!(", now in {kept}");
-        }
+    let describe = |kind: &FindingKind| match kind {
+        FindingKind::Replaced(_) => format!("{}, now in {kept}", describe_finding(kind)),
+        _ => describe_finding(kind),
+    };
+    report_findings(contents.verdict(rules), describe, |kind| advice(kind, rules))
+}
 
+/// Like [`report`], for a bucket, which does not keep the objects that results replace.
+pub(super) fn report_bucket(contents: &DirectoryReport, rules: Rules) -> Vec<String> {
+    if contents.totals.replaced > 0 {
+        errln!("the results replaced {}", plural(contents.totals.replaced, "different object"));
+    }
+
+    let describe = |kind: &FindingKind| match kind {
+        FindingKind::Replaced(count) => {
+            format!("{count} of the replaced objects had not been saved by a batch, or had changed since")
+        }
+        _ => describe_finding(kind),
+    };
+    let advice = |kind: &FindingKind| match kind {
+        FindingKind::Replaced(_) => "--strict protects such objects, and a bucket with versioning keeps them",
+        _ => advice(kind, rules),
+    };
+    report_findings(contents.verdict(rules), describe, advice)
+}
+
+fn report_findings(
+    findings: Vec<Finding>,
+    describe: impl Fn(&FindingKind) -> String,
+    advice: impl Fn(&FindingKind) -> &'static str,
+) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for Finding { kind, is_warning } in findings {
         if is_warning {
-            warnings.push(format!("{text}: {}", advice(&kind, rules)));
+            warnings.push(format!("{}: {}", describe(&kind), advice(&kind)));
         } else {
-            errln!("{text}");
+            errln!("{}", describe(&kind));
         }
     }
     warnings

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use phalanx_batch::internal::{Change, Status};
+use phalanx_batch::internal::Change;
 use phalanx_commands::form::BatchForm;
 use phalanx_commands::local_files::{CacheDirectory, LocalCache, LocalFiles, is_disk_full, space_hint};
 use phalanx_commands::staging::in_place::Marker;
@@ -29,12 +29,6 @@ use crate::target::Target;
 
 /// The interval between checks of the temporary directory's free space.
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The number of consecutive checks without progress after which a stalled run fails. Checks are `SPACE_INTERVAL` apart.
-const STALLED_CHECKS: u32 = 3;
-
-/// Like `STALLED_CHECKS`, for a run that uses S3. The limit is higher, so that the run survives a restart of the S3 server.
-const STALLED_S3_CHECKS: u32 = 60;
 
 /// The time within which two signals count as one. The `timeout` program signals both its child and its process group, so one
 /// signal can arrive twice.
@@ -311,60 +305,4 @@ async fn warn_when_full() {
             return;
         }
     }
-}
-
-/// Returns an error once a fault such as a full disk has stalled a local run. Never returns for a batch on an ordinary
-/// cluster, which waits for an operator to fix the fault.
-pub(super) async fn stalled(connection: &Connection, id: BatchId) -> Failure {
-    if !connection.is_local {
-        return std::future::pending().await;
-    }
-    let Some(files) = &connection.local_files else { return stalled_on_s3(connection, id).await };
-    let (mut checks, mut succeeded) = (0, 0);
-    loop {
-        sleep(SPACE_INTERVAL).await;
-        if files.claims.has_running_items() {
-            checks = 0;
-            continue;
-        }
-        let fault = match timeout(SPACE_INTERVAL, connection.status(id, Duration::ZERO)).await {
-            Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
-            Ok(Ok(status)) if !status.is_stale => fault(&status),
-            _ => is_disk_full().then(|| "the disk is full".to_owned()),
-        };
-        checks = if fault.is_some() { checks + 1 } else { 0 };
-        if let Some(fault) = fault.filter(|_| checks >= STALLED_CHECKS) {
-            return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
-        }
-    }
-}
-
-/// Returns an error once a run on an embedded cluster has been unable to use its S3 buckets for `STALLED_S3_CHECKS` checks.
-/// Never returns if the batch does not use S3.
-async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
-    let mut checks = 0;
-    let mut succeeded = 0;
-    loop {
-        sleep(SPACE_INTERVAL).await;
-        let Ok(status) = connection.status(id, Duration::ZERO).await else { continue };
-        if status.parts()[0].spec.s3().is_none() {
-            return std::future::pending().await;
-        }
-
-        let has_progress = std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded;
-        match fault(&status) {
-            Some(fault) if checks >= STALLED_S3_CHECKS => {
-                let hint = "run the command again; items run again too, unless this run has used --cache";
-                return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(hint);
-            }
-            Some(_) if !has_progress => checks += 1,
-            _ => checks = 0,
-        }
-    }
-}
-
-fn fault(status: &Status) -> Option<String> {
-    let mut reasons =
-        status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
-    reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
 }

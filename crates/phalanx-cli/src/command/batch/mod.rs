@@ -31,6 +31,7 @@ mod retry;
 mod run;
 mod single_command;
 mod source;
+mod stalls;
 mod submit;
 mod template;
 mod views;

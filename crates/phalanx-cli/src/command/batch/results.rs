@@ -185,15 +185,17 @@ pub(super) fn report_published(status: &Status, format: Format, is_strict: bool)
     let place = status.parts()[0].spec.route().results;
     let Some(path) = place.path() else { return Vec::new() };
 
-    let mut rules = Rules::of(specs());
-    rules.is_strict |= is_strict;
-    let warnings =
-        if place.keeps_replaced_files() { earlier_files::report(&report, &path, rules) } else { Vec::new() };
+    let own = Rules::of(specs());
+    let rules = Rules { is_strict: own.is_strict || is_strict, ..own };
+    let warnings = if place.keeps_replaced_files() {
+        earlier_files::report(&report, &path, rules)
+    } else {
+        // A strict batch replaces only earlier results, but a control node of 0.1.15 does not count them as such.
+        earlier_files::report_bucket(&report, Rules { allows_replacing: own.is_strict, ..rules })
+    };
+
     if format == Format::Table {
         print_totals(report.totals, &path);
-        if !place.keeps_replaced_files() && report.totals.replaced > 0 {
-            errln!("they replaced {}", plural(report.totals.replaced, "different object"));
-        }
     }
     warnings
 }

@@ -35,13 +35,14 @@ use super::flags::{
 };
 use super::follow::Reader;
 use super::live::LiveReader;
-use super::local::{HostArguments, Local, Options, stalled};
+use super::local::{HostArguments, Local, Options};
 use super::login_node::use_login_context;
 use super::mistakes::{file_hint, flag_warning, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, report_files, report_published, summarize};
 use super::source::SourceArguments;
+use super::stalls::stalled;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
 use super::views::DEFAULT_RETENTION;
@@ -195,7 +196,7 @@ impl Run {
                 ("--every", self.schedule.every.is_some()),
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
-            has_files: !form.local.in_place && !definition.uses_s3(),
+            has_files: !form.local.in_place,
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
@@ -263,7 +264,6 @@ impl Run {
             let out = Location::directory(out.into()).map_err(|why| Failure::usage(format!("out: {why}")))?;
             self.out = Some(LocalPath::unchecked(definition.directory.join(out)));
         }
-        definition.has_hosts |= self.local && definition.uses_s3();
         if self.schedule.every.is_none() {
             set_trial_tick(&mut definition.form);
             definition.form.is_followed = !self.detach && !self.local && !self.dry_run;
@@ -290,7 +290,9 @@ impl Run {
         let mut parts = definition.prepare(&name, id, Some(access)).await?;
         if let Some(files) = &local_files {
             for part in &parts {
-                let is_saved = self.destination(part, &parts).is_some();
+                let is_uploaded = part.spec.route().results.is_published()
+                    && part.spec.is_saved(parts.iter().map(|other| &other.spec));
+                let is_saved = is_uploaded || self.destination(part, &parts).is_some();
                 files.claims.add_batch(part.id, &part.spec, &part.command, is_saved);
             }
         }
@@ -328,7 +330,7 @@ impl Run {
         if !self.detach {
             let hint = hint.as_deref();
             let following =
-                Box::pin(self.attach(&connection, (id, &name), form, &paths, hint, &mut interrupts));
+                Box::pin(self.attach(&connection, (id, &name), definition, &paths, hint, &mut interrupts));
             return match local {
                 Some(local) => {
                     follow_stream(&connection, id, stream, local.follow(&connection, id, following)).await
@@ -418,12 +420,14 @@ impl Run {
         &self,
         connection: &Connection,
         (id, name): (BatchId, &str),
-        form: &BatchForm,
+        definition: &Definition,
         paths: &RunPaths,
         hint: Option<&str>,
         interrupts: &mut Interrupts,
     ) -> Result<(), Failure> {
-        let (format, progress) = (self.format.output, Progress::new(self.format.output));
+        let form = &definition.form;
+        let format = self.format.output;
+        let progress = Progress::new(format);
         let printer = Some(Printer::new(format, self.raw.raw, self.tag));
         let live =
             (self.line_buffer && format == Format::Table).then(|| LiveReader::new(connection, id, &progress));
@@ -440,7 +444,7 @@ impl Run {
             upstream,
             ..reader
         };
-        let outcome = follow_until_signal(&mut reader, interrupts).await;
+        let outcome = follow_until_signal(&mut reader, definition.uses_s3(), interrupts).await;
         let errors = reader.errors;
         drop(progress);
 
@@ -557,6 +561,7 @@ async fn follow_stream(
 /// so it is then cancelled, and its recorded results are still read.
 pub(super) async fn follow_until_signal(
     reader: &mut Reader<'_>,
+    uses_s3: bool,
     interrupts: &mut Interrupts,
 ) -> Result<Result<Status, Failure>, i32> {
     let (connection, id) = (reader.connection, reader.id);
@@ -565,7 +570,7 @@ pub(super) async fn follow_until_signal(
         biased;
         signal = interrupts.next() => Err(signal),
         status = &mut following => Ok(status),
-        failure = Box::pin(stalled(connection, id)) => Ok(Err(failure)),
+        failure = Box::pin(stalled(connection, id, uses_s3)) => Ok(Err(failure)),
     };
     let cancel = connection.batches.change(id, Change::Cancel);
     match (&outcome, connection.is_local) {

@@ -194,7 +194,7 @@ impl Submit {
             ..Reader::new(connection, id, &progress)
         };
         let continues = format!("the program continues; reattach with `phalanx batch logs {name} --follow`");
-        let status = match follow_until_signal(&mut reader, interrupts).await {
+        let status = match follow_until_signal(&mut reader, false, interrupts).await {
             Ok(Ok(status)) => status,
             Ok(Err(failure)) if failure.is_broken_pipe() => {
                 return Err(signalled(Signal::PIPE.as_raw(), &continues));

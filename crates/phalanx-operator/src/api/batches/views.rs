@@ -79,6 +79,9 @@ pub struct BatchView {
     /// Whether items wait for their owner's quota.
     #[serde(default)]
     pub at_quota: bool,
+    /// Whether no worker can use the directory or the buckets in which the batch has its files.
+    #[serde(default)]
+    pub saving_blocked: bool,
     /// The items that could start if a worker had the resources, or null if the scheduler did not respond.
     pub unplaced: Option<u64>,
     /// The five longest of the attempts that run far longer than usual, or null if they are unknown, as in a list.
@@ -346,6 +349,7 @@ impl BatchView {
             waiting,
             held: activity.is_some_and(|activity| activity.is_held()),
             at_quota: activity.is_some_and(|activity| activity.is_at_quota()),
+            saving_blocked: activity.is_some_and(|activity| activity.is_saving_blocked()),
             stalled: !is_known || reasons.iter().any(|reason| reason.is_stalled),
             unplaced: activity.map(|activity| activity.unplaced).or(is_known.then_some(0)),
             failures: totals.failures.iter().map(FailureView::from).collect(),
@@ -374,8 +378,8 @@ impl BatchView {
     }
 }
 
-/// Returns the batches and steps that have items left but neither run nor finish any, by name. The wait
-/// for resources counts only if no batch runs items, because then it may not end by itself.
+/// Returns the batches and steps that cannot save their results, or have items left but neither run nor finish any, by
+/// name. The wait for resources counts only if no batch runs items, because then it may not end by itself.
 pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> SortedMap<String, BatchView> {
     let is_busy = |batch: &BatchView| batch.running.is_some_and(|running| running > 0);
     let is_any_busy = batches.iter().any(is_busy);
@@ -384,10 +388,11 @@ pub(in crate::api) fn stalled_batches(batches: &[BatchView]) -> SortedMap<String
     let plain = batches.iter().filter(|batch| batch.steps.is_empty());
     let stalled = plain.chain(batches.iter().flat_map(|batch| &batch.steps)).filter(|batch| {
         let is_idle = !is_busy(batch) && batch.eta_seconds.is_none();
-        batch.state == "running"
+        let has_stuck_items = batch.state == "running"
             && batch.remaining > 0
             && (is_idle || batch.held)
-            && (batch.stalled || is_starved(batch))
+            && (batch.stalled || is_starved(batch));
+        has_stuck_items || batch.saving_blocked
     });
     stalled.map(|batch| (batch.name.clone(), batch.clone())).collect()
 }

@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use phalanx_base::NodeId;
 use phalanx_base::sorted::SharedSort;
-use phalanx_jobs::ControlService;
 use phalanx_jobs::items::s3::S3Error;
 use phalanx_jobs::items::{Item, tree_order};
-use phalanx_vault::internal::Vault;
 use tokio::time::timeout;
 
-use super::buckets::{Buckets, invalid_response};
+use super::calls::{Buckets, invalid_response};
+use super::protocol::{ListedFile, Request, Response};
 use crate::catalog::{Catalog, Group};
 use crate::model::Spec;
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::pattern::Patterns;
 use crate::model::s3::{S3Input, S3Url};
-use crate::output::is_reserved_name;
-use crate::routes::bucket::{ListedFile, Request, Response};
+use crate::output::{Rules, is_reserved_name};
+use crate::routes::{Cluster, Subject};
 
 /// How long a submission waits for the check of its buckets.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,14 +28,10 @@ const LISTING_BYTES_MAX: usize = 256 << 20;
 
 /// Checks the buckets of a batch or step that is being submitted. Returns a warning if the check cannot be completed now,
 /// or if the input of a schedule has no objects yet.
-pub(crate) async fn check_buckets(
-    service: ControlService,
-    vault: Vault,
-    spec: Spec,
-) -> Result<Option<String>, BatchError> {
+pub(crate) async fn check_buckets(cluster: Cluster, spec: Spec) -> Result<Option<String>, BatchError> {
     let Some(files) = spec.s3() else { return Ok(None) };
-    let buckets = Buckets { service, vault, keys: files.keys };
-    let mut lister = Lister { buckets: &buckets, specs: &[&spec], avoid: &mut Vec::new() };
+    let buckets = Buckets { cluster, keys: files.keys };
+    let mut lister = Lister { buckets: &buckets, specs: std::slice::from_ref(&spec), avoid: &mut Vec::new() };
 
     let is_first = spec.step.as_ref().is_none_or(|step| step.position == 0);
     let check = async {
@@ -71,13 +66,16 @@ pub(crate) async fn check_buckets(
 
 /// Checks the buckets of a group and lists its inputs. Then lets the group start, or fails it if a problem is permanent.
 /// Returns an error only for a temporary problem, after which the caller should try again.
-pub(super) async fn prepare(
+pub(crate) async fn prepare(
     catalog: &Catalog,
-    buckets: &Buckets,
+    cluster: &Cluster,
     group: &Group,
     avoid: &mut Vec<NodeId>,
 ) -> Result<(), String> {
-    let specs = Vec::from_iter(group.specs());
+    let Subject { specs, .. } = Subject::of(group);
+    let keys = specs[0].s3().ok_or("the batch has no bucket")?.keys;
+    let buckets = &Buckets { cluster: cluster.clone(), keys };
+
     let failure = match (Lister { buckets, specs: &specs, avoid }).list_group(catalog, group).await {
         Ok(true) => None,
         Ok(false) => return Ok(()),
@@ -103,7 +101,7 @@ fn no_objects(S3Input { url, include, exclude, .. }: &S3Input, output: Option<&S
 struct Lister<'a> {
     buckets: &'a Buckets,
     /// The specs that select a worker for the requests. The worker must be able to run the items of one of them.
-    specs: &'a [&'a Spec],
+    specs: &'a [Spec],
     avoid: &'a mut Vec<NodeId>,
 }
 
@@ -135,7 +133,13 @@ impl Lister<'_> {
 
     async fn check_writable(&mut self, url: &S3Url) -> Result<(), S3Error> {
         let request = Request::CheckWritable { prefix: url.prefix.clone() };
-        self.buckets.call_any(self.specs, self.avoid, &url.bucket, request).await.map(drop)
+        self.buckets.call_any(self.specs, self.avoid, &url.bucket, request).await?;
+
+        // Only a listing shows whether the prefix has other objects.
+        if Rules::of(self.specs).forbids_other_files() {
+            self.first_page(url).await?;
+        }
+        Ok(())
     }
 
     /// Requests the first page of the listing of `url`. Returns the worker that has served the request, the page's
@@ -146,7 +150,7 @@ impl Lister<'_> {
     ) -> Result<(NodeId, Vec<ListedFile>, Option<String>), S3Error> {
         let request = Request::List { prefix: url.prefix.clone(), token: None };
         match self.buckets.call_any(self.specs, self.avoid, &url.bucket, request).await? {
-            (worker, Response::Page { files, next }) => Ok((worker, files, next)),
+            (worker, Response::Page { files, next }) => Ok((worker.name, files, next)),
             _ => Err(invalid_response()),
         }
     }
@@ -172,13 +176,7 @@ impl Lister<'_> {
             if token.is_none() {
                 break;
             }
-            let request = Request::List { prefix: url.prefix.clone(), token };
-            let Response::Page { files, next } = self.buckets.call(&worker, &url.bucket, request).await?
-            else {
-                return Err(invalid_response());
-            };
-            page = files;
-            token = next;
+            (page, token) = self.buckets.page(&worker, url, token).await?;
         }
 
         if selected.is_empty() {
@@ -216,14 +214,13 @@ impl<'a> Selection<'a> {
         })
     }
 
-    fn takes(&self, ListedFile { path, handle, .. }: &ListedFile) -> bool {
-        // The web consoles of S3 services represent an empty directory as an empty object whose key ends with a slash.
-        let is_directory = (path.is_empty() || path.ends_with('/')) && handle.size() == 0;
+    fn takes(&self, file: &ListedFile) -> bool {
+        let path = &file.path;
         let is_result = self.output.is_some_and(|output| path.starts_with(output))
             || path.split('/').any(|name| is_reserved_name(name.as_ref()));
         let is_included = self.include.is_empty() || self.include.matches(path, false);
 
-        is_included && !is_directory && !is_result && !self.exclude.matches(path, false)
+        is_included && !file.is_directory() && !is_result && !self.exclude.matches(path, false)
     }
 }
 

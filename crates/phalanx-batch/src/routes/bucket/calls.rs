@@ -5,13 +5,11 @@ use std::time::Duration;
 use phalanx_base::{NodeId, fields};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::s3::S3Error;
-use phalanx_jobs::{CallOptions, ControlService};
-use phalanx_vault::internal::Vault;
 
-use super::worker::find;
-use crate::engine::protocol::{self, RunnerClass, encode, shortened};
-use crate::model::Spec;
-use crate::routes::bucket::{Call, Request, Response};
+use super::protocol::{Call, ListedFile, Request, Response};
+use crate::model::s3::S3Url;
+use crate::model::{Spec, shortened};
+use crate::routes::{Cluster, FoundWorker, RouteCall};
 
 /// The timeout of a call to a worker. It can be long, because the worker applies its own timeout to each S3 request, and
 /// a call to a worker that is lost fails without waiting for this timeout.
@@ -24,8 +22,7 @@ const REFUSALS_MAX: usize = 256;
 /// A handle for sending S3 requests through workers, with the credentials of one batch.
 #[derive(Clone)]
 pub(super) struct Buckets {
-    pub(super) service: ControlService,
-    pub(super) vault: Vault,
+    pub(super) cluster: Cluster,
     pub(super) keys: SecretRef,
 }
 
@@ -40,17 +37,17 @@ impl Buckets {
     /// `avoid` are skipped. If no other worker is left, `avoid` is cleared and they are tried too.
     pub(super) async fn call_any(
         &self,
-        specs: &[&Spec],
+        specs: &[Spec],
         avoid: &mut Vec<NodeId>,
         bucket: &str,
         request: Request,
-    ) -> Result<(NodeId, Response), S3Error> {
+    ) -> Result<(FoundWorker, Response), S3Error> {
         let mut refusal = None;
         let mut skipped = avoid.clone();
 
         while skipped.len() < avoid.len() + REFUSALS_MAX {
-            let worker = match find(&self.service, specs, &skipped).await {
-                Ok((worker, _)) => worker,
+            let worker = match self.cluster.find_worker(specs, &skipped).await {
+                Ok(worker) => worker,
                 Err(_) if !avoid.is_empty() => {
                     skipped.drain(..std::mem::take(avoid).len());
                     continue;
@@ -58,15 +55,15 @@ impl Buckets {
                 Err(problem) => return Err(refusal.unwrap_or(S3Error::Unavailable(problem))),
             };
 
-            match self.send(&worker, bucket, request.clone(), true).await {
+            match self.send(&worker.name, bucket, request.clone(), true).await {
                 Ok(response) => return Ok((worker, response)),
                 Err(error @ S3Error::NotAllowed(_)) => _ = refusal.get_or_insert(error),
                 Err(error) => {
-                    avoid.push(worker);
+                    avoid.push(worker.name);
                     return Err(error);
                 }
             }
-            skipped.push(worker);
+            skipped.push(worker.name);
         }
         Err(refusal.unwrap_or_else(invalid_response))
     }
@@ -81,6 +78,19 @@ impl Buckets {
         self.send(worker, bucket, request, false).await
     }
 
+    /// Returns a page of the listing of `url`, and the continuation token if there are more pages.
+    pub(super) async fn page(
+        &self,
+        worker: &NodeId,
+        url: &S3Url,
+        token: Option<String>,
+    ) -> Result<(Vec<ListedFile>, Option<String>), S3Error> {
+        match self.call(worker, &url.bucket, Request::List { prefix: url.prefix.clone(), token }).await? {
+            Response::Page { files, next } => Ok((files, next)),
+            _ => Err(invalid_response()),
+        }
+    }
+
     /// Sends a request without retrying it. The credentials are read from the vault for each request, because temporary
     /// credentials may be replaced while the batch runs.
     async fn send(
@@ -90,16 +100,12 @@ impl Buckets {
         request: Request,
         is_urgent: bool,
     ) -> Result<Response, S3Error> {
-        let keys = self.vault.resolve(std::slice::from_ref(&self.keys)).map_err(|_| self.missing_keys())?;
+        let keys = self.cluster.secret(&self.keys).ok_or_else(|| self.missing_keys())?;
         let call = Call { keys, bucket: bucket.to_owned(), is_urgent, request };
-
-        let options =
-            CallOptions { deadline: CALL_TIMEOUT, patience: Duration::from_secs(1), idempotent: false };
-        let node = self.service.worker(worker.clone()).with(options);
-        let reply = node.request::<RunnerClass>(encode(&protocol::Call::S3(Box::new(call)))).await;
+        let reply = self.cluster.call(worker, RouteCall::Bucket(call), CALL_TIMEOUT).await;
 
         let on_worker = |reason| format!("on {worker}, {}", shortened(reason));
-        match reply.ok().and_then(|reply| fields::decode::<Result<Response, S3Error>>(&reply).ok()) {
+        match reply.and_then(|reply| fields::decode::<Result<Response, S3Error>>(&reply).ok()) {
             Some(Ok(response)) => Ok(response),
             Some(Err(S3Error::Unavailable(reason))) => Err(S3Error::Unavailable(on_worker(reason))),
             Some(Err(S3Error::NotAllowed(reason))) => Err(S3Error::NotAllowed(on_worker(reason))),

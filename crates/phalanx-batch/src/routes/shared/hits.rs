@@ -4,23 +4,23 @@
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::ControlService;
 use phalanx_jobs::items::{BatchId, Content, NamedFile};
 
-use super::worker::{CALL_BYTES, Worker};
-use crate::catalog::{Catalog, Group};
+use super::protocol::{Request, Response};
+use super::writer::Worker;
+use crate::catalog::Catalog;
 use crate::model::encoded_len;
 use crate::model::error::BatchError;
 use crate::output::{Destination, STEPS};
 use crate::reuse::Found;
-use crate::routes::shared::{Problem, Request, Response};
+use crate::routes::{CALL_BYTES, Cluster, Problem, Subject};
 use crate::store::Files;
 
 /// Turns a cache hit in `found` into a miss unless each of its files is at the expected path and has the expected hash.
 pub(crate) async fn verify_hits(
     catalog: &Catalog,
     files: &Files,
-    service: &ControlService,
+    cluster: &Cluster,
     id: BatchId,
     found: &mut [Found],
 ) -> Result<(), BatchError> {
@@ -34,8 +34,8 @@ pub(crate) async fn verify_hits(
     catalog.name_outputs(id, &stored, &mut results).await?;
 
     let mut check = Check {
-        service,
-        group: &group,
+        cluster,
+        subject: Subject::of(&group),
         worker: None,
         files: Vec::new(),
         items: Vec::new(),
@@ -69,8 +69,8 @@ pub(crate) async fn verify_hits(
 
 /// The state of a verification: the files to send to the worker in the next call, and the items that have become misses.
 struct Check<'a> {
-    service: &'a ControlService,
-    group: &'a Group,
+    cluster: &'a Cluster,
+    subject: Subject,
     worker: Option<Worker>,
     files: Vec<(Bytes, Content)>,
     /// For each entry of `files`, the index of the item that the file belongs to.
@@ -95,10 +95,7 @@ impl Check<'_> {
             |problem: Problem| BatchError::unavailable(format!("cannot verify cached files: {problem}"));
         let worker = match self.worker.take() {
             Some(worker) => worker,
-            None => Worker::find(self.service, self.group, &[])
-                .await
-                .map_err(Problem::from)
-                .map_err(unavailable)?,
+            None => Worker::find(self.cluster, &self.subject, &[]).await.map_err(unavailable)?,
         };
 
         let files = std::mem::take(&mut self.files);

@@ -1,0 +1,85 @@
+//! Ends a run whose cluster is in this process once a fault has stalled it. No operator would come to fix that.
+
+use std::future::pending;
+use std::time::Duration;
+
+use phalanx_batch::internal::{Change, Status};
+use phalanx_commands::local_files::{LocalFiles, is_disk_full, space_hint};
+use phalanx_jobs::items::BatchId;
+use tokio::time::{sleep, timeout};
+
+use super::connection::Connection;
+use crate::exit::Failure;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The number of consecutive checks without progress after which a stalled run fails.
+const STALLED_CHECKS: u32 = 3;
+
+/// The same for a run that uses S3. The limit is higher, so that the run survives a restart of the S3 server.
+const STALLED_S3_CHECKS: u32 = 60;
+
+/// Returns an error once a fault has stalled the run. Never returns for a batch on an ordinary cluster.
+pub(super) async fn stalled(connection: &Connection, id: BatchId, uses_s3: bool) -> Failure {
+    match &connection.local_files {
+        _ if connection.is_local && uses_s3 => stalled_on_s3(connection, id).await,
+        Some(files) if connection.is_local => stalled_on_disk(connection, id, files).await,
+        _ => pending().await,
+    }
+}
+
+async fn stalled_on_disk(connection: &Connection, id: BatchId, files: &LocalFiles) -> Failure {
+    let mut checks = 0;
+    let mut succeeded = 0;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        if files.claims.has_running_items() {
+            checks = 0;
+            continue;
+        }
+
+        let fault = match timeout(CHECK_INTERVAL, connection.status(id, Duration::ZERO)).await {
+            Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
+            Ok(Ok(status)) if !status.is_stale => fault(&status),
+            _ => is_disk_full().then(|| "the disk is full".to_owned()),
+        };
+        checks = if fault.is_some() { checks + 1 } else { 0 };
+        if let Some(fault) = fault.filter(|_| checks >= STALLED_CHECKS) {
+            return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
+        }
+    }
+}
+
+/// Also pauses the batch while it cannot upload, because its results would be lost if the run failed.
+async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
+    let mut checks = 0;
+    let mut succeeded = 0;
+    let mut is_paused = false;
+    loop {
+        sleep(CHECK_INTERVAL).await;
+        let Ok(status) = connection.status(id, Duration::ZERO).await else { continue };
+
+        let is_blocked =
+            status.parts().iter().flat_map(|part| &part.activity).any(|it| it.is_saving_blocked());
+        let change = if is_blocked { Change::Pause } else { Change::Resume };
+        if is_blocked != is_paused && connection.batches.change(id, change).await.is_ok() {
+            is_paused = is_blocked;
+        }
+
+        let has_progress = std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded;
+        match fault(&status) {
+            Some(fault) if checks >= STALLED_S3_CHECKS => {
+                let hint = "run the command again; items run again too, unless this run has used --cache";
+                return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(hint);
+            }
+            Some(_) if is_blocked || !has_progress => checks += 1,
+            _ => checks = 0,
+        }
+    }
+}
+
+fn fault(status: &Status) -> Option<String> {
+    let mut reasons =
+        status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
+    reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
+}

@@ -1,0 +1,107 @@
+//! Compares an upload with the object that already has its key.
+//!
+//! A result's metadata has its digest. An editor may keep that metadata, so it counts only if something confirms it: the MD5
+//! hash in the metadata if it equals the ETag, or else a download.
+
+use std::sync::Arc;
+
+use futures_util::TryStreamExt;
+use phalanx_base::hex;
+use phalanx_jobs::items::s3::{S3Error, Terms, Upload};
+use phalanx_jobs::items::{CHUNK_BYTES, Content};
+use reqwest::{Method, StatusCode};
+
+use super::checksum::md5_etag;
+use super::client::{Action, Client, Request, header};
+use super::download::download;
+
+pub(super) const DIGEST: &str = "x-amz-meta-phalanx-digest";
+pub(super) const BATCH: &str = "x-amz-meta-phalanx-batch";
+pub(super) const MD5: &str = "x-amz-meta-phalanx-md5";
+
+/// What the key of an upload holds.
+pub(super) enum Existing {
+    Nothing,
+    /// The keys may not read the object, if there is one.
+    Unknown,
+    /// An object with the upload's content.
+    Equal {
+        is_own: bool,
+    },
+    /// A different result of this or another batch, which has not been changed since.
+    Result {
+        is_own: bool,
+        etag: Option<String>,
+    },
+    /// Any other object.
+    Foreign,
+}
+
+pub(super) async fn inspect(
+    client: &Arc<Client>,
+    upload: &Upload,
+    terms: Terms,
+) -> Result<Existing, S3Error> {
+    let response = match client.send(&Request::new(Method::HEAD, &upload.key)).await {
+        Ok(response) => response,
+        Err(failure) if failure.is_temporary() => {
+            return Err(client.explain(Action::Write, &upload.key, &failure));
+        }
+        Err(failure) if failure.status == Some(StatusCode::NOT_FOUND) => return Ok(Existing::Nothing),
+        // Any problem but a missing permission makes the upload itself fail too, and is reported then.
+        Err(_) => return Ok(Existing::Unknown),
+    };
+
+    let claimed = header(&response, DIGEST);
+    let has_size = header(&response, "content-length") == Some(&upload.len.to_string());
+    let needs_download = match (header(&response, MD5), md5_etag(&response)) {
+        (Some(recorded), Some(etag)) => recorded != etag,
+        _ => terms.verifies && (claimed.is_some() || has_size),
+    };
+    let downloaded = if needs_download { Some(digest_of(client, &upload.key).await?) } else { None };
+    let actual = downloaded.as_deref().or(claimed);
+
+    let is_own = header(&response, BATCH) == Some(&upload.batch.to_string());
+    Ok(if has_size && actual == Some(&hex::encode(&upload.digest)) {
+        Existing::Equal { is_own }
+    } else if claimed.is_some() && actual == claimed {
+        let etag = header(&response, "etag").filter(|etag| etag.starts_with('"') && etag.len() > 2);
+        Existing::Result { is_own, etag: etag.map(str::to_owned) }
+    } else {
+        Existing::Foreign
+    })
+}
+
+/// Downloads an object, and returns its [digest](Content::digest) in hexadecimal.
+async fn digest_of(client: &Arc<Client>, key: &str) -> Result<String, S3Error> {
+    let mut body =
+        download(client, key).await.map_err(|failure| client.explain(Action::Read, key, &failure))?.body;
+
+    let mut hashes = Vec::new();
+    let mut chunk = blake3::Hasher::new();
+    while let Some(mut piece) = body.try_next().await? {
+        while !piece.is_empty() {
+            if chunk.count() == CHUNK_BYTES as u64 {
+                hashes.push(std::mem::take(&mut chunk).finalize().into());
+            }
+            chunk.update(&piece.split_to(piece.len().min(CHUNK_BYTES - chunk.count() as usize)));
+        }
+    }
+
+    hashes.push(chunk.finalize().into());
+    Ok(hex::encode(&Content::root_hash(hashes).unwrap_or_default()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Later uploads recognize the objects of earlier releases by these headers.
+    #[test]
+    fn metadata_names_are_stable() {
+        assert_eq!(
+            [DIGEST, BATCH, MD5],
+            ["x-amz-meta-phalanx-digest", "x-amz-meta-phalanx-batch", "x-amz-meta-phalanx-md5"]
+        );
+    }
+}
