@@ -73,16 +73,36 @@ class Exchange(BaseHTTPRequestHandler):
         return self.respond(status, f"<Error><Code>{code}</Code><Message>injected</Message></Error>".encode())
 
 
+def start_proxy() -> None:
+    ThreadingHTTPServer.request_queue_size = 128
+    proxy = ThreadingHTTPServer(("127.0.0.1", 9001), Exchange)
+    proxy.handle_error = lambda *_: None  # type: ignore[method-assign]
+    threading.Thread(target=proxy.serve_forever, daemon=True).start()
+
+
+def phalanx(
+    line: str, code: int | None = 0, text: str = "", **variables: str
+) -> subprocess.CompletedProcess[str]:
+    """Runs the CLI with the proxy as its endpoint. An empty value removes an environment variable."""
+    environment = os.environ | {"AWS_ENDPOINT_URL": PROXY} | variables
+    environment = {name: value for name, value in environment.items() if value}
+
+    command = ["phalanx", *shlex.split(line)]
+    run = subprocess.run(
+        command, input=text, capture_output=True, text=True, env=environment, timeout=240, check=False
+    )
+    assert code in (None, run.returncode), f"{line} exits with {run.returncode}: {run.stderr}"
+    assert os.environ["AWS_SECRET_ACCESS_KEY"] not in run.stdout + run.stderr, line
+    return run
+
+
 class Site:
     """Three control nodes and three workers, of which `w3` does not allow the proxy."""
 
     def __init__(self) -> None:
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.socket = "c1"
-        ThreadingHTTPServer.request_queue_size = 128
-        proxy = ThreadingHTTPServer(("127.0.0.1", 9001), Exchange)
-        proxy.handle_error = lambda *_: None  # type: ignore[method-assign]
-        threading.Thread(target=proxy.serve_forever, daemon=True).start()
+        start_proxy()
 
         Path("jobs").mkdir()
         for name in ("c1", "c2", "c3", "w1", "w2", "w3"):
@@ -127,17 +147,7 @@ class Site:
         return self.run(f"vault put {name}", code, text)
 
     def run(self, line: str, code: int | None = 0, text: str = "") -> subprocess.CompletedProcess[str]:
-        environment = os.environ | {"AWS_ENDPOINT_URL": PROXY}
-        if "--local" not in line:
-            environment["PHALANX_SOCKET"] = f"{self.socket}.sock"
-
-        command = ["phalanx", *shlex.split(line)]
-        run = subprocess.run(
-            command, input=text, capture_output=True, text=True, env=environment, timeout=240, check=False
-        )
-        assert code in (None, run.returncode), f"{line} exits with {run.returncode}: {run.stderr}"
-        assert os.environ["AWS_SECRET_ACCESS_KEY"] not in run.stdout + run.stderr, line
-        return run
+        return phalanx(line, code, text, PHALANX_SOCKET="" if "--local" in line else f"{self.socket}.sock")
 
     def describe(self, name: str) -> Any:
         return json.loads(self.run(f"batch describe {name} -o json").stdout)

@@ -147,11 +147,32 @@ def expired_keys_hold_the_batch_until_they_are_replaced(site: Site) -> None:
     wait_until(lambda: "ExpiredToken" in site.run("batch describe expired").stdout, "the reason is shown")
     assert site.describe("expired")["state"] == "running"
 
+    def findings() -> str:
+        return site.run("doctor", code=None).stdout
+
+    wait_until(lambda: "Batch expired" in findings(), "the batch is a finding")
+    assert "ExpiredToken" in findings()
+
     released = datetime.now(timezone.utc).replace(microsecond=0)
     Exchange.fault = None
     site.run("batch wait expired")
     assert datetime.fromisoformat(site.describe("expired")["finished"].replace("Z", "+00:00")) >= released
     assert bucket.get("expired/") == FILES
+    wait_until(lambda: "Batch expired" not in findings(), "the finding is cleared")
+
+
+def batch_that_cannot_list_is_a_finding(site: Site) -> None:
+    site.run(
+        f"batch run --each s3://test/raw --out s3://test/unlisted {COPY} --every @yearly --tz UTC --name outage"
+    )
+    Exchange.fault = lambda it: it.query.get("prefix") == ["raw/"] and it.refuse(503, "ServiceUnavailable")
+    name = site.run("schedule run outage").stdout.strip()
+    wait_until(lambda: "ServiceUnavailable" in site.run("doctor", code=None).stdout, "the batch is a finding")
+
+    Exchange.fault = None
+    site.run(f"batch wait {name}")
+    site.run("schedule rm outage")
+    assert bucket.get("unlisted/") == FILES
 
 
 def pipeline_and_http_request_take_urls(site: Site) -> None:
@@ -182,6 +203,7 @@ def main() -> None:
         result_without_a_key_of_its_own_fails_the_batch,
         schedule_runs_only_new_and_changed_objects,
         expired_keys_hold_the_batch_until_they_are_replaced,
+        batch_that_cannot_list_is_a_finding,
         pipeline_and_http_request_take_urls,
     ]:
         if check.__name__ in sys.argv[1:] or not sys.argv[1:]:

@@ -1,0 +1,69 @@
+"""Uploads files to the server at AWS_ENDPOINT_URL and downloads them again, with the cache.
+
+Usage: round_trip.py PREFIX
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from pathlib import Path
+from random import Random
+
+import bucket
+from harness import phalanx, wait_until
+
+NAMES = ["a b", "a.b/c", "a+%20&<ü>#?", "-rf", "=;,@$'(x)*~", ".hidden"]
+FILES = {name: name.encode() * 300 for name in NAMES} | {
+    "empty": b"",
+    "large +": Random(1).randbytes(20 << 20),
+}
+
+
+def copy(each: str, out: str) -> tuple[int, str]:
+    """Returns the number of items that have run, and the messages."""
+    starts = Path("starts").resolve()
+    starts.write_text("")
+    script = f"""'echo >> {starts}; cat "$in" > "$out"'"""
+    line = (
+        f"batch run --local --strict --cache --untracked {starts} --each {each} --out {out} --script {script}"
+    )
+    run = phalanx(line, AWS_ENDPOINT_URL=os.environ["AWS_ENDPOINT_URL"], SSL_CERT_FILE="")
+    return len(starts.read_text()), run.stderr
+
+
+def main() -> None:
+    top = sys.argv[1]
+    print(top, flush=True)
+
+    # Python needs this environment variable. Phalanx does not get it, and so has to read AWS_CA_BUNDLE.
+    os.environ["SSL_CERT_FILE"] = os.environ["AWS_CA_BUNDLE"]
+
+    url = f"s3://test/{top}/in"
+    for name, data in FILES.items():
+        path = Path(top, "in", name)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+
+    copy(f"{top}/in", url)
+    uploaded = time.time()
+    assert {name: bucket.request("GET", f"{top}/in/{name}") for name in FILES} == FILES
+    started, messages = copy(f"{top}/in", url)
+    assert started == 0 and f"{len(FILES)} were already there" in messages, messages
+
+    for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), 0)]:
+        started, messages = copy(url, str(out))
+        assert started == expected_starts, messages
+        assert {name: (out / name).read_bytes() for name in FILES} == FILES
+
+    # The size stays the same, so only the object's version shows the change. Without an ETag, that is a time in seconds.
+    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
+    changed = FILES["a b"].upper()
+    bucket.put(f"{top}/in/", {"a b": changed})
+    started, messages = copy(url, f"{top}/changed")
+    assert started == 1 and Path(top, "changed/a b").read_bytes() == changed, messages
+
+
+if __name__ == "__main__":
+    main()
