@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import shlex
+import struct
 import subprocess
 import sys
 import tempfile
@@ -147,6 +148,22 @@ def linked_input_is_not_replaced(route: Route) -> None:
     assert (route.directory / "out/sample").read_text() == "mine\n"
 
 
+def results_of_every_size_inherit_the_default_acl(route: Route) -> None:
+    out = route.directory / "out"
+    out.mkdir()
+    colleague = struct.pack("<HHi", 2, 5, 1002)
+    owner, *others = (struct.pack("<HHi", tag, mode, -1) for tag, mode in [(1, 7), (4, 5), (16, 7), (32, 5)])
+    try:
+        os.setxattr(out, "system.posix_acl_default", b"".join([struct.pack("<I", 2), owner, colleague, *others]))
+    except (AttributeError, OSError):
+        print("skipped: the file system has no ACLs")
+        return
+
+    route.batch("""run --edition 2027 --out out --script 'head -c "$item" /dev/zero > "$out"' ::: 2 2000000""")
+    for name in ("2", "2000000"):
+        assert colleague in os.getxattr(out / name, "system.posix_acl_access"), name
+
+
 def strict_run_notices_a_deleted_result(route: Route) -> None:
     first = route.directory / "out/a"
     script = f'echo > "$out"; [ "$item" = a ] || until rm {first} 2> /dev/null; do sleep 0.05; done'
@@ -187,6 +204,7 @@ def main() -> None:
     checks = [
         nothing_is_destroyed,
         linked_input_is_not_replaced,
+        results_of_every_size_inherit_the_default_acl,
         strict_run_notices_a_deleted_result,
         strict_runs_refuse_doubtful_results,
         replicates_keep_their_results_until_a_refresh,

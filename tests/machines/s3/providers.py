@@ -206,17 +206,19 @@ def cache_works_with_weak_and_empty_etags() -> None:
         if "list-type" in exchange.query:
             if kind == "empty":
                 body = re.sub(b"<ETag>.*?</ETag>", b"<ETag></ETag>", body)
-            body = re.sub(b"(?<=<LastModified>)[^<]*", b"2027-01-01T00:00:0%d.250Z" % version, body)
+            body = re.sub(b"(?<=<LastModified>)[^<]*", b"2021-01-01T00:00:0%d.250Z" % version, body)
             return exchange.respond(status, body)
 
         if "etag" in headers:
             headers["etag"] = f"W/{headers['etag']}" if kind == "weak" else '""'
-            headers["last-modified"] = f"Fri, 01 Jan 2027 00:00:0{version} GMT"
+            headers["last-modified"] = f"Fri, 01 Jan 2021 00:00:0{version} GMT"
+            headers["date"] = "Fri, 01 Jan 2021 00:00:03 GMT"
         return exchange.respond(status, body, headers)
 
     Exchange.fault = rewrite
     for kind in ("weak", "empty"):
-        for version, expected_starts in [(1, 1), (1, 0), (2, 1)]:
+        # The third version is of the current second, so another change could keep its time.
+        for version, expected_starts in [(1, 1), (1, 0), (2, 1), (3, 1), (3, int(kind == "empty"))]:
             files = {"a": b"version %d" % version}
             bucket.put(f"{kind}/", files)
             messages = copy(kind, f"{kind}-copy", "--cache")
@@ -354,15 +356,15 @@ def no_item_starts_while_the_keys_are_expired() -> None:
     os.mkfifo(gate)
     started_by_try: list[int] = []
 
-    # The tries to upload the first result serve as the clock. The second item holds the only slot until the fifth, by
-    # which the run has noticed the refusals. The sixth comes seconds later, and succeeds.
+    # The tries to upload the first result serve as the clock. The second item holds the only slot until the sixth, by
+    # which the run has noticed the refusals. The seventh comes seconds later, and succeeds.
     def refuse(exchange: Exchange) -> bool:
         if exchange.command != "PUT" or exchange.key != "expired/1":
             return False
         started_by_try.append(started_items())
-        if len(started_by_try) == 5:
+        if len(started_by_try) == 6:
             gate.write_text("")
-        return len(started_by_try) < 6 and exchange.refuse(400, "ExpiredToken")
+        return len(started_by_try) < 7 and exchange.refuse(400, "ExpiredToken")
 
     Exchange.fault = refuse
     STARTS.write_text("")

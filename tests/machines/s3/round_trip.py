@@ -52,13 +52,14 @@ def main() -> None:
     started, messages = copy(f"{top}/in", url)
     assert started == 0 and f"{len(FILES)} were already there" in messages, messages
 
+    # Without an ETag, an object's version is a time in seconds, and is not cached until that second has passed.
+    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
     for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), 0)]:
         started, messages = copy(url, str(out))
         assert started == expected_starts, messages
         assert {name: (out / name).read_bytes() for name in FILES} == FILES
 
-    # The size stays the same, so only the object's version shows the change. Without an ETag, that is a time in seconds.
-    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
+    # The size stays the same, so only the object's version shows the change.
     changed = FILES["a b"].upper()
     bucket.put(f"{top}/in/", {"a b": changed})
     started, messages = copy(url, f"{top}/changed")

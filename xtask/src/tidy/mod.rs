@@ -19,6 +19,7 @@ mod manifests;
 mod pages;
 mod paths;
 mod program;
+mod routes;
 mod runtime_free;
 mod seams;
 mod source;
@@ -90,6 +91,7 @@ fn violations(workspace: &Workspace, sources: &Sources) -> Result<Vec<Violation>
     found.extend(program::check(workspace)?);
     found.extend(kernel::check(sources));
     found.extend(seams::check(sources));
+    found.extend(routes::check(sources));
     found.extend(biased_select::check(sources));
     found.extend(actors::check(sources));
     found.extend(headers::check(sources));

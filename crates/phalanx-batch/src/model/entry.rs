@@ -146,6 +146,11 @@ impl Entry {
         self.publication.as_deref().filter(|it| it.covers.is_some() && it.covers == self.ending())
     }
 
+    /// Returns whether the publisher has recorded why it cannot continue.
+    pub(crate) fn is_saving_blocked(&self) -> bool {
+        self.is_publishing() && self.publication.as_ref().is_some_and(|it| it.obstacle.is_some())
+    }
+
     /// Returns whether the batch has, or may get, files to publish. Those of a cancelled batch wait for a retry, because
     /// they could replace the results of a later one.
     pub(crate) fn is_publishing(&self) -> bool {

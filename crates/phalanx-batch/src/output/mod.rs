@@ -295,8 +295,12 @@ impl Directory {
         let directory = open_directory(parent, name)?;
         if let Some(Delegation { umask, .. }) = &self.delegation {
             let inherited = rustix::fs::fstat(&directory)?.st_mode & Mode::SGID.bits();
-            let _ =
-                rustix::fs::fchmod(&directory, Mode::from_raw_mode(inherited | (0o777 & !*umask as RawMode)));
+            let set_mode = |special| {
+                rustix::fs::fchmod(&directory, Mode::from_raw_mode(special | (0o777 & !*umask as RawMode)))
+            };
+
+            // systemd's `RestrictSUIDSGID` refuses a mode with that bit. Some file systems refuse every change.
+            let _ = set_mode(inherited).or_else(|_| set_mode(0));
         }
         Ok(directory)
     }

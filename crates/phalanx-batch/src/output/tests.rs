@@ -68,6 +68,36 @@ async fn items_cannot_overwrite_each_other() {
     assert_eq!(fs::read_to_string(root.path().join("a/b")).unwrap(), "first");
 }
 
+#[test]
+fn runs_that_share_a_directory_lose_no_file() {
+    const NAMES: usize = 300;
+    const TEXTS: [&str; 3] = ["first", "second", "third"];
+    let root = tempfile::tempdir().unwrap();
+    let barrier = std::sync::Barrier::new(TEXTS.len());
+
+    let run = |text| {
+        let directory = open(root.path()).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let save_together = |name: usize| {
+            barrier.wait();
+            runtime.block_on(save(&directory, 0, &name.to_string(), text))
+        };
+        Vec::from_iter((0..NAMES).map(save_together).filter_map(Result::err))
+    };
+    std::thread::scope(|scope| {
+        for thread in TEXTS.map(|text| scope.spawn(move || run(text))) {
+            assert_eq!(thread.join().unwrap(), [""; 0]);
+        }
+    });
+
+    for name in 0..NAMES {
+        let paths = [format!("{name}"), format!(".replaced/{name}"), format!(".replaced/{name}.~2~")];
+        let mut found = paths.map(|path| fs::read_to_string(root.path().join(path)).unwrap_or_default());
+        found.sort_unstable();
+        assert_eq!(found, TEXTS, "{name}");
+    }
+}
+
 #[tokio::test]
 async fn every_replaced_file_is_kept() {
     let root = tempfile::tempdir().unwrap();

@@ -196,9 +196,9 @@ impl Session {
         self.writer(group).await?.finish(has_succeeded).await
     }
 
-    /// Records that the results are delivered, which `synced` has confirmed.
+    /// Records the delivery that `synced` has confirmed.
     ///
-    /// The record of a member stops before its first result that could not be saved, so that a retry saves it again.
+    /// The record of a member stops advancing once one of its results could not be saved, so that a retry saves it again.
     pub(super) async fn record_delivery(&mut self, group: &Group, synced: &Synced) -> Result<(), Problem> {
         let mut changes = Vec::new();
         for (id, stored) in &group.members {

@@ -2,7 +2,7 @@
 
 use futures_util::future::BoxFuture;
 use phalanx_base::NodeId;
-use phalanx_base::sorted::SortedMap;
+use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_node::internal::{Definition, Families, Reservation, Service, ServiceError, metric_definitions};
 
 use super::BatchService;
@@ -28,7 +28,7 @@ metric_definitions! {
         "Items of each unfinished batch that is assigned to this control node: `succeeded`, `failed` or `unfinished`."
     RUNNING "phalanx_batch_items_running" Gauge Control [] "Running items of the batches that this control node schedules."
     STALLED "phalanx_batches_stalled" Gauge Control []
-        "Batches that this control node schedules, and that run no items because of a fault or for lack of workers."
+        "Batches that this control node schedules, and that cannot save their results, or run no items because of a fault or for lack of workers."
     STATE_BYTES "phalanx_batch_state_bytes" Gauge Control [] "The size of all batches in the cluster state."
     STATE_CAPACITY "phalanx_batch_state_capacity_bytes" Gauge Control [] "That size at which new batches are refused."
     RESULTS "phalanx_batch_results_total" Counter Control ["result"]
@@ -72,16 +72,21 @@ impl Service for BatchService {
         for (result, count) in ["succeeded", "failed"].into_iter().zip(self.0.parts.catalog.result_counts()) {
             families.count(RESULTS, &[result], count);
         }
+
+        let blocked = batches.iter().filter(|(_, stored)| stored.entry.is_saving_blocked());
+        let mut stalled: SortedSet<_> = blocked.map(|(id, _)| *id).collect();
         Box::pin(async move {
             let activities = self.0.parts.schedulers.local_activity().await;
             let is_running =
                 |id| self.0.parts.catalog.get(id).is_ok_and(|it| it.entry.state() == BatchState::Running);
-            let stalled = activities.iter().filter(|(id, activity)| {
+            let without_progress = activities.iter().filter(|(id, activity)| {
                 (activity.running.is_empty() || activity.is_held())
                     && activity.waiting.iter().any(|it| it.is_stalled)
                     && is_running(*id)
             });
-            families.count(STALLED, &[], stalled.count() as u64);
+            stalled.extend(without_progress.map(|(id, _)| *id));
+            families.count(STALLED, &[], stalled.len() as u64);
+
             let running = activities.into_iter().flat_map(|(_, activity)| activity.running.into_values());
             families.count(RUNNING, &[], running.map(u64::from).sum());
         })

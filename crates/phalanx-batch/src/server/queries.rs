@@ -111,7 +111,7 @@ impl Session {
             _ => None,
         };
         if let Some(activity) = &mut activity
-            && stored.entry.publication.as_ref().is_some_and(|it| it.obstacle.is_some())
+            && stored.entry.is_saving_blocked()
         {
             // A marker always fits.
             let _ = activity.fields.set(&SavingBlocked);

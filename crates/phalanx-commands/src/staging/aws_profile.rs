@@ -49,6 +49,9 @@ fn profile_from(variable: &dyn Fn(&str) -> Option<String>) -> Result<String, Str
             // The environment may have been exported on another machine.
             profile => profile.unwrap_or_default(),
         };
+        // The keys of such a profile only serve to assume the role.
+        let takes_keys = needs_keys && !profile.contains_key("role_arn");
+
         let mut fill = |names: &[&'static str], settings: &[&str]| {
             if names.iter().all(|name| !values.contains_key(name)) {
                 values.extend(
@@ -59,7 +62,7 @@ fn profile_from(variable: &dyn Fn(&str) -> Option<String>) -> Result<String, Str
 
         fill(&REGION_VARIABLES, &["region"]);
         fill(&ENDPOINT_VARIABLES, &["s3.endpoint_url", "endpoint_url"]);
-        for name in KEY_VARIABLES.into_iter().filter(|_| needs_keys) {
+        for name in KEY_VARIABLES.into_iter().filter(|_| takes_keys) {
             fill(&[name], &[&name.to_ascii_lowercase()]);
         }
     }

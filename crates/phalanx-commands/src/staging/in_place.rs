@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use phalanx_base::Entropy;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{InPlace, PROTECTED_INPUTS, Status};
+use phalanx_batch::internal::{InPlace, PROTECTED_INPUTS, Place, Status};
 use phalanx_jobs::items::Feed;
 use phalanx_transport::SystemEntropy;
 
@@ -163,7 +163,7 @@ pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Resul
 
 /// Refuses to download the results of an in-place batch.
 pub fn refuse_download(status: &Status) -> Result<(), BatchError> {
-    let Some(settings) = status.parts()[0].spec.in_place() else { return Ok(()) };
+    let Place::Shared(settings) = status.parts()[0].spec.route().results else { return Ok(()) };
     Err(invalid(format!(
         "batch {} writes its files to {}, and the cluster has no copies: wait for the batch, and read them there",
         status.spec.name,

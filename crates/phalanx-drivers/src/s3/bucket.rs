@@ -7,8 +7,7 @@ use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, Page, S3Error, Ter
 use reqwest::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
-use super::checksum::BodyHash;
-use super::client::{Action, Client, Failure, Request};
+use super::client::{Action, Client, Failure, Header, Request};
 use super::download::{download, version};
 use super::upload::Uploader;
 use super::xml::{Listing, OpenUpload, decode_key};
@@ -57,23 +56,21 @@ impl S3Bucket {
     /// upload that does not exist. A server checks the permission first, so an error about the upload itself means that
     /// writing is allowed.
     async fn probe(&self, prefix: &str) -> Result<(), Failure> {
-        let key = format!("{prefix}phalanx-check");
-        let query = [("partNumber", "1"), ("uploadId", "none")];
-        let request = Request {
-            query: &query,
-            headers: &[BodyHash::of(&[]).header()],
-            ..Request::new(Method::PUT, &key)
-        };
+        let key = &format!("{prefix}phalanx-check");
 
         // Some servers, such as moto, answer with an internal error every time. Only a real upload can test those.
         let is_inconclusive = |failure: &Failure| failure.status == Some(StatusCode::INTERNAL_SERVER_ERROR);
-        let sent = match self.client.send_once(&request).await {
-            Err(failure) if failure.is_temporary() && !is_inconclusive(&failure) => {
-                self.client.send(&request).await
+        let send = |headers: Vec<Header>| async move {
+            let query = &[("partNumber", "1"), ("uploadId", "none")];
+            let request = Request { query, headers: &headers, ..Request::new(Method::PUT, key) };
+            match self.client.send_once(&request).await {
+                Err(failure) if failure.is_temporary() && !is_inconclusive(&failure) => {
+                    self.client.send(&request).await
+                }
+                sent => sent,
             }
-            sent => sent,
         };
-        if let Err(failure) = sent
+        if let Err(failure) = self.client.send_part(&[], send).await
             && !is_inconclusive(&failure)
             && !matches!(&*failure.code, "NoSuchUpload" | "InvalidArgument" | "NotImplemented")
         {
@@ -82,9 +79,9 @@ impl S3Bucket {
 
         // Some servers reject the upload before they check that the bucket exists, so list the bucket too. Accept the
         // status 403, because write-only access keys cannot list.
-        match self.page(&key, None).await {
+        match self.page(key, None).await {
             Err(failure) if failure.status != Some(StatusCode::FORBIDDEN) => Err(failure),
-            _ => self.probe_encryption(&key).await,
+            _ => self.probe_encryption(key).await,
         }
     }
 

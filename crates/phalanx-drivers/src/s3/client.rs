@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -18,6 +19,7 @@ use reqwest::{Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::checksum::BodyHash;
 use super::profile::Profile;
 use super::sites::{Site, Sites, is_region};
 use super::xml::{self, ErrorDocument};
@@ -54,12 +56,14 @@ const INVALID_OBJECT_CODES: [&str; 7] = [
     "XMinioParentIsObject",
 ];
 
+pub(super) type Header = (&'static str, String);
+
 /// A request about an object, or about the bucket if the key is empty.
 pub(super) struct Request<'a> {
     pub(super) method: Method,
     pub(super) key: &'a str,
     pub(super) query: &'a [(&'a str, &'a str)],
-    pub(super) headers: &'a [(&'static str, String)],
+    pub(super) headers: &'a [Header],
     pub(super) body: Bytes,
     pub(super) accepts_gzip: bool,
 }
@@ -172,6 +176,8 @@ pub(super) struct Client {
     /// The URL of the bucket at the configured endpoint.
     pub(super) location: String,
     retry_timeout: Duration,
+    /// Whether the server has denied a part that lacked the encryption headers.
+    encrypts_parts: AtomicBool,
 }
 
 impl Client {
@@ -183,7 +189,15 @@ impl Client {
         retry_timeout: Duration,
     ) -> Self {
         let location = format!("{}/{}", profile.site.endpoint, utf8_percent_encode(bucket, QUERY));
-        Self { http, sites, profile, bucket: bucket.to_owned(), location, retry_timeout }
+        Self {
+            http,
+            sites,
+            profile,
+            bucket: bucket.to_owned(),
+            location,
+            retry_timeout,
+            encrypts_parts: false.into(),
+        }
     }
 
     /// Returns where the requests go, or why the worker may not send them there.
@@ -214,6 +228,9 @@ impl Client {
         if failure.code == "AccessDenied" {
             message += "; ";
             message += self.permission_hint(action);
+            if self.profile.credential.is_some() && !self.profile.pays {
+                message += "; Requester Pays needs AWS_REQUEST_PAYER=requester";
+            }
         }
 
         // `NoSuchUpload` is temporary too: a worker that completes an upload aborts the other uploads of the same key, and
@@ -232,9 +249,7 @@ impl Client {
             _ if self.profile.credential.is_none() => {
                 "the request has no keys, because AWS_SKIP_SIGNATURE is set"
             }
-            Action::List => {
-                "the keys need the permission s3:ListBucket, and Requester Pays needs AWS_REQUEST_PAYER=requester"
-            }
+            Action::List => "the keys need the permission s3:ListBucket",
             Action::Read => "the keys need the permission s3:GetObject, and with KMS also kms:Decrypt",
             Action::Write => {
                 "the keys need the permission s3:PutObject, and with KMS also kms:GenerateDataKey; if the bucket's policy \
@@ -252,6 +267,29 @@ impl Client {
                 Err(failure) => backoff.wait(failure).await?,
             }
         }
+    }
+
+    /// Calls `send` with the headers for a part of a multipart upload.
+    ///
+    /// Amazon S3 takes the encryption headers only at the start of an upload. MinIO applies a policy that demands them to
+    /// each part too, so they are added after a denial.
+    pub(super) async fn send_part<F: Future<Output = Result<Response, Failure>>>(
+        &self,
+        body: &[u8],
+        send: impl Fn(Vec<Header>) -> F,
+    ) -> Result<Response, Failure> {
+        let mut headers = vec![BodyHash::of(body).header()];
+        if !self.encrypts_parts.load(Ordering::Relaxed) {
+            match send(headers.clone()).await {
+                Err(failure) if failure.code == "AccessDenied" && !self.profile.encryption.is_empty() => {}
+                sent => return sent,
+            }
+        }
+
+        headers.extend(self.profile.encryption.iter().cloned());
+        let sent = send(headers).await;
+        self.encrypts_parts.store(sent.is_ok(), Ordering::Relaxed);
+        sent
     }
 
     /// Sends a request, and parses the response as the XML document `T`. Retries after temporary failures, which include a
@@ -356,7 +394,9 @@ impl Client {
         let region = named.map(str::to_owned).or(region).filter(|region| is_misdirected && is_region(region));
 
         let wrong = |name| {
-            format!("{code}: replace {name}, which a cluster reads from the batch's secret in its vault")
+            format!(
+                "{code}: replace {name} in the environment, or for a cluster in the batch's secret in the vault"
+            )
         };
         let reason = match (&*code, &region) {
             (_, Some(region)) if status.is_redirection() => {

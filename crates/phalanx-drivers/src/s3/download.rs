@@ -20,9 +20,22 @@ pub(super) fn version(etag: &str, modified: SystemTime) -> Version {
     }
 }
 
+fn time_in(response: &Response, name: &str) -> Option<SystemTime> {
+    httpdate::parse_http_date(header(response, name)?).ok()
+}
+
 fn version_in(response: &Response) -> Version {
-    let modified = header(response, "last-modified").and_then(|date| httpdate::parse_http_date(date).ok());
-    version(header(response, "etag").unwrap_or_default(), modified.unwrap_or(UNIX_EPOCH))
+    let modified = time_in(response, "last-modified").unwrap_or(UNIX_EPOCH);
+    version(header(response, "etag").unwrap_or_default(), modified)
+}
+
+/// Returns whether any later change gives the object another version. A time does so only once its second has passed.
+fn is_settled(response: &Response) -> bool {
+    match (version_in(response), time_in(response, "last-modified"), time_in(response, "date")) {
+        (Version::Etag(_), ..) => true,
+        (Version::Modified(_), Some(modified), Some(now)) => modified < now,
+        (Version::Modified(_), ..) => false,
+    }
 }
 
 /// Starts to download the current version of an object.
@@ -43,6 +56,7 @@ pub(super) async fn download(client: &Arc<Client>, key: &str) -> Result<Download
         len.ok_or_else(|| Failure::permanent("", "the server does not state the object's size".to_owned()))?;
 
     let object = Object { key: key.to_owned(), len, version: version_in(&response) };
+    let is_settled = is_settled(&response);
     let reader = Reader {
         client: client.clone(),
         object: object.clone(),
@@ -58,7 +72,7 @@ pub(super) async fn download(client: &Arc<Client>, key: &str) -> Result<Download
             Err(failure) => Err(reader.client.explain(Action::Read, &reader.object.key, &failure)),
         }
     });
-    Ok(Download { object, body: body.boxed() })
+    Ok(Download { object, is_settled, body: body.boxed() })
 }
 
 /// Reads one version of an object. If the download is interrupted, resumes it with a range request.

@@ -12,7 +12,7 @@ use reqwest::{Method, StatusCode};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::checksum::BodyHash;
-use super::client::{Action, Client, Failure, Request, header};
+use super::client::{Action, Client, Failure, Header, Request, header};
 use super::existing::{BATCH, DIGEST, Existing, MD5, inspect};
 use super::xml::{CompletedUpload, OpenUpload, OpenUploads, decode_key};
 
@@ -27,8 +27,6 @@ const PARTS_MAX: u64 = 10_000;
 
 /// The number of an object's parts that are sent at once.
 const PARTS_IN_FLIGHT: usize = 3;
-
-type Header = (&'static str, String);
 
 pub(super) struct Uploader<'a> {
     pub(super) client: &'a Arc<Client>,
@@ -239,13 +237,17 @@ impl<'a> Uploader<'a> {
     /// Sends one part, and returns its ETag.
     async fn put_part(&self, id: &str, number: u64, part: Part<'a>) -> Result<String, S3Error> {
         let number = number.to_string();
-        let request = Request {
-            query: &[("partNumber", &number), ("uploadId", id)],
-            headers: &[BodyHash::of(&part.bytes).header()],
-            body: part.bytes.clone(),
-            ..Request::new(Method::PUT, &self.upload.key)
+        let query = &[("partNumber", number.as_str()), ("uploadId", id)];
+        let send = |headers: Vec<Header>| {
+            let body = part.bytes.clone();
+            async move {
+                let request =
+                    Request { query, headers: &headers, body, ..Request::new(Method::PUT, &self.upload.key) };
+                self.client.send(&request).await
+            }
         };
-        let response = self.client.send(&request).await.map_err(|failure| self.explain(&failure))?;
+        let response =
+            self.client.send_part(&part.bytes, send).await.map_err(|failure| self.explain(&failure))?;
 
         let etag = header(&response, "etag").map(str::to_owned);
         etag.ok_or_else(|| self.explain(&Failure::broken("the response lacks the part's ETag")))

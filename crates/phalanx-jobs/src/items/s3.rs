@@ -78,6 +78,8 @@ pub struct Page {
 pub struct Download {
     /// The version that the body has.
     pub object: Object,
+    /// Whether any later change gives the object another version.
+    pub is_settled: bool,
     /// The bytes. The stream resumes after a broken connection, and fails if the object has been replaced by then.
     pub body: Body<'static>,
 }

@@ -2,7 +2,7 @@
 
 use phalanx_base::fields::{self, Extensible};
 use phalanx_jobs::JobClass;
-use phalanx_jobs::items::{BatchId, Content, FileList, ItemEnd, Piece, TreeEntry};
+use phalanx_jobs::items::{BatchId, FileList, ItemEnd, Piece, TreeEntry};
 
 use crate::compat::FieldsRunnerClass;
 use crate::engine::meter::Reading;

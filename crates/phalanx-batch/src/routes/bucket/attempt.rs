@@ -57,7 +57,7 @@ pub(crate) async fn run_attempt(
         return Some(failed(error));
     }
     // The item's cache key stands for the listed version.
-    if listed.as_ref() != Some(&input.handle)
+    if (listed.as_ref() != Some(&input.handle) || !input.is_settled)
         && let Err(error) = end.fields.set(&ChangedInput)
     {
         return Some(ItemFailure::new(Cause::OutputLimit, &error.to_string()).into());
@@ -84,6 +84,7 @@ struct Input {
     bucket: Arc<dyn Bucket>,
     object: Object,
     handle: Content,
+    is_settled: bool,
     /// The response that has determined the version, until the launcher reads it.
     body: Mutex<Option<Body<'static>>>,
     /// The error of the download. The launcher reports only its text.
@@ -93,9 +94,9 @@ struct Input {
 impl Input {
     async fn open(access: &dyn S3Access, profile: &[u8], bucket: &str, key: &str) -> Result<Self, S3Error> {
         let bucket = access.open(profile, bucket, RETRY_TIMEOUT)?;
-        let Download { object, body } = bucket.get(key).await?;
+        let Download { object, is_settled, body } = bucket.get(key).await?;
         let handle = handle_of(bucket.location(), &object);
-        Ok(Self { bucket, object, handle, body: Mutex::new(Some(body)), error: OnceLock::new() })
+        Ok(Self { bucket, object, handle, is_settled, body: Mutex::new(Some(body)), error: OnceLock::new() })
     }
 
     async fn body(self: Arc<Self>) -> Result<Body<'static>, S3Error> {
@@ -104,7 +105,7 @@ impl Input {
             return Ok(body);
         }
 
-        let Download { object, body } = self.bucket.get(&self.object.key).await?;
+        let Download { object, body, .. } = self.bucket.get(&self.object.key).await?;
         if object != self.object {
             return Err(S3Error::Unavailable(format!("{:?} was replaced during its download", object.key)));
         }

@@ -32,7 +32,7 @@ const SHOWN_PATH_BYTES_MAX: usize = 256;
 
 /// Why a strict batch does not upload a result.
 const PROTECTED: &str =
-    "the batch is strict, and an object of that name is not known to be an unchanged result";
+    "the batch is strict, and an object of that name is not an unchanged result, or the keys may not read it";
 
 impl From<S3Error> for Problem {
     fn from(error: S3Error) -> Self {

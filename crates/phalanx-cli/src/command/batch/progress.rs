@@ -201,7 +201,10 @@ impl TransferMeter for Progress {
 fn wait_reason(batch: &BatchView) -> String {
     match batch.state.as_str() {
         _ if batch.stale => "waiting: the control node has no quorum; see `phalanx state`".to_owned(),
-        "paused" => format!("paused: continue with `phalanx batch resume {}`", batch.name),
+        // A local run pauses itself while it cannot save its results.
+        "paused" if !batch.saving_blocked => {
+            format!("paused: continue with `phalanx batch resume {}`", batch.name)
+        }
         "waiting" if batch.pipeline.is_some() && !batch.stalled => {
             "waiting: earlier steps of the pipeline have not finished".to_owned()
         }

@@ -36,7 +36,7 @@ pub(crate) async fn apply_schedule(
     let timetable = schedule.check()?;
     check_zone(definition, &schedule.every, &timetable)?;
 
-    let is_in_place = definition.form.local.in_place;
+    let saves_in_place = definition.form.local.in_place;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
     if is_dry_run {
         print_ticks(&timetable, format.output)?;
@@ -64,7 +64,7 @@ pub(crate) async fn apply_schedule(
             escape::line(&timetable)
         );
     }
-    if has_local_files && is_in_place {
+    if has_local_files && saves_in_place {
         errln!(
             "phalanx: the list of items and any uploads were captured now, so no run sees new files; apply the \
              schedule again to update them"
@@ -75,10 +75,10 @@ pub(crate) async fn apply_schedule(
              again to update them"
         );
     }
-    if out.is_some() && !is_in_place {
+    if out.is_some() && !saves_in_place {
         errln!("phalanx: a schedule ignores `out`; download the files of a run with `phalanx batch get`");
     }
-    if !is_in_place && definition.form.out.is_none() {
+    if !saves_in_place && definition.form.out.is_none() {
         errln!(
             "phalanx: only the latest {} successful runs keep their results; raise --keep, or save them with --in-place \
              or --out s3://…",

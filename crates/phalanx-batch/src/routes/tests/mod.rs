@@ -1,0 +1,5 @@
+//! The same tests for every route.
+
+mod attempts;
+mod site;
+mod writers;
