@@ -226,6 +226,25 @@ def cache_works_with_weak_and_empty_etags() -> None:
             assert bucket.get(f"{kind}-copy/") == files
 
 
+def object_without_an_etag_may_change_within_its_second() -> None:
+    def stop_the_clock(exchange: Exchange) -> bool:
+        status, body, headers = exchange.forward()
+        if "list-type" in exchange.query:
+            body = re.sub(b"<ETag>.*?</ETag>", b"", body)
+            return exchange.respond(
+                status, re.sub(b"(?<=<LastModified>)[^<]*", b"2020-01-01T00:00:00Z", body)
+            )
+
+        now = "Wed, 01 Jan 2020 00:00:00 GMT"
+        return exchange.respond(status, body, headers | {"etag": '""', "last-modified": now, "date": now})
+
+    Exchange.fault = stop_the_clock
+    for files in [{"a": b"1"}, {"a": b"2"}]:
+        bucket.put("fresh/", files)
+        copy("fresh", "fresh-copy", "--cache")
+        assert bucket.get("fresh-copy/") == files
+
+
 def results_have_the_content_type_of_their_extension() -> None:
     bucket.put("typed/", {"page.html": b"<p>", "photo.JPG": b"", "film.mp4": MIXED["large"], "plain": b""})
     copy("typed", "typed-copy")
@@ -390,6 +409,7 @@ def main() -> None:
         input_and_output_may_be_in_two_regions,
         gzip_object_is_read_as_stored,
         cache_works_with_weak_and_empty_etags,
+        object_without_an_etag_may_change_within_its_second,
         results_have_the_content_type_of_their_extension,
         public_bucket_needs_no_keys,
         requester_pays_only_on_request,

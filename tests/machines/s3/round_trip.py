@@ -54,6 +54,8 @@ def main() -> None:
 
     # Without an ETag, an object's version is a time in seconds, and is not cached until that second has passed.
     wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
+    # An object without an ETag is cached only once the second of its last change has passed.
+    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
     for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), 0)]:
         started, messages = copy(url, str(out))
         assert started == expected_starts, messages
