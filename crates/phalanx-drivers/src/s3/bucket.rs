@@ -7,6 +7,7 @@ use phalanx_jobs::items::s3::{Body, Bucket, Download, Object, Page, S3Error, Ter
 use reqwest::{Method, StatusCode};
 use tokio::sync::Semaphore;
 
+use super::checksum::BodyHash;
 use super::client::{Action, Client, Failure, Header, Request};
 use super::download::{download, version};
 use super::upload::Uploader;
@@ -70,7 +71,7 @@ impl S3Bucket {
                 sent => sent,
             }
         };
-        if let Err(failure) = self.client.send_part(&[], send).await
+        if let Err(failure) = self.client.continue_upload(vec![BodyHash::of(&[]).header()], send).await
             && !is_inconclusive(&failure)
             && !matches!(&*failure.code, "NoSuchUpload" | "InvalidArgument" | "NotImplemented")
         {

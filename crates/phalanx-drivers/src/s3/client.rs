@@ -19,7 +19,6 @@ use reqwest::{Method, Response, StatusCode};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::checksum::BodyHash;
 use super::profile::Profile;
 use super::sites::{Site, Sites, is_region};
 use super::xml::{self, ErrorDocument};
@@ -269,16 +268,15 @@ impl Client {
         }
     }
 
-    /// Calls `send` with the headers for a part of a multipart upload.
+    /// Calls `send` with the `headers` of a request that continues a multipart upload.
     ///
     /// Amazon S3 takes the encryption headers only at the start of an upload. MinIO applies a policy that demands them to
-    /// each part too, so they are added after a denial.
-    pub(super) async fn send_part<F: Future<Output = Result<Response, Failure>>>(
+    /// the later requests too, so they are added after a denial.
+    pub(super) async fn continue_upload<T, F: Future<Output = Result<T, Failure>>>(
         &self,
-        body: &[u8],
+        mut headers: Vec<Header>,
         send: impl Fn(Vec<Header>) -> F,
-    ) -> Result<Response, Failure> {
-        let mut headers = vec![BodyHash::of(body).header()];
+    ) -> Result<T, Failure> {
         if !self.encrypts_parts.load(Ordering::Relaxed) {
             match send(headers.clone()).await {
                 Err(failure) if failure.code == "AccessDenied" && !self.profile.encryption.is_empty() => {}

@@ -222,16 +222,16 @@ impl<'a> Uploader<'a> {
         }
         body += "</CompleteMultipartUpload>";
 
-        let send = |condition: Option<Header>| {
+        let send = |headers: Vec<Header>| {
             let body = Bytes::from(body.clone());
             async move {
-                let headers = condition.as_slice();
-                let request =
-                    Request { query: &[("uploadId", id)], headers, body, ..Request::new(Method::POST, key) };
+                let query = &[("uploadId", id)];
+                let request = Request { query, headers: &headers, body, ..Request::new(Method::POST, key) };
                 self.client.fetch::<CompletedUpload>(&request).await.map(drop)
             }
         };
-        self.send_if(condition, send).await
+        self.send_if(condition, |condition| self.client.continue_upload(Vec::from_iter(condition), &send))
+            .await
     }
 
     /// Sends one part, and returns its ETag.
@@ -246,8 +246,8 @@ impl<'a> Uploader<'a> {
                 self.client.send(&request).await
             }
         };
-        let response =
-            self.client.send_part(&part.bytes, send).await.map_err(|failure| self.explain(&failure))?;
+        let sent = self.client.continue_upload(vec![BodyHash::of(&part.bytes).header()], send).await;
+        let response = sent.map_err(|failure| self.explain(&failure))?;
 
         let etag = header(&response, "etag").map(str::to_owned);
         etag.ok_or_else(|| self.explain(&Failure::broken("the response lacks the part's ETag")))

@@ -227,6 +227,24 @@ fn items_wait_for_the_end_of_a_shortage() {
 }
 
 #[test]
+fn slow_shortage_shows_without_a_break_until_an_item_gets_past_it() {
+    let slow_shortage = || Outcome::End(ms(20_000), failure(Cause::Shortage, "the server is unavailable"));
+    let mut faults = 0..6;
+    let mut world =
+        World::new(0, 1, 1.0, move |_, _| faults.next().map_or(succeed(600_000), |_| slow_shortage()));
+    let id = world.submit("ann", 1, |_| {});
+
+    world.run_for(ms(61_000));
+    for _ in 0..55 {
+        assert!(world.activity(id).running.is_empty() && world.waiting(id).contains("unavailable"));
+        world.run_for(ms(1_000));
+    }
+
+    world.run_for(ms(90_000));
+    assert_eq!(world.activity(id).running.len(), 1);
+}
+
+#[test]
 fn an_item_that_always_meets_a_shortage_fails_after_an_hour() {
     let mut world = World::new(0, 1, 1.0, |_, _| shortage());
     let id = world.submit("ann", 1, |_| {});

@@ -273,9 +273,13 @@ impl World {
             new_worker(worker, self.workers[worker].boot.generation.as_u64() + 1, self.workers[worker].cores);
     }
 
-    pub(super) fn waiting(&self, id: BatchId) -> String {
+    pub(super) fn activity(&self, id: BatchId) -> crate::model::Activity {
         let (core, _) = self.schedulers.last().unwrap().as_ref().unwrap();
-        let reasons = core.activity(self.now, id, &boot("c", 1).node).unwrap().waiting;
+        core.activity(self.now, id, &boot("c", 1).node).unwrap()
+    }
+
+    pub(super) fn waiting(&self, id: BatchId) -> String {
+        let reasons = self.activity(id).waiting;
         reasons.into_iter().map(|reason| reason.text).collect::<Vec<_>>().join(" ")
     }
 

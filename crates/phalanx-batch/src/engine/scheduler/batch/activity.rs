@@ -82,7 +82,10 @@ impl Batch {
         scheduler: NodeId,
         may_replace: bool,
     ) -> Activity {
-        let busy = self.workers.iter().filter(|(_, worker)| !worker.reported.running.is_empty());
+        // If the trial items of a faulty worker counted as running, a lasting fault would show only between them.
+        let busy = self.workers.iter().filter(|(_, worker)| {
+            worker.reported.running.len() > u64::from(worker.faults.is_trial_undecided(now))
+        });
         let unplaced = self
             .pool
             .fresh()

@@ -214,7 +214,8 @@ impl Batch {
             return;
         }
         let can_move = worker_fault(&end).is_some() && self.workers.has_faultless();
-        worker.faults.add(now.at, &end, can_move);
+        let duration = Duration::from_micros(finished.duration_us);
+        worker.faults.add(now.at, &end, duration, can_move);
         // A client that holds the item's input may sleep for its whole lease.
         if worker.faults.excuses(now.at, &end, SHORTAGE_WAIT.max(spec.lease.unwrap_or_default())) {
             return;
@@ -239,7 +240,7 @@ impl Batch {
         }
 
         if decision != Decision::RaiseMemory {
-            worker.outcomes.add(now.at, &end, Duration::from_micros(finished.duration_us));
+            worker.outcomes.add(now.at, &end, duration);
         }
         // The instant failures of a broken worker do not predict the run time of the remaining items.
         if worker.outcomes.successes > 0 {

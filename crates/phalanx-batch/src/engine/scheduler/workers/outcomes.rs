@@ -73,6 +73,8 @@ pub(in crate::engine::scheduler) struct Faults {
     count: u32,
     /// When a faulty worker gets its next trial item, and its last error.
     pub(in crate::engine::scheduler) backoff: Option<(Instant, String)>,
+    /// How long the last attempt took.
+    duration: Duration,
     /// Since when every attempt has ended in a shortage.
     short_since: Option<Instant>,
 }
@@ -82,11 +84,24 @@ impl Faults {
         self.count >= FAULTS_MAX
     }
 
+    /// Returns whether a trial item has started, but has not clearly got past the point at which the last one failed.
+    pub(in crate::engine::scheduler) fn is_trial_undecided(&self, now: Instant) -> bool {
+        let since_start = self.backoff.as_ref().and_then(|(start, _)| now.checked_duration_since(*start));
+        since_start.is_some_and(|elapsed| elapsed / 2 < self.duration)
+    }
+
     /// Counts an attempt. `can_move` is whether another worker could run the item.
-    pub(in crate::engine::scheduler) fn add(&mut self, now: Instant, end: &ItemEnd, can_move: bool) {
+    pub(in crate::engine::scheduler) fn add(
+        &mut self,
+        now: Instant,
+        end: &ItemEnd,
+        duration: Duration,
+        can_move: bool,
+    ) {
         let fault = worker_fault(end);
         self.count = if fault.is_some() { self.count.saturating_add(1) } else { 0 };
         self.backoff = None;
+        self.duration = duration;
 
         // If no worker can start the program, the batch fails quickly. A full disk may be cleaned up.
         if self.is_faulty() && (can_move || matches!(fault, Some(Cause::Shortage | Cause::Storage))) {
