@@ -9,7 +9,7 @@ import random
 import shlex
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -32,6 +32,8 @@ class Batch:
     name: str
     inputs: Files
     failed_item: str
+    unsaved: Files
+    submitted_at: int
 
 
 class History:
@@ -49,6 +51,7 @@ class History:
         self.serial = 0
         self.inputs: Files = {}
         self.expected: Files = {}
+        self.written_at: dict[str, int] = {}
         self.users_files: Files = {}
         self.set_aside: set[bytes] = set()
         self.failed_batches: list[Batch] = []
@@ -56,9 +59,12 @@ class History:
         for name in NAMES:
             self.write_input(name)
 
-    def unique(self, word: str) -> str:
+    def tick(self) -> int:
         self.serial += 1
-        return f"{word}-{self.serial}"
+        return self.serial
+
+    def unique(self, word: str) -> str:
+        return f"{word}-{self.tick()}"
 
     def found(self) -> Files:
         if self.route == "bucket":
@@ -74,24 +80,24 @@ class History:
 
     # The model.
 
-    def deliver(self, results: Files, is_overtaken: bool = False) -> set[str]:
+    def deliver(self, results: Files, protected: Collection[str] = ()) -> set[str]:
         """Applies results to the model, and returns the names that had a file which must not be lost."""
         contested = set()
         for name, content in results.items():
-            if is_overtaken and self.expected.get(name, content) != content:
-                contested.add(name)
+            if self.expected.get(name) == content:
                 continue
-            if name in self.users_files:
+            if name in protected or name in self.users_files:
                 contested.add(name)
-                if self.route == "bucket":
+                if name in protected or self.route == "bucket":
                     continue
                 self.set_aside.add(self.users_files.pop(name))
             self.expected[name] = content
+            self.written_at[name] = self.tick()
         return contested
 
-    def retire(self, inputs: Files) -> None:
+    def retire(self, kept: Collection[str]) -> None:
         if self.route != "bucket":
-            for name in self.expected.keys() - inputs.keys() - self.users_files.keys():
+            for name in self.expected.keys() - kept - self.users_files.keys():
                 del self.expected[name]
 
     def check_exit(self, run: subprocess.CompletedProcess[str], inputs: Files, contested: set[str]) -> None:
@@ -124,6 +130,7 @@ class History:
     def write_output(self) -> None:
         name = self.random.choice([*NAMES, "notes"])
         content = self.expected[name] = self.users_files[name] = self.unique("mine").encode()
+        self.written_at[name] = self.serial
         if self.route == "bucket":
             bucket.put(f"{self.name}/", {name: content})
         else:
@@ -170,17 +177,16 @@ class History:
         self.set_gates(fail=item)
         assert "planted" in self.site.run(self.submission(), code=1).stderr
 
-        # A retry also repeats an upload that was refused, with some others that the model cannot predict.
-        if not self.deliver(self.other_inputs(item)) or self.route != "bucket":
-            self.failed_batches.append(Batch(self.latest_batch, dict(self.inputs), item))
+        submitted_at = self.serial
+        contested = self.deliver(self.other_inputs(item))
+        unsaved = {name: self.inputs[name] for name in contested if self.route == "bucket"}
+        self.failed_batches.append(Batch(self.latest_batch, dict(self.inputs), item, unsaved, submitted_at))
 
     def retry(self) -> None:
         if not self.failed_batches:
             self.fail()
             self.write_input()
             self.run()
-        if not self.failed_batches:
-            return
 
         batch = self.failed_batches.pop(self.random.randrange(len(self.failed_batches)))
         self.set_gates()
@@ -195,10 +201,16 @@ class History:
             assert run.returncode == 1 and "cannot read" in run.stderr, run.stderr
             return
 
-        is_overtaken = batch.name != self.latest_batch
-        contested = self.deliver({batch.failed_item: content}, is_overtaken)
-        if not is_overtaken:
-            self.retire(batch.inputs)
+        if batch.name != self.latest_batch:
+            protected = set(self.expected)
+        elif self.route == "in-place":
+            protected = {name for name in self.expected if self.written_at[name] > batch.submitted_at}
+        else:
+            protected = set()
+
+        contested = self.deliver(batch.unsaved | {batch.failed_item: content}, protected)
+        if not contested & protected:
+            self.retire(protected | batch.inputs.keys())
         self.check_exit(run, batch.inputs, contested)
 
     def interrupt(self, action: Callable[[], None]) -> set[str]:

@@ -6,6 +6,7 @@ import json
 import os
 import re
 import sys
+import threading
 from datetime import datetime, timezone
 from pathlib import Path
 from urllib.parse import quote_plus
@@ -175,6 +176,57 @@ def batch_that_cannot_list_is_a_finding(site: Site) -> None:
     assert bucket.get("unlisted/") == FILES
 
 
+def slow_upload_does_not_replace_the_result_of_a_later_run(site: Site) -> None:
+    is_uploading = threading.Event()
+    is_overtaken = threading.Event()
+
+    def delay_old_results(exchange: Exchange) -> None:
+        if exchange.command == "PUT" and exchange.body == b"old\n":
+            is_uploading.set()
+            is_overtaken.wait()
+
+    def run(text: str) -> str:
+        script = f"""'for name in a b; do echo {text} > "$outdir/$name"; done'"""
+        flags = "--every @yearly --tz UTC --name overlap --overlap allow --range 1..1"
+        site.run(f"batch run {flags} --out s3://test/overlap --script {script}")
+        return site.run("schedule run overlap").stdout.strip()
+
+    Exchange.fault = delay_old_results
+    earlier = run("old")
+    wait_until(is_uploading.is_set, "the earlier run uploads")
+    site.run(f"batch wait {run('new')}")
+    is_overtaken.set()
+
+    assert "later" in site.run(f"batch wait {earlier}", code=1).stderr
+    assert bucket.get("overlap/") == {"a": b"new\n", "b": b"new\n"}
+    site.run("schedule rm overlap")
+
+
+def retry_keeps_only_the_files_that_are_newer_than_its_batch(site: Site) -> None:
+    day = Path("jobs/day").resolve()
+    out = Path("jobs/shards").resolve()
+    script = f"""--script 'grep -v "fails $item" {day} > "$out"'"""
+
+    def run(text: str, flags: str, code: int = 0) -> None:
+        day.write_text(text)
+        site.run(f"batch run {flags} {script}", code)
+
+    for name, place, later_place in [
+        ("shard-s3", "--out s3://test/shards", "--out s3://test/shards"),
+        ("shard-in-place", f"--in-place --out {out}", f"--out {out}"),
+    ]:
+        run("sunday\n", f"--range 1..2 {place}")
+        run("fails 1, fails 2\n", f"--range 1..2 {place} --name {name}", code=1)
+        run("tuesday\n", f"--range 2..3 {later_place}")
+
+        day.write_text("monday\n")
+        site.run(f"batch retry {name}")
+        assert 'cannot save "2"' in site.run(f"batch wait {name}", code=1).stderr
+
+    expected = {"1": b"monday\n", "2": b"tuesday\n", "3": b"tuesday\n"}
+    assert bucket.get("shards/") == expected == {name: (out / name).read_bytes() for name in expected}
+
+
 def pipeline_and_http_request_take_urls(site: Site) -> None:
     steps = {
         "copy": {"each": "s3://test/raw", "exclude": ["sub/"], "script": 'cat "$in" > "$out"'},
@@ -204,6 +256,8 @@ def main() -> None:
         schedule_runs_only_new_and_changed_objects,
         expired_keys_hold_the_batch_until_they_are_replaced,
         batch_that_cannot_list_is_a_finding,
+        slow_upload_does_not_replace_the_result_of_a_later_run,
+        retry_keeps_only_the_files_that_are_newer_than_its_batch,
         pipeline_and_http_request_take_urls,
     ]:
         if check.__name__ in sys.argv[1:] or not sys.argv[1:]:

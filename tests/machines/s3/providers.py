@@ -376,7 +376,7 @@ def no_item_starts_while_the_keys_are_expired() -> None:
     started_by_try: list[int] = []
 
     # The tries to upload the first result serve as the clock. The second item holds the only slot until the sixth, by
-    # which the run has noticed the refusals. The seventh comes seconds later, and succeeds.
+    # which the upload is late. The seventh comes seconds later, and succeeds.
     def refuse(exchange: Exchange) -> bool:
         if exchange.command != "PUT" or exchange.key != "expired/1":
             return False
@@ -395,6 +395,19 @@ def no_item_starts_while_the_keys_are_expired() -> None:
     assert started_by_try[-1] == 2, started_by_try
     assert started_items() == len(bucket.keys("expired/")) == 25
     assert "ExpiredToken" in messages and "batch resume" not in messages, messages
+
+
+def unsaved_result_does_not_hold_the_others_back() -> None:
+    bucket.put("taken/", {"1": b"mine"})
+
+    # The last item waits until the run has freed the files of all others.
+    script = """'
+        [ "$item" != 4 ] || while find "$TMPDIR_OF_RUN" -type f -size 3000000c | grep -q .; do sleep 0.05; done
+        head -c 3000000 /dev/zero > "$out"'"""
+    flags = f"--local --strict -j 1 --range 1..4 --timeout 60s --env TMPDIR_OF_RUN={os.environ['TMPDIR']}"
+    messages = phalanx(f"batch run {flags} --out s3://test/taken --script {script}", code=1).stderr
+
+    assert 'cannot save "1"' in messages and len(bucket.keys("taken/")) == 4, messages
 
 
 def main() -> None:
@@ -419,6 +432,7 @@ def main() -> None:
         refusal_of_another_file_leaves_no_upload_open,
         edited_object_is_not_taken_for_the_result,
         no_item_starts_while_the_keys_are_expired,
+        unsaved_result_does_not_hold_the_others_back,
     ]:
         if check.__name__ in sys.argv[1:] or not sys.argv[1:]:
             print(check.__name__, flush=True)

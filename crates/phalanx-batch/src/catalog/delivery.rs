@@ -1,12 +1,14 @@
 //! Records which results have reached their destination, so that none is delivered over a newer one.
 //!
-//! A batch is *overtaken* once a later batch has delivered to the same place, if it had ended by then, or both are runs of
-//! the same work. The files there may then be newer than its own results.
+//! A batch is *overtaken* once a later run of the same work has delivered to the same place. Any file there may then be a
+//! newer result, even an old file that the later run has found to be up to date.
+
+use std::time::Duration;
 
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
 
-use super::layout::{DELIVERED, OVERTAKEN, SETTINGS, child_key, encode};
+use super::layout::{DELIVERED, Delivered, OVERTAKEN, SETTINGS, child_key, encode};
 use super::{Catalog, Group, Stored};
 use crate::model::entry::Entry;
 use crate::model::error::BatchError;
@@ -20,28 +22,32 @@ impl Group {
     pub(crate) fn overtaken_by(&self) -> Option<&str> {
         self.members[0].1.delivery.overtaken_by.as_deref()
     }
-
-    /// Returns whether delivering this group's results overtakes `earlier`, which has the same destination.
-    fn overtakes(&self, earlier: &Self) -> bool {
-        let identity = |entry: &Entry| entry.header.spec.fields.get::<TrackedOutput>().ok()??.identity;
-        let own = self.first();
-        let other = earlier.first();
-
-        let has_ended = earlier.state().is_finished() || earlier.round() > 0;
-        let is_same_schedule = own.template.is_some() && own.template == other.template;
-        let is_same_definition = identity(own).is_some() && identity(own) == identity(other);
-        has_ended || is_same_schedule || is_same_definition
-    }
 }
 
 impl Catalog {
-    /// Sets the number of delivered pages of some batches. Returns false if one of those batches has changed.
+    /// Returns the time since `group` was submitted.
+    pub(crate) fn age(&self, group: &Group) -> Duration {
+        Duration::from_millis(self.0.clock.unix_ms().saturating_sub(group.first().header.created_ms))
+    }
+
+    /// Returns whether two batches with the same destination are runs of the same schedule or definition.
+    fn is_same_work(&self, earlier: &Entry, later: &Entry) -> bool {
+        if let (Some(old), Some(new)) = (earlier.template, later.template) {
+            // A schedule gets a new template whenever it is applied.
+            return old == new || self.is_released(old);
+        }
+
+        let identity = |entry: &Entry| entry.header.spec.fields.get::<TrackedOutput>().ok()??.identity;
+        identity(later).is_some() && identity(later) == identity(earlier)
+    }
+
+    /// Records the delivered results of some batches. Returns false if one of those batches has changed.
     pub(crate) async fn record_deliveries(
         &self,
-        changes: &[(BatchId, &Stored, u64)],
+        changes: &[(BatchId, &Stored, Delivered)],
     ) -> Result<bool, BatchError> {
         let mut transaction = Transaction::new();
-        for (id, stored, pages) in changes {
+        for (id, stored, delivered) in changes {
             let key = child_key(*id, DELIVERED);
             transaction = match stored.delivery.revision {
                 Some(revision) => transaction.if_revision(&key, revision),
@@ -49,7 +55,7 @@ impl Catalog {
             };
             transaction = transaction
                 .if_revision(child_key(*id, SETTINGS), stored.settings_revision)
-                .put(key, encode(pages));
+                .put(key, encode(delivered));
         }
 
         self.commit_if_unchanged(transaction).await
@@ -89,8 +95,8 @@ impl Catalog {
             if stored.delivery.overtaken_by.is_none()
                 && overtaken.len() < MARKS_PER_WRITE
                 && spec.route().results.path() == destination
+                && self.is_same_work(&stored.entry, group.first())
                 && let Ok(earlier) = self.group(spec.group_id(id))
-                && group.overtakes(&earlier)
             {
                 overtaken.push(earlier);
             }

@@ -279,18 +279,27 @@ impl Archive {
 /// The progress of a publisher. Version 0.1.15 ignores these keys, and delivers all results again.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Delivery {
-    /// The number of pages of results whose files have all been saved, and are durable.
-    pub(crate) pages: u64,
+    pub(crate) delivered: Delivered,
     pub(super) revision: Option<u64>,
     pub(super) overtaken_by: Option<String>,
 }
 
+/// The results whose files have been saved, and are durable.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Delivered {
+    /// The number of pages of results.
+    pub(crate) pages: u64,
+    /// The exceptions: the items on those pages that have a file which could not be saved.
+    pub(crate) unsaved: std::collections::BTreeSet<u64>,
+}
+
 impl Delivery {
     fn read(view: &View, id: BatchId) -> Result<Result<Self, BatchError>, StateError> {
-        let pages = optional(view.entry(&child_key(id, DELIVERED))?);
+        let record = optional(view.entry(&child_key(id, DELIVERED))?);
         let overtaken_by =
             view.entry(&child_key(id, OVERTAKEN))?.map(|entry| decode(&entry.value)).transpose();
-        Ok(pages.and_then(|(pages, revision)| Ok(Self { pages, revision, overtaken_by: overtaken_by? })))
+        Ok(record
+            .and_then(|(delivered, revision)| Ok(Self { delivered, revision, overtaken_by: overtaken_by? })))
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) use additions::{Added, NewItems};
 use cache::Cache;
 pub use ends::BatchEnd;
 pub(crate) use group::Group;
-pub(crate) use layout::Stored;
+pub(crate) use layout::{Delivered, Stored};
 use layout::{PROGRESS, child_key, claim_key, decode, encode};
 pub use losses::ItemLoss;
 pub(crate) use reruns::LostResults;

@@ -150,15 +150,16 @@ impl Directory {
         Ok(target)
     }
 
-    /// Returns the manifest, unless the results that it lists may be newer than those of this run.
-    fn manifest_for_retiring(&self) -> Option<&RefCell<Manifest>> {
-        if self.overtaken_by.is_some() { None } else { self.manifest.as_ref() }
+    fn is_newer_file(&self, path: &[u8]) -> bool {
+        let (directory, name) = split_path(path);
+        let parent = || self.descend(directory, open_directory);
+        self.newer_files.as_ref().is_some_and(|newer| parent().is_ok_and(|it| newer.contains(&it, name)))
     }
 
     /// Retires the earlier results that are in the way of a new one, because a file has become a directory or the
     /// reverse.
     pub(super) fn clear_way(&self, path: &[u8], kind: FileType) -> io::Result<()> {
-        let Some(manifest) = self.manifest_for_retiring() else { return Ok(()) };
+        let Some(manifest) = &self.manifest else { return Ok(()) };
         let is_file = kind != FileType::Directory;
 
         let known = manifest.borrow();
@@ -176,7 +177,7 @@ impl Directory {
 
     /// Moves the batch's earlier results that this run does not have to [`REPLACED`].
     pub(super) fn retire_obsolete(&self) -> Result<(), BatchError> {
-        let Some(manifest) = self.manifest_for_retiring() else { return Ok(()) };
+        let Some(manifest) = &self.manifest else { return Ok(()) };
         let leftovers = manifest.borrow().own_leftovers();
 
         // If the file system ignores case, a new result may have taken over the file under another spelling.
@@ -196,6 +197,10 @@ impl Directory {
 
     /// Forgets an earlier result. Unless the user has changed it, also moves it aside, and removes its empty directories.
     fn retire(&self, manifest: &RefCell<Manifest>, path: &[u8]) -> io::Result<()> {
+        if self.is_newer_file(path) {
+            return Ok(());
+        }
+
         if self.is_unchanged_result(path) && !self.is_input(path) {
             self.note_device(self.root.try_clone()?.into())?;
             if self.version(path)? == Some(Version::Directory) {

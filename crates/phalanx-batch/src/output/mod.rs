@@ -4,6 +4,7 @@ mod destination;
 mod earlier_files;
 mod manifest;
 mod names;
+mod newer_files;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use rustix::io::Errno;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
 use self::names::rename_to_new;
+pub(crate) use self::newer_files::NewerFiles;
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
@@ -49,11 +51,6 @@ pub const STEPS_MARKER: &str = ".phalanx";
 
 /// How often a result displaces a file, while other writers keep creating its name.
 const DISPLACEMENTS_MAX: usize = 16;
-
-/// Returns why a batch may not replace a file, because the batch `later` has overtaken it.
-pub(crate) fn overtaken_reason(later: &str) -> String {
-    format!("a different file has that name, and may be a result of the later batch {later}")
-}
 
 /// Returns whether a file or directory is one that a run has kept beside its results. Inputs and uploads skip those.
 pub fn is_kept_aside(path: &Path) -> bool {
@@ -139,8 +136,8 @@ pub struct Directory {
     names: TemporaryNames,
     /// Set if a worker saves the files on behalf of the batch's submitter.
     delegation: Option<Delegation>,
-    /// The name of a later batch that has saved its results here. No file is then replaced or retired.
-    pub(crate) overtaken_by: Option<String>,
+    /// The files that are neither replaced nor retired.
+    pub(crate) newer_files: Option<NewerFiles>,
     /// The totals so far.
     pub totals: Cell<SavedTotals>,
 }
@@ -213,7 +210,7 @@ impl Directory {
             manifest: None,
             names,
             delegation,
-            overtaken_by: None,
+            newer_files: None,
             totals: Cell::default(),
         })
     }
@@ -328,7 +325,7 @@ impl Directory {
     ) -> io::Result<bool> {
         self.claim(index, &file.path)?;
         self.clear_way(&file.path, FileType::RegularFile)?;
-        let written = self.write(file, attributes, self.overtaken_by.as_deref(), store).await?;
+        let written = self.write(file, attributes, self.newer_files.as_ref(), store).await?;
         self.record(&file.path, written == Written::Unchanged)?;
 
         let mut totals = self.totals.get().with_file(file.content.size());
@@ -360,7 +357,7 @@ impl Directory {
         &self,
         file: &NamedFile,
         attributes: FileAttributes,
-        overtaken_by: Option<&str>,
+        newer_files: Option<&NewerFiles>,
         store: &dyn ChunkStore,
     ) -> io::Result<Written> {
         let (directory, name) = split_path(&file.path);
@@ -404,7 +401,7 @@ impl Directory {
         }
 
         set_time(&temporary.file, attributes.modified);
-        self.name(&temporary, &parent, &file.path, overtaken_by)
+        self.name(&temporary, &parent, &file.path, newer_files)
     }
 
     /// Gives a complete file its `path`, whose directory is `parent`. Any file that has the path moves below [`REPLACED`].
@@ -413,7 +410,7 @@ impl Directory {
         temporary: &Temporary<'_>,
         parent: &OwnedFd,
         path: &[u8],
-        overtaken_by: Option<&str>,
+        newer_files: Option<&NewerFiles>,
     ) -> io::Result<Written> {
         let (_, name) = split_path(path);
         let mut written = Written::Created;
@@ -428,8 +425,8 @@ impl Directory {
             if file_type(parent, name)? == Some(FileType::Directory) {
                 return Err(Errno::ISDIR.into());
             }
-            if let Some(later) = overtaken_by {
-                return Err(io::Error::new(io::ErrorKind::AlreadyExists, overtaken_reason(later)));
+            if let Some(newer) = newer_files.filter(|newer| newer.contains(parent, name)) {
+                return Err(io::Error::new(io::ErrorKind::AlreadyExists, newer.reason()));
             }
 
             // A further file comes from a concurrent writer.

@@ -171,7 +171,7 @@ impl Run {
         Ok(())
     }
 
-    /// Tells a local run that no result waits for this publisher. Such a run holds its items back while many do.
+    /// Tells a local run that no result waits for this publisher. Such a run holds its items back while results wait.
     fn let_items_start(&self, group: &Group) {
         let Some(local) = &self.publisher.local else { return };
         for (id, stored) in &group.members {
@@ -202,13 +202,7 @@ impl Run {
             _ => None,
         };
 
-        if let Some(FindingKind::Changed(_)) = refusal {
-            // A retry must not succeed without the results that are gone.
-            let changes = Vec::from_iter(group.members.iter().map(|(id, stored)| (*id, &**stored, 0)));
-            self.publisher.catalog.record_deliveries(&changes).await?;
-        } else {
-            self.session.record_delivery(group, &synced).await?;
-        }
+        self.session.record_delivery(group, &synced).await?;
 
         let mut changes = Vec::new();
         for (id, stored) in ended_members(group) {

@@ -1,5 +1,6 @@
 //! Passes the recorded results of a batch or pipeline to one writer, and records what has been delivered.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use futures_util::StreamExt;
@@ -9,12 +10,17 @@ use phalanx_jobs::items::BatchId;
 use tokio::time::Instant;
 
 use super::Publisher;
-use crate::catalog::{Group, Stored};
+use crate::catalog::{Delivered, Group, Stored};
 use crate::model::backend::Filter;
 use crate::model::encoded_len;
 use crate::model::error::BatchError;
 use crate::output::{Destination, list_outputs};
-use crate::routes::{self, CALL_BYTES, FoundWorker, Outputs, Problem, ResultWriter, Subject, Synced};
+use crate::routes::{
+    self, CALL_BYTES, FoundWorker, Outputs, Problem, Protection, ResultWriter, Subject, Synced,
+};
+
+/// The number of unsaved items that the record of a delivery can hold.
+const UNSAVED_MAX: usize = 4_096;
 
 impl From<BatchError> for Problem {
     fn from(error: BatchError) -> Self {
@@ -26,8 +32,8 @@ impl From<BatchError> for Problem {
 pub(super) struct Session {
     publisher: Publisher,
     writer: Option<Box<dyn ResultWriter>>,
-    /// Whether the writer knows that the group is overtaken.
-    is_overtaken: bool,
+    /// The protection that the writer has.
+    protection: Option<Protection>,
     members: SortedMap<BatchId, Member>,
     /// The workers whose sessions have failed since the last success.
     pub(super) failed: Vec<NodeId>,
@@ -41,6 +47,8 @@ pub(super) struct Session {
 struct Member {
     /// The number of result pages that the writer has received.
     cursor: u64,
+    /// The items with a file that could not be saved. It stops growing beyond [`UNSAVED_MAX`].
+    unsaved: BTreeSet<u64>,
     /// In a local run, the items whose files have been saved, and wait for the record of their delivery.
     unreleased: Vec<u64>,
 }
@@ -50,7 +58,7 @@ impl Session {
         Self {
             publisher,
             writer: None,
-            is_overtaken: false,
+            protection: None,
             members: SortedMap::new(),
             failed: Vec::new(),
             used_at: Instant::now(),
@@ -65,7 +73,7 @@ impl Session {
     /// Drops the writer and its progress, and returns its worker.
     pub(super) fn reset(&mut self) -> Option<FoundWorker> {
         self.members.clear();
-        self.is_overtaken = false;
+        self.protection = None;
         self.writer.take().map(|writer| writer.worker().clone())
     }
 
@@ -83,12 +91,17 @@ impl Session {
         };
         let writer = self.writer.insert(writer);
 
-        // A long delivery may have been overtaken since `group` was read.
-        if !self.is_overtaken
-            && let Some(later) = catalog.group(group.id)?.overtaken_by()
-        {
-            writer.note_overtaken(later.to_owned()).await?;
-            self.is_overtaken = true;
+        // During a long delivery, the batch may have been overtaken or retried since `group` was read.
+        let current = catalog.group(group.id)?;
+        let protection = match (current.overtaken_by(), &self.protection) {
+            (Some(_), Some(Protection::Overtaken(_))) => None,
+            (Some(later), _) => Some(Protection::Overtaken(later.to_owned())),
+            (None, None) if current.round() > 0 => Some(Protection::SinceSubmission(catalog.age(&current))),
+            (None, _) => None,
+        };
+        if let Some(protection) = protection {
+            writer.protect(protection.clone()).await?;
+            self.protection = Some(protection);
         }
 
         self.used_at = Instant::now();
@@ -98,7 +111,7 @@ impl Session {
     /// Keeps an idle writer open.
     pub(super) async fn keep_alive(&mut self, group: &Group) -> Result<(), Problem> {
         let nothing = Outputs { batch: group.id, destination: Destination::Top, outputs: Vec::new() };
-        self.writer(group).await?.save(nothing).await
+        self.writer(group).await?.save(nothing).await.map(drop)
     }
 
     /// Passes the results of a member that the writer has not received yet.
@@ -115,11 +128,10 @@ impl Session {
         }
         let Some(destination) = group.destination(&stored.entry.header.spec) else { return Ok(()) };
 
-        let delivered = stored.delivery.pages.min(recorded);
+        let delivered = stored.delivery.delivered.pages.min(recorded);
         while cursor < recorded {
-            let is_delivered = cursor < delivered;
-            let end = if is_delivered { delivered } else { recorded };
-            cursor = self.pass(group, (id, stored), &destination, cursor..end, is_delivered).await?;
+            let end = if cursor < delivered { delivered } else { recorded };
+            cursor = self.pass(group, (id, stored), &destination, cursor..end).await?;
             self.members.entry(id).or_default().cursor = cursor;
         }
         Ok(())
@@ -132,9 +144,11 @@ impl Session {
         (id, stored): (BatchId, &Stored),
         destination: &Destination,
         pages: Range<u64>,
-        is_delivered: bool,
     ) -> Result<u64, Problem> {
         let Publisher { catalog, files, local, .. } = self.publisher.clone();
+        let record = &stored.delivery.delivered;
+        let are_pages_delivered = pages.start < record.pages;
+
         let (results, next) = catalog.scan_pages(id, stored, pages, Filter::Final).await?;
         let successes = results.into_iter().filter(|result| result.end.failure.is_none());
         let mut results = Vec::from_iter(successes.map(|result| (result.index, result.end)));
@@ -144,7 +158,15 @@ impl Session {
         let part = |outputs| Outputs { batch: id, destination: destination.clone(), outputs };
         let mut outputs = Vec::new();
         let mut bytes = 0;
+        let mut is_delivered = false;
         for (index, end) in &results {
+            let is_item_delivered = are_pages_delivered && !record.unsaved.contains(index);
+            if is_item_delivered != is_delivered {
+                self.send(group, part(std::mem::take(&mut outputs)), is_delivered).await?;
+                is_delivered = is_item_delivered;
+                bytes = 0;
+            }
+
             let mut listed = list_outputs(*index, end, &*chunks);
             while let Some((index, output)) = listed.next().await {
                 let output = output
@@ -157,9 +179,7 @@ impl Session {
                 }
             }
         }
-        if !outputs.is_empty() {
-            self.send(group, part(outputs), is_delivered).await?;
-        }
+        self.send(group, part(outputs), is_delivered).await?;
 
         if local.is_some() {
             self.members.entry(id).or_default().unreleased.extend(results.iter().map(|(index, _)| index));
@@ -168,14 +188,29 @@ impl Session {
     }
 
     async fn send(&mut self, group: &Group, outputs: Outputs, is_delivered: bool) -> Result<(), Problem> {
+        if outputs.outputs.is_empty() {
+            return Ok(());
+        }
+
+        let id = outputs.batch;
         let writer = self.writer(group).await?;
-        if is_delivered { writer.note_delivered(outputs).await } else { writer.save(outputs).await }
+        if is_delivered {
+            return writer.note_delivered(outputs).await;
+        }
+
+        let items = writer.save(outputs).await?;
+        let unsaved = &mut self.members.entry(id).or_default().unsaved;
+        if unsaved.len() <= UNSAVED_MAX {
+            unsaved.extend(items);
+        }
+        Ok(())
     }
 
     /// Returns whether the writer has saved results that it is time to make durable.
     pub(super) fn is_sync_due(&self, group: &Group) -> bool {
         let Some(writer) = &self.writer else { return false };
-        let has_news = group.members.iter().any(|(id, stored)| self.cursor(*id) > stored.delivery.pages);
+        let has_news =
+            group.members.iter().any(|(id, stored)| self.cursor(*id) > stored.delivery.delivered.pages);
         has_news && self.synced_at.elapsed() >= writer.sync_interval()
     }
 
@@ -197,26 +232,27 @@ impl Session {
     }
 
     /// Records the delivery that `synced` has confirmed.
-    ///
-    /// The record of a member stops advancing once one of its results could not be saved, so that a retry saves it again.
     pub(super) async fn record_delivery(&mut self, group: &Group, synced: &Synced) -> Result<(), Problem> {
         let mut changes = Vec::new();
         for (id, stored) in &group.members {
-            let is_complete = synced.unsaved.iter().all(|(member, _)| member != id);
-            if is_complete && self.cursor(*id) > stored.delivery.pages {
-                changes.push((*id, &**stored, self.cursor(*id)));
+            let Some(member) = self.members.get(id) else { continue };
+            let delivered = Delivered { pages: member.cursor, unsaved: member.unsaved.clone() };
+            let record = &stored.delivery.delivered;
+
+            // If the exceptions are unknown or too many, the record stays behind, and a retry saves more than it must.
+            let has_unsaved = synced.unsaved.iter().any(|(batch, _)| batch == id);
+            let is_exact = !has_unsaved || (1..=UNSAVED_MAX).contains(&member.unsaved.len());
+            if is_exact && delivered.pages >= record.pages && delivered != *record {
+                changes.push((*id, &**stored, delivered));
             }
         }
-        if changes.is_empty() || !self.publisher.catalog.record_deliveries(&changes).await? {
+        if !changes.is_empty() && !self.publisher.catalog.record_deliveries(&changes).await? {
             return Ok(());
         }
 
         if let Some(local) = &self.publisher.local {
-            for (id, ..) in changes {
-                local.release_delivered(
-                    id,
-                    &std::mem::take(&mut self.members.entry(id).or_default().unreleased),
-                );
+            for (id, member) in self.members.iter_mut() {
+                local.release_delivered(*id, &std::mem::take(&mut member.unreleased));
             }
         }
         Ok(())

@@ -23,6 +23,7 @@ pub(crate) struct Subject {
     pub(crate) specs: Vec<Spec>,
     /// Whether this is one of the runs of a schedule.
     pub(crate) is_scheduled: bool,
+    pub(crate) submitted_ms: u64,
 }
 
 impl Subject {
@@ -31,6 +32,7 @@ impl Subject {
             id: group.id,
             specs: group.specs().cloned().collect(),
             is_scheduled: group.first().template.is_some(),
+            submitted_ms: group.first().header.created_ms,
         }
     }
 }

@@ -25,6 +25,15 @@ pub(crate) struct Outputs {
     pub(crate) outputs: Vec<SavedOutput>,
 }
 
+/// The files that a session must neither replace nor retire, because they may be newer than its results.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Protection {
+    /// Those that were written after the submission, which was this long ago.
+    SinceSubmission(Duration),
+    /// All files, because the batch of this name has overtaken the session's.
+    Overtaken(String),
+}
+
 /// The state of a session whose files are durable.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Synced {
@@ -58,13 +67,15 @@ pub(crate) trait ResultWriter: Send + Sync {
     fn sync_interval(&self) -> Duration;
 
     /// Saves outputs under their final names. A call without outputs keeps the session open.
-    fn save(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<(), Problem>>;
+    ///
+    /// Returns the items with a file that could not be saved. The session of an older worker may return none.
+    fn save(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<Vec<u64>, Problem>>;
 
     /// Counts outputs that an earlier session has delivered as results, and leaves their files as they are.
     fn note_delivered(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<(), Problem>>;
 
-    /// Makes the session replace and retire no further file, because the batch `later` has delivered to the same place.
-    fn note_overtaken(&mut self, later: String) -> BoxFuture<'_, Result<(), Problem>>;
+    /// Makes the session leave some files alone from now on.
+    fn protect(&mut self, protection: Protection) -> BoxFuture<'_, Result<(), Problem>>;
 
     /// Makes the saved files durable.
     fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Problem>>;
@@ -79,14 +90,14 @@ impl FoundWorker {
         feature::PROTECTED_RESULTS.is_in(self.release)
     }
 
-    /// Fails unless the worker can leave the results of the batch `later` alone.
-    pub(super) fn check_protects(&self, later: &str) -> Result<(), Problem> {
-        if self.protects_results() {
-            return Ok(());
+    /// Fails if newer results are known to exist, and the worker would replace them.
+    pub(super) fn check_protects(&self, protection: &Protection) -> Result<(), Problem> {
+        match protection {
+            Protection::Overtaken(later) if !self.protects_results() => Err(Problem::Temporary(format!(
+                "the worker {} is too old to keep the results of the later batch {later}; upgrade it, or cancel this batch",
+                self.name
+            ))),
+            _ => Ok(()),
         }
-        Err(Problem::Temporary(format!(
-            "the worker {} is too old to keep the results of the later batch {later}; upgrade it, or cancel this batch",
-            self.name
-        )))
     }
 }

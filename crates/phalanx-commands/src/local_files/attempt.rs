@@ -62,7 +62,7 @@ impl LocalRoute for LocalFiles {
         for index in indexes {
             self.claims.release(batch, Use::Save, *index);
         }
-        self.claims.note_caught_up(batch, Use::Save, false);
+        self.claims.note_uploaded(batch);
     }
 }
 

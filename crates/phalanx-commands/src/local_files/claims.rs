@@ -1,14 +1,20 @@
 //! Decides how long each output of a local run is kept, and holds items back while too many outputs are unread.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::Spec;
 use phalanx_jobs::items::{BatchId, Command, Feed, ItemEnd};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::lock;
 use super::store::Output;
+
+/// How long a result may wait for its upload before no further item starts. If the upload never succeeds, the run fails,
+/// and its other results are lost too.
+const UPLOAD_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The purpose for which a batch needs an output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,6 +33,8 @@ struct Role {
     /// Whether another step depends on the batch, so that its successes are not printed.
     is_upstream: bool,
     is_saved: bool,
+    /// Whether the files are saved in a bucket.
+    is_uploaded: bool,
     writes_files: bool,
     /// Whether a step takes the outputs or their lines as values. The node reads those from its own store.
     needs_chunks: bool,
@@ -43,6 +51,15 @@ struct State {
     /// For each active reader, the size of the outputs since it last caught up. Outputs that wait for their turn with
     /// `--keep-order` do not count, because they may wait for an item that has yet to start.
     backlogs: SortedMap<(BatchId, Use), u64>,
+    /// The time of the first success since the uploads last caught up.
+    uploading_since: Option<Instant>,
+}
+
+impl State {
+    fn has_backlog(&self, bytes_max: u64) -> bool {
+        self.backlogs.values().any(|bytes| *bytes > bytes_max)
+            || self.uploading_since.is_some_and(|since| since.elapsed() > UPLOAD_LAG_MAX)
+    }
 }
 
 /// The outputs that are still needed.
@@ -59,7 +76,10 @@ impl Claims {
     pub fn add_batch(&self, id: BatchId, spec: &Spec, command: &Command, is_saved: bool) {
         let roles = &mut lock(&self.state).roles;
         let role = roles.entry(id).or_default();
-        (role.is_saved, role.writes_files) = (is_saved, command.writes_files());
+        role.is_saved = is_saved;
+        role.is_uploaded = is_saved && spec.route().results.is_published();
+        role.writes_files = command.writes_files();
+
         let Some(step) = &spec.step else { return };
         role.after = step.after.iter().map(|name| step.id_of(name)).collect();
         for name in step.upstream() {
@@ -79,11 +99,11 @@ impl Claims {
         lock(&self.state).roles.get(&batch).is_none_or(|role| role.needs_chunks)
     }
 
-    /// Waits until no reader is more than `bytes_max` behind. The attempt runs until the result is dropped.
+    /// Waits until no reader is more than `bytes_max` behind, and no upload is late. The attempt runs until the result is dropped.
     pub(super) async fn admit(&self, batch: BatchId, bytes_max: u64) -> Arc<()> {
         loop {
             let caught_up = self.caught_up.notified();
-            if lock(&self.state).backlogs.values().all(|bytes| *bytes <= bytes_max) {
+            if !lock(&self.state).has_backlog(bytes_max) {
                 break;
             }
             caught_up.await;
@@ -110,10 +130,13 @@ impl Claims {
     ) {
         let is_stream = |it: &Arc<Output>| it.content == end.output || it.content == end.log;
         let (streams, mut files): (Vec<_>, Vec<_>) = outputs.into_iter().map(Arc::new).partition(is_stream);
-        let State { roles, held, backlogs } = &mut *lock(&self.state);
+        let State { roles, held, backlogs, uploading_since } = &mut *lock(&self.state);
         let role = roles.entry(batch).or_default();
         // With `--strict`, a warning fails the attempt later.
         let has_succeeded = end.failure.is_none() && end.warning().is_none();
+        if has_succeeded && role.is_uploaded {
+            uploading_since.get_or_insert_with(Instant::now);
+        }
         for &input in inputs.iter().filter(|_| has_succeeded) {
             held.remove(&(batch, Use::Each, input));
         }
@@ -143,6 +166,12 @@ impl Claims {
     /// Notes that an item's final result has been printed or saved.
     pub fn release(&self, batch: BatchId, purpose: Use, index: u64) {
         lock(&self.state).held.remove(&(batch, purpose, index));
+    }
+
+    /// Notes that all recorded results of a batch have been uploaded.
+    pub(super) fn note_uploaded(&self, batch: BatchId) {
+        lock(&self.state).uploading_since = None;
+        self.note_caught_up(batch, Use::Save, false);
     }
 
     /// Notes that a reader has started, or has received all recorded results. After `is_end`, no item waits for it.

@@ -9,7 +9,7 @@ use futures_util::TryStreamExt;
 use phalanx_base::hex;
 use phalanx_jobs::items::s3::{S3Error, Terms, Upload};
 use phalanx_jobs::items::{CHUNK_BYTES, Content};
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, Response, StatusCode};
 
 use super::checksum::md5_etag;
 use super::client::{Action, Client, Request, header};
@@ -18,6 +18,7 @@ use super::download::download;
 pub(super) const DIGEST: &str = "x-amz-meta-phalanx-digest";
 pub(super) const BATCH: &str = "x-amz-meta-phalanx-batch";
 pub(super) const MD5: &str = "x-amz-meta-phalanx-md5";
+pub(super) const SUBMITTED: &str = "x-amz-meta-phalanx-submitted";
 
 /// What the key of an upload holds.
 pub(super) enum Existing {
@@ -28,13 +29,17 @@ pub(super) enum Existing {
     Equal {
         is_own: bool,
     },
+    /// A different result of a later batch, which the terms keep.
+    LaterResult,
     /// A different result of this or another batch, which has not been changed since.
     Result {
         is_own: bool,
         etag: Option<String>,
     },
     /// Any other object.
-    Foreign,
+    Foreign {
+        etag: Option<String>,
+    },
 }
 
 pub(super) async fn inspect(
@@ -62,14 +67,22 @@ pub(super) async fn inspect(
     let actual = downloaded.as_deref().or(claimed);
 
     let is_own = header(&response, BATCH) == Some(&upload.batch.to_string());
+    let submitted_ms = header(&response, SUBMITTED).and_then(|text| text.parse().ok());
+    let etag = strong_etag(&response).map(str::to_owned);
     Ok(if has_size && actual == Some(&hex::encode(&upload.digest)) {
         Existing::Equal { is_own }
+    } else if terms.keeps_later_results && submitted_ms > Some(terms.submitted_ms) {
+        Existing::LaterResult
     } else if claimed.is_some() && actual == claimed {
-        let etag = header(&response, "etag").filter(|etag| etag.starts_with('"') && etag.len() > 2);
-        Existing::Result { is_own, etag: etag.map(str::to_owned) }
+        Existing::Result { is_own, etag }
     } else {
-        Existing::Foreign
+        Existing::Foreign { etag }
     })
+}
+
+/// Returns the ETag with its quotes, if a request can be conditional on it.
+pub(super) fn strong_etag(response: &Response) -> Option<&str> {
+    header(response, "etag").filter(|etag| etag.starts_with('"') && etag.len() > 2)
 }
 
 /// Downloads an object, and returns its [digest](Content::digest) in hexadecimal.
@@ -100,8 +113,13 @@ mod tests {
     #[test]
     fn metadata_names_are_stable() {
         assert_eq!(
-            [DIGEST, BATCH, MD5],
-            ["x-amz-meta-phalanx-digest", "x-amz-meta-phalanx-batch", "x-amz-meta-phalanx-md5"]
+            [DIGEST, BATCH, MD5, SUBMITTED],
+            [
+                "x-amz-meta-phalanx-digest",
+                "x-amz-meta-phalanx-batch",
+                "x-amz-meta-phalanx-md5",
+                "x-amz-meta-phalanx-submitted"
+            ]
         );
     }
 }

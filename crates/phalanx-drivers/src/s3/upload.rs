@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::checksum::BodyHash;
 use super::client::{Action, Client, Failure, Header, Request, header};
-use super::existing::{BATCH, DIGEST, Existing, MD5, inspect};
+use super::existing::{BATCH, DIGEST, Existing, MD5, SUBMITTED, inspect, strong_etag};
 use super::xml::{CompletedUpload, OpenUpload, OpenUploads, decode_key};
 
 /// The limit on the memory that buffers the parts of all uploads on a worker.
@@ -73,7 +73,11 @@ impl<'a> Uploader<'a> {
         let has_parts = self.upload.len > PART_BYTES;
 
         let written = self.effect(&existing);
-        if written != Written::Kept && !matches!(existing, Existing::Equal { .. }) {
+        if matches!(written, Written::Kept | Written::Outdated) {
+            return Ok(written);
+        }
+
+        if !matches!(existing, Existing::Equal { .. }) {
             let splitter = Splitter { body, buffers: self.buffers, rest: Bytes::new() };
             let condition = self.condition(&existing);
             let is_written = if has_parts {
@@ -91,7 +95,7 @@ impl<'a> Uploader<'a> {
             }
         }
 
-        if has_parts && written != Written::Kept {
+        if has_parts {
             self.abort_others().await?;
         }
         Ok(written)
@@ -104,16 +108,19 @@ impl<'a> Uploader<'a> {
             (Existing::Equal { is_own: true } | Existing::Result { is_own: true, .. }, _) => Written::New,
             (Existing::Equal { .. }, _) => Written::Unchanged,
             (Existing::Result { .. }, Overwrite::Anything | Overwrite::Results) => Written::Superseded,
-            (Existing::Foreign, Overwrite::Anything) => Written::Replaced,
-            (Existing::Result { .. } | Existing::Foreign, _) => Written::Kept,
+            (Existing::LaterResult, _) => Written::Outdated,
+            (Existing::Foreign { .. }, Overwrite::Anything) => Written::Replaced,
+            (Existing::Result { .. } | Existing::Foreign { .. }, _) => Written::Kept,
         }
     }
 
     /// Returns the header that makes the server refuse the upload if the key has changed since it was inspected.
     fn condition(&self, existing: &Existing) -> Option<Header> {
+        let may_overwrite = self.terms.overwrite == Overwrite::Anything;
         match existing {
-            _ if self.terms.overwrite == Overwrite::Anything => None,
-            Existing::Result { etag, .. } => Some(("if-match", etag.clone()?)),
+            _ if may_overwrite && !self.terms.keeps_later_results => None,
+            Existing::Unknown if may_overwrite => None,
+            Existing::Result { etag, .. } | Existing::Foreign { etag } => Some(("if-match", etag.clone()?)),
             _ => Some(("if-none-match", "*".to_owned())),
         }
     }
@@ -125,19 +132,26 @@ impl<'a> Uploader<'a> {
         condition: Option<Header>,
         send: impl Fn(Option<Header>) -> F,
     ) -> Result<bool, S3Error> {
-        let is_conditional = condition.is_some();
-        let mut sent = send(condition).await;
-        if is_conditional && sent.as_ref().is_err_and(|failure| failure.code == "NotImplemented") {
-            sent = send(None).await;
-        }
+        let (failure, condition) = match (send(condition.clone()).await, condition) {
+            (Ok(()), _) => return Ok(true),
+            (Err(failure), None) => return Err(self.explain(&failure)),
+            (Err(failure), Some(condition)) => (failure, condition),
+        };
 
-        match sent {
-            Ok(()) => Ok(true),
-            Err(failure) if is_conditional && failure.status == Some(StatusCode::PRECONDITION_FAILED) => {
-                Ok(false)
+        if failure.status == Some(StatusCode::PRECONDITION_FAILED) {
+            // Some servers refuse every `If-Match`.
+            if condition.0 != "if-match" || !self.has_etag(&condition.1).await {
+                return Ok(false);
             }
-            Err(failure) => Err(self.explain(&failure)),
+        } else if !matches!(&*failure.code, "NotImplemented" | "InvalidArgument") {
+            return Err(self.explain(&failure));
         }
+        send(None).await.map(|()| true).map_err(|failure| self.explain(&failure))
+    }
+
+    async fn has_etag(&self, etag: &str) -> bool {
+        let response = self.client.send(&Request::new(Method::HEAD, &self.upload.key)).await;
+        response.is_ok_and(|response| strong_etag(&response) == Some(etag))
     }
 
     fn explain(&self, failure: &Failure) -> S3Error {
@@ -148,6 +162,7 @@ impl<'a> Uploader<'a> {
     fn headers(&self) -> Vec<Header> {
         let Upload { key, digest, batch, .. } = self.upload;
         let mut headers = vec![(DIGEST, hex::encode(digest)), (BATCH, batch.to_string())];
+        headers.push((SUBMITTED, self.terms.submitted_ms.to_string()));
         headers.extend(mime_guess::from_path(key).first_raw().map(|kind| ("content-type", kind.to_owned())));
         headers.extend(self.client.profile.encryption.iter().cloned());
         headers

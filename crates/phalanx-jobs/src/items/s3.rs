@@ -106,6 +106,10 @@ pub struct Terms {
     pub overwrite: Overwrite,
     /// Whether to download the object if nothing else shows that it has the digest in its metadata.
     pub verifies: bool,
+    /// When the batch was submitted, in Unix milliseconds. This becomes metadata of the object.
+    pub submitted_ms: u64,
+    /// Whether to keep a result of a batch that was submitted later.
+    pub keeps_later_results: bool,
 }
 
 /// The objects that an upload may replace.
@@ -133,6 +137,8 @@ pub enum Written {
     Superseded,
     /// Nothing was written, because the [`Terms`] protect the object that has the key.
     Kept,
+    /// Nothing was written, because the key has a result of a later batch.
+    Outdated,
 }
 
 /// Why a request has failed. No message contains a key of the profile.

@@ -91,8 +91,9 @@ pub(super) fn stalled_batches(facts: &Facts) -> Vec<Finding> {
     let finding = |(name, batch): (&String, &BatchView)| {
         let description = format!("Batch {name} makes no progress. {}", batch.waiting.join(" "));
         let remedy = if batch.saving_blocked {
+            let whole = batch.pipeline.as_ref().unwrap_or(name);
             format!(
-                "Remove that cause, and the batch continues by itself. Or run `phalanx batch cancel {name}`."
+                "Remove that cause, and the batch continues by itself. Or run `phalanx batch cancel {whole}`."
             )
         } else if batch.at_quota {
             format!(

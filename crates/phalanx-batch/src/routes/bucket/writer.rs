@@ -20,9 +20,9 @@ use super::sender::Sender;
 use crate::model::in_place::{DirectoryReport, OtherFiles, SavedTotals, Unsaved};
 use crate::model::route::Place;
 use crate::model::s3::{KEY_BYTES_MAX, S3Url};
-use crate::output::{Output, Rules, as_path, check_path, overtaken_reason};
+use crate::output::{NewerFiles, Output, Rules, as_path, check_path};
 use crate::reuse::Refresh;
-use crate::routes::{Cluster, FoundWorker, Outputs, Problem, ResultWriter, Subject, Synced};
+use crate::routes::{Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, Subject, Synced};
 
 /// The number of files that are uploaded at once.
 const FILES_IN_FLIGHT: usize = 16;
@@ -33,6 +33,9 @@ const SHOWN_PATH_BYTES_MAX: usize = 256;
 /// Why a strict batch does not upload a result.
 const PROTECTED: &str =
     "the batch is strict, and an object of that name is not an unchanged result, or the keys may not read it";
+
+/// Why a retry or a scheduled run does not upload a result.
+const OUTDATED: &str = "the object of that name is a result of a batch that was submitted later";
 
 impl From<S3Error> for Problem {
     fn from(error: S3Error) -> Self {
@@ -47,11 +50,14 @@ pub(in crate::routes) struct BucketWriter {
     /// The input prefixes below which no result may be written, because it could replace an input. An input prefix is
     /// omitted if the output prefix is nested in it, because its listing skips the output prefix.
     inputs: Vec<S3Url>,
-    overtaken_by: Option<String>,
+    /// Why the terms of an upload may keep an object.
+    keeping_reason: String,
     claims: Claims,
     /// The size of each object that this session has saved, if a later change would fail the batch.
     saved: SortedMap<String, u64>,
     unsaved: SortedMap<BatchId, Unsaved>,
+    /// The indexes of the items with an unsaved file, since the last call of `save`.
+    unsaved_items: Vec<u64>,
     totals: SavedTotals,
 }
 
@@ -94,15 +100,19 @@ impl BucketWriter {
         let terms = Terms {
             overwrite: if rules.is_strict { Overwrite::Results } else { Overwrite::Anything },
             verifies: rules.is_strict || subject.specs.iter().any(|spec| spec.has::<Refresh>()),
+            submitted_ms: subject.submitted_ms,
+            // The runs of a schedule may overlap, and one may be overtaken in the middle of an upload.
+            keeps_later_results: subject.is_scheduled,
         };
         Ok(Self {
             sender: Sender { buckets, subject, worker, url, terms },
             rules,
             inputs,
-            overtaken_by: None,
+            keeping_reason: PROTECTED.to_owned(),
             claims: Claims::default(),
             saved: SortedMap::new(),
             unsaved: SortedMap::new(),
+            unsaved_items: Vec::new(),
             totals: SavedTotals::default(),
         })
     }
@@ -118,7 +128,7 @@ impl BucketWriter {
             let path = destination.path_of(&file.path);
             match self.claim(item, &path) {
                 Ok(path) => files.push(File { item, path, content: file.content }),
-                Err(reason) => self.note_unsaved(batch, cannot_save(item, &path, &reason)),
+                Err(reason) => self.note_unsaved(batch, item, cannot_save(item, &path, &reason)),
             }
         }
         files
@@ -141,25 +151,26 @@ impl BucketWriter {
         self.claims.add(item, path).map(|()| path.to_owned())
     }
 
-    fn note_unsaved(&mut self, batch: BatchId, first: String) {
+    fn note_unsaved(&mut self, batch: BatchId, item: u64, first: String) {
+        self.unsaved_items.push(item - 1);
         self.unsaved.entry(batch).or_insert(Unsaved { count: 0, first }).count += 1;
     }
 
-    async fn upload(&mut self, outputs: Outputs) -> Result<(), Problem> {
+    async fn upload(&mut self, outputs: Outputs) -> Result<Vec<u64>, Problem> {
         let batch = outputs.batch;
+        self.unsaved_items.clear();
         let files = self.claim_all(outputs);
 
         for (File { item, path, content }, outcome) in upload_all(&self.sender, files).await? {
+            let outcome = outcome.and_then(|written| match written {
+                Written::Kept => Err(cannot_save(item, path.as_bytes(), &self.keeping_reason)),
+                Written::Outdated => Err(cannot_save(item, path.as_bytes(), OUTDATED)),
+                written => Ok(written),
+            });
             let written = match outcome {
-                Ok(Written::Kept) => {
-                    let reason =
-                        self.overtaken_by.as_deref().map_or_else(|| PROTECTED.to_owned(), overtaken_reason);
-                    self.note_unsaved(batch, cannot_save(item, path.as_bytes(), &reason));
-                    continue;
-                }
                 Ok(written) => written,
                 Err(reason) => {
-                    self.note_unsaved(batch, reason);
+                    self.note_unsaved(batch, item, reason);
                     continue;
                 }
             };
@@ -172,7 +183,7 @@ impl BucketWriter {
                 self.saved.insert(path, content.size());
             }
         }
-        Ok(())
+        Ok(std::mem::take(&mut self.unsaved_items))
     }
 
     /// Lists the output prefix, and compares it with the results.
@@ -258,7 +269,7 @@ impl ResultWriter for BucketWriter {
         Duration::ZERO
     }
 
-    fn save(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<(), Problem>> {
+    fn save(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<Vec<u64>, Problem>> {
         Box::pin(self.upload(outputs))
     }
 
@@ -269,11 +280,16 @@ impl ResultWriter for BucketWriter {
         Box::pin(async { Ok(()) })
     }
 
-    fn note_overtaken(&mut self, later: String) -> BoxFuture<'_, Result<(), Problem>> {
+    fn protect(&mut self, protection: Protection) -> BoxFuture<'_, Result<(), Problem>> {
         Box::pin(async move {
-            self.worker().check_protects(&later)?;
-            self.sender.terms.overwrite = Overwrite::Nothing;
-            self.overtaken_by = Some(later);
+            self.worker().check_protects(&protection)?;
+            match protection {
+                Protection::SinceSubmission(_) => self.sender.terms.keeps_later_results = true,
+                Protection::Overtaken(later) => {
+                    self.sender.terms.overwrite = Overwrite::Nothing;
+                    self.keeping_reason = NewerFiles::All { later }.reason();
+                }
+            }
             Ok(())
         })
     }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::in_place::InPlace;
 use crate::model::options::TrackedOutput;
 use crate::output::Destination;
-use crate::routes::{Outputs, SavedOutput, Synced};
+use crate::routes::{Outputs, Protection, SavedOutput, Synced};
 
 /// A request about one batch or pipeline. The worker replies with a `Result<Response, Problem>`.
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,8 +48,10 @@ pub(crate) enum SessionRequest {
     Finish { has_succeeded: bool },
     /// Counts outputs that an earlier session has saved as results. Since 0.1.16.
     Delivered(Outputs),
-    /// Names a later batch, whose results the session must neither replace nor retire. Since 0.1.16.
-    Overtaken(String),
+    /// Makes the session leave some files alone. Since 0.1.16.
+    Protect(Protection),
+    /// Like `Save`, but returns `Unsaved`. Since 0.1.16.
+    SaveAndReport(Outputs),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,4 +60,6 @@ pub(crate) enum Response {
     Synced(Synced),
     /// For each file of an `Adopt` request, whether it was intact and is now in the store.
     Adopted(Vec<bool>),
+    /// The items of a request that have a file which could not be saved.
+    Unsaved(Vec<u64>),
 }

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
@@ -23,16 +23,19 @@ use crate::model::error::BatchError;
 use crate::model::in_place::{PROTECTED_INPUTS, Unsaved};
 use crate::model::options::TrackedOutput;
 use crate::output::{
-    Delegation, Destination, Directory, Outcome, Output, STEPS, STEPS_MARKER, SaveError, SaveTime, as_path,
-    edited_output, has_unusable_name,
+    Delegation, Destination, Directory, NewerFiles, Outcome, Output, STEPS, STEPS_MARKER, SaveError,
+    SaveTime, as_path, edited_output, has_unusable_name,
 };
-use crate::routes::{Outputs, Problem, SavedOutput, Synced};
+use crate::routes::{Outputs, Problem, Protection, Synced};
 
 /// How long a session waits for a request, before it assumes that its control node is gone.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The name of the store's subdirectory that contains the current session's scratch directory.
 const SCRATCH: &str = "sessions";
+
+/// The name of a file in the scratch directory, which is created to read the file system's clock.
+const CLOCK: &str = "clock";
 
 pub(super) const ENDED: &str = "the worker's session has ended";
 
@@ -168,13 +171,11 @@ impl Session {
             let is_last = matches!(request, SessionRequest::Finish { .. });
             let response = match request {
                 SessionRequest::Save { batch, destination, outputs } => {
-                    self.save(batch, &destination, outputs).await.map(|()| Response::Done)
+                    self.save(Outputs { batch, destination, outputs }).await.map(|_| Response::Done)
                 }
+                SessionRequest::SaveAndReport(outputs) => self.save(outputs).await.map(Response::Unsaved),
                 SessionRequest::Delivered(outputs) => self.note_delivered(outputs).map(|()| Response::Done),
-                SessionRequest::Overtaken(later) => {
-                    self.note_overtaken(&later);
-                    Ok(Response::Done)
-                }
+                SessionRequest::Protect(protection) => self.protect(protection).map(|()| Response::Done),
                 SessionRequest::Sync => {
                     self.sync().await.map(Response::Synced).map_err(|error| error.to_string())
                 }
@@ -205,7 +206,7 @@ impl Session {
         created.map_err(|error| self.store.explain(&error))?;
 
         let directory = self.earlier_steps.insert(open_directory(&self.store, &self.scratch, STEPS)?);
-        directory.overtaken_by.clone_from(&self.results.overtaken_by);
+        directory.newer_files.clone_from(&self.results.newer_files);
         Ok(())
     }
 
@@ -224,26 +225,34 @@ impl Session {
         Ok(())
     }
 
-    fn note_overtaken(&mut self, later: &str) {
+    fn protect(&mut self, protection: Protection) -> Result<(), String> {
+        let newer_files = match protection {
+            Protection::Overtaken(later) => NewerFiles::All { later },
+            Protection::SinceSubmission(age) => {
+                // The file system's clock may differ from the control node's.
+                let now = File::create(self.scratch.join(CLOCK)).and_then(|file| file.metadata()?.modified());
+                let now = now.map_err(|error| self.store.explain(&error))?;
+                NewerFiles::Since(now.checked_sub(age).unwrap_or(UNIX_EPOCH))
+            }
+        };
+
         for directory in [&mut self.results].into_iter().chain(&mut self.earlier_steps) {
-            directory.overtaken_by = Some(later.to_owned());
+            directory.newer_files = Some(newer_files.clone());
         }
+        Ok(())
     }
 
-    async fn save(
-        &mut self,
-        batch: BatchId,
-        destination: &Destination,
-        outputs: Vec<SavedOutput>,
-    ) -> Result<(), String> {
-        self.prepare(destination)?;
+    /// Saves outputs, and returns the items with a file that can never be saved.
+    async fn save(&mut self, Outputs { batch, destination, outputs }: Outputs) -> Result<Vec<u64>, String> {
+        self.prepare(&destination)?;
         if self.last_item != outputs.first().map(|(index, _)| (batch, *index)) && !outputs.is_empty() {
             self.time = SaveTime::default();
         }
 
+        let mut unsaved_items = Vec::new();
         for (index, output) in outputs {
             self.last_item = Some((batch, index));
-            let Err(error) = self.save_one(destination, index, output).await? else { continue };
+            let Err(error) = self.save_one(&destination, index, output).await? else { continue };
 
             let SaveError { item, path, cause, kept_as } = error;
             let kept = kept_as.map(|path| format!("; the file is kept as {path:?}")).unwrap_or_default();
@@ -254,8 +263,9 @@ impl Session {
                 )
             };
             self.unsaved.entry(batch).or_insert_with(|| Unsaved { count: 0, first: message() }).count += 1;
+            unsaved_items.push(index);
         }
-        Ok(())
+        Ok(unsaved_items)
     }
 
     /// Saves one output. The inner error means that this output can never be saved. The outer error ends the session, and

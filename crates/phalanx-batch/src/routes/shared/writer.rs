@@ -9,7 +9,9 @@ use super::protocol::{Call, Request, Response, SessionRequest};
 use crate::model::in_place::InPlace;
 use crate::model::shortened;
 use crate::output::Output;
-use crate::routes::{Cluster, FoundWorker, Outputs, Problem, ResultWriter, RouteCall, Subject, Synced};
+use crate::routes::{
+    Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, RouteCall, Subject, Synced,
+};
 
 /// The base timeout of a call, to which the time for reading the call's files is added. It is long, because a sync or a
 /// deletion can be slow. A call to a worker that is lost fails without waiting for this timeout.
@@ -93,12 +95,12 @@ impl DirectoryWriter {
         Ok(Self { worker, session })
     }
 
-    async fn send(&self, request: SessionRequest, file_bytes: u64) -> Result<(), Problem> {
-        self.worker.call(Request::Session(self.session, request), file_bytes).await.map(drop)
+    async fn send(&self, request: SessionRequest, file_bytes: u64) -> Result<Response, Problem> {
+        self.worker.call(Request::Session(self.session, request), file_bytes).await
     }
 
     async fn synced(&self, request: SessionRequest) -> Result<Synced, Problem> {
-        match self.worker.call(Request::Session(self.session, request), 0).await? {
+        match self.send(request, 0).await? {
             Response::Synced(synced) => Ok(synced),
             _ => Err("the worker has sent an invalid response".to_owned().into()),
         }
@@ -114,31 +116,45 @@ impl ResultWriter for DirectoryWriter {
         SYNC_INTERVAL
     }
 
-    fn save(
-        &mut self,
-        Outputs { batch, destination, outputs }: Outputs,
-    ) -> BoxFuture<'_, Result<(), Problem>> {
+    fn save(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<Vec<u64>, Problem>> {
         let mut bytes = 0_u64;
-        for (_, output) in &outputs {
+        for (_, output) in &outputs.outputs {
             if let Output::File { file, .. } = output {
                 bytes = bytes.saturating_add(file.content.size());
             }
         }
-        Box::pin(self.send(SessionRequest::Save { batch, destination, outputs }, bytes))
+
+        let request = if self.worker().protects_results() {
+            SessionRequest::SaveAndReport(outputs)
+        } else {
+            let Outputs { batch, destination, outputs } = outputs;
+            SessionRequest::Save { batch, destination, outputs }
+        };
+        Box::pin(async move {
+            match self.send(request, bytes).await? {
+                Response::Unsaved(items) => Ok(items),
+                _ => Ok(Vec::new()),
+            }
+        })
     }
 
     fn note_delivered(&mut self, outputs: Outputs) -> BoxFuture<'_, Result<(), Problem>> {
-        // An older worker would retire the files that it has not saved itself.
-        if !self.worker().protects_results() {
-            return self.save(outputs);
-        }
-        Box::pin(self.send(SessionRequest::Delivered(outputs), 0))
+        Box::pin(async move {
+            // An older worker would retire the files that it has not saved itself.
+            if !self.worker().protects_results() {
+                return self.save(outputs).await.map(drop);
+            }
+            self.send(SessionRequest::Delivered(outputs), 0).await.map(drop)
+        })
     }
 
-    fn note_overtaken(&mut self, later: String) -> BoxFuture<'_, Result<(), Problem>> {
+    fn protect(&mut self, protection: Protection) -> BoxFuture<'_, Result<(), Problem>> {
         Box::pin(async move {
-            self.worker().check_protects(&later)?;
-            self.send(SessionRequest::Overtaken(later), 0).await
+            self.worker().check_protects(&protection)?;
+            if self.worker().protects_results() {
+                self.send(SessionRequest::Protect(protection), 0).await?;
+            }
+            Ok(())
         })
     }
 

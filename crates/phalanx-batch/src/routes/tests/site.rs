@@ -59,7 +59,7 @@ impl ResultSource for Chunks {
 }
 
 /// The bytes of an object, and the upload that has written them, unless the user has.
-type StoredObject = (Bytes, Option<Upload>);
+type StoredObject = (Bytes, Option<(Upload, Terms)>);
 
 #[derive(Clone, Default)]
 pub(super) struct Objects(Arc<Mutex<BTreeMap<String, StoredObject>>>);
@@ -123,7 +123,12 @@ impl Bucket for Objects {
             let existing = self.0.lock().unwrap().get(&upload.key).map(|(_, earlier)| earlier.clone());
             let written = match (existing, terms.overwrite) {
                 (None, _) => Written::New,
-                (Some(Some(earlier)), _) if earlier.digest == upload.digest => return Ok(Written::Unchanged),
+                (Some(Some((old, _))), _) if old.digest == upload.digest => return Ok(Written::Unchanged),
+                (Some(Some((_, old))), _)
+                    if terms.keeps_later_results && old.submitted_ms > terms.submitted_ms =>
+                {
+                    return Ok(Written::Outdated);
+                }
                 (Some(Some(_)), Overwrite::Anything | Overwrite::Results) => Written::Superseded,
                 (Some(None), Overwrite::Anything) => Written::Replaced,
                 (Some(_), _) => return Ok(Written::Kept),
@@ -133,7 +138,7 @@ impl Bucket for Objects {
             while (bytes.len() as u64) < upload.len {
                 bytes.extend_from_slice(&body.try_next().await?.unwrap());
             }
-            self.0.lock().unwrap().insert(upload.key.clone(), (bytes.into(), Some(upload.clone())));
+            self.0.lock().unwrap().insert(upload.key.clone(), (bytes.into(), Some((upload.clone(), terms))));
             Ok(written)
         })
     }

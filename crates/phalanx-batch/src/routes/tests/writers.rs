@@ -1,6 +1,7 @@
 //! Every destination follows the same rules for a strict batch.
 
 use std::sync::Arc;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
 use phalanx_base::release::Release;
@@ -10,7 +11,7 @@ use super::attempts::produce;
 use super::site::{Kind, Site};
 use crate::model::options::{Strict, TrackedOutput};
 use crate::output::{Destination, FindingKind, Output, Rules};
-use crate::routes::{Cluster, Outputs, ResultWriter, Subject, Synced, open_writer};
+use crate::routes::{Cluster, Outputs, Protection, ResultWriter, Subject, Synced, open_writer};
 
 fn sites() -> [Arc<Site>; 2] {
     [Kind::Shared, Kind::Bucket].map(Site::new)
@@ -23,13 +24,14 @@ struct Delivery {
     rules: Rules,
     writer: Box<dyn ResultWriter>,
     items: u64,
+    unsaved_items: Vec<u64>,
 }
 
 /// How a delivery has ended.
 #[derive(Debug, PartialEq, Eq)]
 enum Ending {
     Success,
-    Unsaved(u64),
+    Unsaved(Vec<u64>),
     Replaced,
     Changed,
     Others,
@@ -43,9 +45,9 @@ impl Delivery {
         let rules = Rules::of([&spec]);
 
         let cluster: Cluster = site.clone();
-        let subject = Subject { id: batch, specs: vec![spec], is_scheduled: false };
+        let subject = Subject { id: batch, specs: vec![spec], is_scheduled: false, submitted_ms: batch.0 };
         let writer = open_writer(&cluster, subject, &mut Vec::new()).await.unwrap();
-        Self { site: site.clone(), batch, rules, writer, items: 0 }
+        Self { site: site.clone(), batch, rules, writer, items: 0, unsaved_items: Vec::new() }
     }
 
     /// Runs an item for each file, and returns their outputs.
@@ -62,14 +64,15 @@ impl Delivery {
 
     async fn save(mut self, files: &[(&'static str, &str)]) -> Self {
         let outputs = self.outputs(files).await;
-        self.writer.save(outputs).await.unwrap();
+        self.unsaved_items.extend(self.writer.save(outputs).await.unwrap());
         self
     }
 
     async fn finish(mut self) -> Ending {
         let Synced { unsaved, report } = self.writer.finish(true).await.unwrap();
         if let Some((_, unsaved)) = unsaved.first() {
-            return Ending::Unsaved(unsaved.count);
+            assert_eq!(unsaved.count, self.unsaved_items.len() as u64);
+            return Ending::Unsaved(self.unsaved_items);
         }
         match report.unwrap().failure(self.rules) {
             None => Ending::Success,
@@ -107,7 +110,7 @@ async fn later_run_replaces_earlier_results() {
 async fn first_item_keeps_a_contested_name() {
     for site in sites() {
         let files = [("a", "first"), ("a", "second"), ("a/b", "third")];
-        assert_eq!(deliver(&site, BatchId(1), &files).await, Ending::Unsaved(2), "{:?}", site.kind);
+        assert_eq!(deliver(&site, BatchId(1), &files).await, Ending::Unsaved(vec![1, 2]), "{:?}", site.kind);
         assert_eq!(site.read("a").unwrap(), "first");
     }
 }
@@ -132,7 +135,7 @@ async fn edited_result_is_not_lost() {
         let ending = deliver(&site, BatchId(2), &[("a", "2")]).await;
 
         let (expected, kept_as) = match site.kind {
-            Kind::Bucket => (Ending::Unsaved(1), "a"),
+            Kind::Bucket => (Ending::Unsaved(vec![0]), "a"),
             _ => (Ending::Replaced, ".replaced/a"),
         };
         assert_eq!(ending, expected);
@@ -188,11 +191,37 @@ async fn overtaken_batch_only_fills_free_names() {
         deliver(&site, BatchId(2), &[("a", "newer"), ("b", "newer"), ("same", "1")]).await;
 
         let mut retry = Delivery::open(&site, BatchId(1)).await;
-        retry.writer.note_overtaken("later".to_owned()).await.unwrap();
+        retry.writer.protect(Protection::Overtaken("later".to_owned())).await.unwrap();
         let retry = retry.save(&[("a", "older"), ("free", "older"), ("same", "1")]).await;
-        assert_eq!(retry.finish().await, Ending::Unsaved(1), "{:?}", site.kind);
+        assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
 
         assert_eq!(["a", "b", "free"].map(|name| site.read(name).unwrap()), ["newer", "newer", "older"]);
+    }
+}
+
+#[tokio::test]
+async fn retry_replaces_only_the_results_from_before_its_submission() {
+    for site in sites() {
+        deliver(&site, BatchId(1), &[("a", "sunday"), ("b", "sunday")]).await;
+        if site.kind == Kind::Shared {
+            let file = std::fs::File::options().write(true).open(site.path("b")).unwrap();
+            file.set_modified(UNIX_EPOCH).unwrap();
+        }
+        Delivery::open(&site, BatchId(3))
+            .await
+            .save(&[("a", "tuesday")])
+            .await
+            .writer
+            .finish(false)
+            .await
+            .unwrap();
+
+        let mut retry = Delivery::open(&site, BatchId(2)).await;
+        retry.writer.protect(Protection::SinceSubmission(Duration::from_secs(3_600))).await.unwrap();
+        let retry = retry.save(&[("a", "monday"), ("b", "monday")]).await;
+        assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
+
+        assert_eq!(["a", "b"].map(|name| site.read(name).unwrap()), ["tuesday", "monday"]);
     }
 }
 
@@ -204,7 +233,7 @@ async fn released_worker_delivers_unless_the_batch_is_overtaken() {
         assert_eq!(deliver(&site, BatchId(2), &[("a", "2")]).await, Ending::Success);
 
         let mut retry = Delivery::open(&site, BatchId(1)).await;
-        let problem = retry.writer.note_overtaken("later".to_owned()).await.unwrap_err();
+        let problem = retry.writer.protect(Protection::Overtaken("later".to_owned())).await.unwrap_err();
         assert!(problem.to_string().contains("upgrade it"), "{problem}");
     }
 }

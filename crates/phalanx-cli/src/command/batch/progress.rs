@@ -173,7 +173,8 @@ impl Progress {
             self.bar.set_length(status.items.max(1));
             self.bar.set_position(results);
             self.draw(&batch, &reason);
-            report(if batch.held || batch.running.unwrap_or(0) == 0 { reason } else { String::new() });
+            let is_stuck = batch.held || batch.saving_blocked || batch.running.unwrap_or(0) == 0;
+            report(if is_stuck { reason } else { String::new() });
             if status.state.is_finished() {
                 sleep(INTERVAL).await;
             }
@@ -201,8 +202,7 @@ impl TransferMeter for Progress {
 fn wait_reason(batch: &BatchView) -> String {
     match batch.state.as_str() {
         _ if batch.stale => "waiting: the control node has no quorum; see `phalanx state`".to_owned(),
-        // A local run pauses itself while it cannot save its results.
-        "paused" if !batch.saving_blocked => {
+        "paused" => {
             format!("paused: continue with `phalanx batch resume {}`", batch.name)
         }
         "waiting" if batch.pipeline.is_some() && !batch.stalled => {

@@ -3,7 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use phalanx_batch::internal::{Change, Status};
+use phalanx_batch::internal::Status;
 use phalanx_commands::local_files::{LocalFiles, is_disk_full, space_hint};
 use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
@@ -50,21 +50,12 @@ async fn stalled_on_disk(connection: &Connection, id: BatchId, files: &LocalFile
     }
 }
 
-/// Also pauses the batch while it cannot upload, because its results would be lost if the run failed.
 async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
     let mut checks = 0;
     let mut succeeded = 0;
-    let mut is_paused = false;
     loop {
         sleep(CHECK_INTERVAL).await;
         let Ok(status) = connection.status(id, Duration::ZERO).await else { continue };
-
-        let is_blocked =
-            status.parts().iter().flat_map(|part| &part.activity).any(|it| it.is_saving_blocked());
-        let change = if is_blocked { Change::Pause } else { Change::Resume };
-        if is_blocked != is_paused && connection.batches.change(id, change).await.is_ok() {
-            is_paused = is_blocked;
-        }
 
         let has_progress = std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded;
         match fault(&status) {
@@ -72,7 +63,7 @@ async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
                 let hint = "run the command again; items run again too, unless this run has used --cache";
                 return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(hint);
             }
-            Some(_) if is_blocked || !has_progress => checks += 1,
+            Some(_) if !has_progress => checks += 1,
             _ => checks = 0,
         }
     }
