@@ -154,12 +154,16 @@ def results_of_every_size_inherit_the_default_acl(route: Route) -> None:
     colleague = struct.pack("<HHi", 2, 5, 1002)
     owner, *others = (struct.pack("<HHi", tag, mode, -1) for tag, mode in [(1, 7), (4, 5), (16, 7), (32, 5)])
     try:
-        os.setxattr(out, "system.posix_acl_default", b"".join([struct.pack("<I", 2), owner, colleague, *others]))
+        os.setxattr(
+            out, "system.posix_acl_default", b"".join([struct.pack("<I", 2), owner, colleague, *others])
+        )
     except (AttributeError, OSError):
         print("skipped: the file system has no ACLs")
         return
 
-    route.batch("""run --edition 2027 --out out --script 'head -c "$item" /dev/zero > "$out"' ::: 2 2000000""")
+    route.batch(
+        """run --edition 2027 --out out --script 'head -c "$item" /dev/zero > "$out"' ::: 2 2000000"""
+    )
     for name in ("2", "2000000"):
         assert colleague in os.getxattr(out / name, "system.posix_acl_access"), name
 

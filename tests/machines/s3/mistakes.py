@@ -205,7 +205,7 @@ def slow_upload_does_not_replace_the_result_of_a_later_run(site: Site) -> None:
 def retry_keeps_only_the_files_that_are_newer_than_its_batch(site: Site) -> None:
     day = Path("jobs/day").resolve()
     out = Path("jobs/shards").resolve()
-    script = f"""--script 'grep -v "fails $item" {day} > "$out"'"""
+    script = f"""--script 'grep -v "fails $item" {day} > "$outdir/$item"'"""
 
     def run(text: str, flags: str, code: int = 0) -> None:
         day.write_text(text)
@@ -221,7 +221,8 @@ def retry_keeps_only_the_files_that_are_newer_than_its_batch(site: Site) -> None
 
         day.write_text("monday\n")
         site.run(f"batch retry {name}")
-        assert 'cannot save "2"' in site.run(f"batch wait {name}", code=1).stderr
+        messages = site.run(f"batch wait {name}", code=1).stderr
+        assert 'cannot save "2"' in messages, messages
 
     expected = {"1": b"monday\n", "2": b"tuesday\n", "3": b"tuesday\n"}
     assert bucket.get("shards/") == expected == {name: (out / name).read_bytes() for name in expected}

@@ -235,8 +235,9 @@ fn slow_shortage_shows_without_a_break_until_an_item_gets_past_it() {
     let id = world.submit("ann", 1, |_| {});
 
     world.run_for(ms(61_000));
-    for _ in 0..55 {
-        assert!(world.activity(id).running.is_empty() && world.waiting(id).contains("unavailable"));
+    for second in 61..116 {
+        assert!(world.activity(id).running.is_empty(), "after {second} s");
+        assert!(world.waiting(id).contains("unavailable"), "after {second} s");
         world.run_for(ms(1_000));
     }
 

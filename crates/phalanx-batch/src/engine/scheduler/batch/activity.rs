@@ -50,6 +50,12 @@ pub(in crate::engine) struct WorkerPlacement {
     pub(in crate::engine) active: Ranges,
 }
 
+impl Worker {
+    fn has_undecided_trial(&self, now: Instant) -> bool {
+        !self.held.is_empty() && self.faults.is_trial_undecided(now)
+    }
+}
+
 impl Batch {
     /// Returns the items that count as running. These are the items without a result that a worker has reported as
     /// running, and the items whose result is not durable yet.
@@ -83,9 +89,10 @@ impl Batch {
         may_replace: bool,
     ) -> Activity {
         // If the trial items of a faulty worker counted as running, a lasting fault would show only between them.
-        let busy = self.workers.iter().filter(|(_, worker)| {
-            worker.reported.running.len() > u64::from(worker.faults.is_trial_undecided(now))
-        });
+        let busy = self
+            .workers
+            .iter()
+            .filter(|(_, worker)| worker.reported.running.len() > u64::from(worker.has_undecided_trial(now)));
         let unplaced = self
             .pool
             .fresh()
@@ -239,7 +246,7 @@ impl Batch {
                     "Suspect workers get one item at a time, because items keep failing there with {}",
                     streak.cause
                 )
-            } else if self.pool.len() == 0 || worker.is_unreachable {
+            } else if worker.is_unreachable || (self.pool.len() == 0 && !worker.has_undecided_trial(now)) {
                 continue;
             } else if let Some(refusal) = &worker.reported.refusal {
                 format!("Workers refuse the items: {refusal}")

@@ -84,9 +84,9 @@ impl Faults {
         self.count >= FAULTS_MAX
     }
 
-    /// Returns whether a trial item has started, but has not clearly got past the point at which the last one failed.
+    /// Returns whether the next trial item cannot clearly have got past the point at which the last one failed.
     pub(in crate::engine::scheduler) fn is_trial_undecided(&self, now: Instant) -> bool {
-        let since_start = self.backoff.as_ref().and_then(|(start, _)| now.checked_duration_since(*start));
+        let since_start = self.backoff.as_ref().map(|(start, _)| now.saturating_duration_since(*start));
         since_start.is_some_and(|elapsed| elapsed / 2 < self.duration)
     }
 
