@@ -80,7 +80,7 @@ class History:
 
     # The model.
 
-    def deliver(self, results: Files, protected: Collection[str] = ()) -> set[str]:
+    def deliver(self, results: Files, protected: Collection[str] = (), time: int = 0) -> set[str]:
         """Applies results to the model, and returns the names that had a file which must not be lost."""
         contested = set()
         for name, content in results.items():
@@ -92,7 +92,7 @@ class History:
                     continue
                 self.set_aside.add(self.users_files.pop(name))
             self.expected[name] = content
-            self.written_at[name] = self.tick()
+            self.written_at[name] = time or self.tick()
         return contested
 
     def retire(self, kept: Collection[str]) -> None:
@@ -208,7 +208,7 @@ class History:
         else:
             protected = set()
 
-        contested = self.deliver(batch.unsaved | {batch.failed_item: content}, protected)
+        contested = self.deliver(batch.unsaved | {batch.failed_item: content}, protected, batch.submitted_at)
         if not contested & protected:
             self.retire(protected | batch.inputs.keys())
         self.check_exit(run, batch.inputs, contested)

@@ -17,6 +17,13 @@ use crate::model::options::TrackedOutput;
 /// The number of batches that one transaction marks as overtaken.
 const MARKS_PER_WRITE: usize = 64;
 
+/// Returns whether two batches are runs of the same version of a schedule, or of the same definition.
+fn is_same_work(one: &Entry, other: &Entry) -> bool {
+    let identity = |entry: &Entry| entry.header.spec.fields.get::<TrackedOutput>().ok()??.identity;
+    let is_same_schedule = one.template.is_some() && one.template == other.template;
+    is_same_schedule || (identity(one).is_some() && identity(one) == identity(other))
+}
+
 impl Group {
     /// Returns the name of a later batch that has overtaken this one.
     pub(crate) fn overtaken_by(&self) -> Option<&str> {
@@ -30,15 +37,10 @@ impl Catalog {
         Duration::from_millis(self.0.clock.unix_ms().saturating_sub(group.first().header.created_ms))
     }
 
-    /// Returns whether two batches with the same destination are runs of the same schedule or definition.
-    fn is_same_work(&self, earlier: &Entry, later: &Entry) -> bool {
-        if let (Some(old), Some(new)) = (earlier.template, later.template) {
-            // A schedule gets a new template whenever it is applied.
-            return old == new || self.is_released(old);
-        }
-
-        let identity = |entry: &Entry| entry.header.spec.fields.get::<TrackedOutput>().ok()??.identity;
-        identity(later).is_some() && identity(later) == identity(earlier)
+    /// Returns whether newer work may have delivered before `group`, even if that has not overtaken it. That holds for a
+    /// retry, and for a run whose schedule has been applied again.
+    pub(crate) fn may_be_late(&self, group: &Group) -> bool {
+        group.round() > 0 || group.first().template.is_some_and(|template| self.is_released(template))
     }
 
     /// Records the delivered results of some batches. Returns false if one of those batches has changed.
@@ -95,7 +97,7 @@ impl Catalog {
             if stored.delivery.overtaken_by.is_none()
                 && overtaken.len() < MARKS_PER_WRITE
                 && spec.route().results.path() == destination
-                && self.is_same_work(&stored.entry, group.first())
+                && is_same_work(&stored.entry, group.first())
                 && let Ok(earlier) = self.group(spec.group_id(id))
             {
                 overtaken.push(earlier);

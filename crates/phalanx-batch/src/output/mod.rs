@@ -31,7 +31,7 @@ use rustix::io::Errno;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
 use self::names::rename_to_new;
-pub(crate) use self::newer_files::NewerFiles;
+pub(crate) use self::newer_files::{NewerFiles, overtaken_reason};
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
@@ -414,6 +414,9 @@ impl Directory {
     ) -> io::Result<Written> {
         let (_, name) = split_path(path);
         let mut written = Written::Created;
+        if let Some(newer) = newer_files {
+            newer.label(&temporary.file);
+        }
 
         for _ in 0..DISPLACEMENTS_MAX {
             match rename_to_new((temporary.parent, temporary.name.as_bytes()), (parent, name)) {

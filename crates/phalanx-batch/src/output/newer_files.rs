@@ -1,44 +1,77 @@
 //! Recognizes the files that may be newer than the results which a run is about to save.
+//!
+//! A file is as new as its modification time, unless a late run has saved it. That run *labels* the file with the time of
+//! its submission, so that the retry of a later run can still replace it.
 
+use std::fs::File;
+use std::io;
 use std::os::fd::OwnedFd;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use rustix::fs::{AtFlags, Stat, statat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags, fgetxattr, fsetxattr, openat, statat};
+
+/// An extended attribute with two decimal numbers: the file's modification time, which shows that nobody has edited it
+/// since, and the time of the submission.
+const LABEL: &str = "user.phalanx.submitted";
 
 /// The files that a run neither replaces nor retires.
 #[derive(Debug, Clone)]
-pub(crate) enum NewerFiles {
-    /// Those that were modified after this time, by the file system's clock.
-    Since(SystemTime),
-    /// All files, because the batch `later` has overtaken the run.
-    All { later: String },
+pub(crate) struct NewerFiles {
+    /// The time of the run's submission, by the file system's clock.
+    pub(crate) submitted_at: SystemTime,
+    /// The name of a batch that has overtaken the run. Any file may then be newer.
+    pub(crate) overtaken_by: Option<String>,
 }
 
-/// Returns `None` for a time before 1970.
-fn modified(stat: &Stat) -> Option<SystemTime> {
-    let nanoseconds = u32::try_from(stat.st_mtime_nsec).ok()?;
-    UNIX_EPOCH.checked_add(Duration::new(u64::try_from(stat.st_mtime).ok()?, nanoseconds))
+/// Returns why a result cannot take the name of a file, after the batch `later` has overtaken its own.
+pub(crate) fn overtaken_reason(later: &str) -> String {
+    format!("a different file has that name, and may be a result of the later batch {later}")
+}
+
+fn unix_nanos(time: SystemTime) -> i128 {
+    time.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos().cast_signed()
+}
+
+/// Returns how new the file `name` is, in Unix nanoseconds.
+fn time_of(parent: &OwnedFd, name: &[u8]) -> io::Result<i128> {
+    let stat = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
+    let modified = i128::from(stat.st_mtime) * 1_000_000_000 + i128::from(stat.st_mtime_nsec);
+    if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
+        return Ok(modified);
+    }
+
+    let read_label = || {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let file = openat(parent, name, flags, Mode::empty()).ok()?;
+        let mut label = [0; 64];
+        let len = fgetxattr(file, LABEL, &mut label).ok()?;
+        str::from_utf8(&label[..len]).ok()?.strip_prefix(&format!("{modified} "))?.parse().ok()
+    };
+    Ok(read_label().unwrap_or(modified))
 }
 
 impl NewerFiles {
     /// Returns whether `name` in the directory `parent` is such a file.
     pub(super) fn contains(&self, parent: &OwnedFd, name: &[u8]) -> bool {
-        let Self::Since(time) = self else { return true };
-        match statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
-            Ok(stat) => modified(&stat) > Some(*time),
-            Err(error) => error != rustix::io::Errno::NOENT,
+        match time_of(parent, name) {
+            Ok(time) => self.overtaken_by.is_some() || time > unix_nanos(self.submitted_at),
+            Err(error) => error.kind() != io::ErrorKind::NotFound,
+        }
+    }
+
+    /// Labels a result of the run, if the file system allows it. Without a label, the result only seems newer than it is.
+    pub(super) fn label(&self, file: &File) {
+        if let Ok(modified) = file.metadata().and_then(|metadata| metadata.modified()) {
+            let label = format!("{} {}", unix_nanos(modified), unix_nanos(self.submitted_at));
+            let _ = fsetxattr(file, LABEL, label.as_bytes(), XattrFlags::empty());
         }
     }
 
     /// Returns why a result cannot take the name of such a file.
-    pub(crate) fn reason(&self) -> String {
-        match self {
-            Self::Since(_) => {
-                "a different file of that name was written after this batch was submitted".to_owned()
-            }
-            Self::All { later } => {
-                format!("a different file has that name, and may be a result of the later batch {later}")
-            }
+    pub(super) fn reason(&self) -> String {
+        match &self.overtaken_by {
+            Some(later) => overtaken_reason(later),
+            None => "a different file of that name was written after this batch was submitted".to_owned(),
         }
     }
 }

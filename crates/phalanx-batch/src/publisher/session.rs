@@ -93,13 +93,13 @@ impl Session {
 
         // During a long delivery, the batch may have been overtaken or retried since `group` was read.
         let current = catalog.group(group.id)?;
-        let protection = match (current.overtaken_by(), &self.protection) {
-            (Some(_), Some(Protection::Overtaken(_))) => None,
-            (Some(later), _) => Some(Protection::Overtaken(later.to_owned())),
-            (None, None) if current.round() > 0 => Some(Protection::SinceSubmission(catalog.age(&current))),
-            (None, _) => None,
+        let overtaken_by = current.overtaken_by().map(str::to_owned);
+        let needs_protection = match &self.protection {
+            Some(protection) => protection.overtaken_by != overtaken_by,
+            None => overtaken_by.is_some() || catalog.may_be_late(&current),
         };
-        if let Some(protection) = protection {
+        if needs_protection {
+            let protection = Protection { age: catalog.age(&current), overtaken_by };
             writer.protect(protection.clone()).await?;
             self.protection = Some(protection);
         }

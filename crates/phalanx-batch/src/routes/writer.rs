@@ -27,11 +27,11 @@ pub(crate) struct Outputs {
 
 /// The files that a session must neither replace nor retire, because they may be newer than its results.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Protection {
-    /// Those that were written after the submission, which was this long ago.
-    SinceSubmission(Duration),
-    /// All files, because the batch of this name has overtaken the session's.
-    Overtaken(String),
+pub(crate) struct Protection {
+    /// The time since the batch's submission. The files that are younger are protected.
+    pub(crate) age: Duration,
+    /// The name of a batch that has overtaken the session's. All files are then protected.
+    pub(crate) overtaken_by: Option<String>,
 }
 
 /// The state of a session whose files are durable.
@@ -92,8 +92,8 @@ impl FoundWorker {
 
     /// Fails if newer results are known to exist, and the worker would replace them.
     pub(super) fn check_protects(&self, protection: &Protection) -> Result<(), Problem> {
-        match protection {
-            Protection::Overtaken(later) if !self.protects_results() => Err(Problem::Temporary(format!(
+        match &protection.overtaken_by {
+            Some(later) if !self.protects_results() => Err(Problem::Temporary(format!(
                 "the worker {} is too old to keep the results of the later batch {later}; upgrade it, or cancel this batch",
                 self.name
             ))),

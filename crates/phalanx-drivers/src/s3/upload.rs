@@ -143,7 +143,7 @@ impl<'a> Uploader<'a> {
             if condition.0 != "if-match" || !self.has_etag(&condition.1).await {
                 return Ok(false);
             }
-        } else if !matches!(&*failure.code, "NotImplemented" | "InvalidArgument") {
+        } else if !is_unsupported(&failure) {
             return Err(self.explain(&failure));
         }
         send(None).await.map(|()| true).map_err(|failure| self.explain(&failure))
@@ -292,6 +292,15 @@ impl<'a> Uploader<'a> {
         };
         abort_all.await.or_else(ignore_permanent).map_err(|failure| self.explain(&failure))
     }
+}
+
+/// Returns whether a server may have refused a request for a header that it does not know.
+fn is_unsupported(failure: &Failure) -> bool {
+    failure.status == Some(StatusCode::NOT_IMPLEMENTED)
+        || matches!(
+            &*failure.code,
+            "NotImplemented" | "InvalidArgument" | "InvalidRequest" | "UnsupportedHeader"
+        )
 }
 
 fn ignore_permanent(failure: Failure) -> Result<(), Failure> {

@@ -20,7 +20,7 @@ use super::sender::Sender;
 use crate::model::in_place::{DirectoryReport, OtherFiles, SavedTotals, Unsaved};
 use crate::model::route::Place;
 use crate::model::s3::{KEY_BYTES_MAX, S3Url};
-use crate::output::{NewerFiles, Output, Rules, as_path, check_path};
+use crate::output::{Output, Rules, as_path, check_path, overtaken_reason};
 use crate::reuse::Refresh;
 use crate::routes::{Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, Subject, Synced};
 
@@ -283,12 +283,10 @@ impl ResultWriter for BucketWriter {
     fn protect(&mut self, protection: Protection) -> BoxFuture<'_, Result<(), Problem>> {
         Box::pin(async move {
             self.worker().check_protects(&protection)?;
-            match protection {
-                Protection::SinceSubmission(_) => self.sender.terms.keeps_later_results = true,
-                Protection::Overtaken(later) => {
-                    self.sender.terms.overwrite = Overwrite::Nothing;
-                    self.keeping_reason = NewerFiles::All { later }.reason();
-                }
+            self.sender.terms.keeps_later_results = true;
+            if let Some(later) = protection.overtaken_by {
+                self.sender.terms.overwrite = Overwrite::Nothing;
+                self.keeping_reason = overtaken_reason(&later);
             }
             Ok(())
         })

@@ -225,16 +225,12 @@ impl Session {
         Ok(())
     }
 
-    fn protect(&mut self, protection: Protection) -> Result<(), String> {
-        let newer_files = match protection {
-            Protection::Overtaken(later) => NewerFiles::All { later },
-            Protection::SinceSubmission(age) => {
-                // The file system's clock may differ from the control node's.
-                let now = File::create(self.scratch.join(CLOCK)).and_then(|file| file.metadata()?.modified());
-                let now = now.map_err(|error| self.store.explain(&error))?;
-                NewerFiles::Since(now.checked_sub(age).unwrap_or(UNIX_EPOCH))
-            }
-        };
+    fn protect(&mut self, Protection { age, overtaken_by }: Protection) -> Result<(), String> {
+        // The file system's clock may differ from the control node's.
+        let now = File::create(self.scratch.join(CLOCK)).and_then(|file| file.metadata()?.modified());
+        let now = now.map_err(|error| self.store.explain(&error))?;
+        let newer_files =
+            NewerFiles { submitted_at: now.checked_sub(age).unwrap_or(UNIX_EPOCH), overtaken_by };
 
         for directory in [&mut self.results].into_iter().chain(&mut self.earlier_steps) {
             directory.newer_files = Some(newer_files.clone());

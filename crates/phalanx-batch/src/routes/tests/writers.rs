@@ -83,6 +83,10 @@ impl Delivery {
     }
 }
 
+fn protection(hours: u64, overtaken_by: Option<&str>) -> Protection {
+    Protection { age: Duration::from_secs(hours * 3_600), overtaken_by: overtaken_by.map(str::to_owned) }
+}
+
 async fn deliver(site: &Arc<Site>, batch: BatchId, files: &[(&'static str, &str)]) -> Ending {
     Delivery::open(site, batch).await.save(files).await.finish().await
 }
@@ -191,7 +195,7 @@ async fn overtaken_batch_only_fills_free_names() {
         deliver(&site, BatchId(2), &[("a", "newer"), ("b", "newer"), ("same", "1")]).await;
 
         let mut retry = Delivery::open(&site, BatchId(1)).await;
-        retry.writer.protect(Protection::Overtaken("later".to_owned())).await.unwrap();
+        retry.writer.protect(protection(1, Some("later"))).await.unwrap();
         let retry = retry.save(&[("a", "older"), ("free", "older"), ("same", "1")]).await;
         assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
 
@@ -217,11 +221,34 @@ async fn retry_replaces_only_the_results_from_before_its_submission() {
             .unwrap();
 
         let mut retry = Delivery::open(&site, BatchId(2)).await;
-        retry.writer.protect(Protection::SinceSubmission(Duration::from_secs(3_600))).await.unwrap();
+        retry.writer.protect(protection(1, None)).await.unwrap();
         let retry = retry.save(&[("a", "monday"), ("b", "monday")]).await;
         assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
 
         assert_eq!(["a", "b"].map(|name| site.read(name).unwrap()), ["tuesday", "monday"]);
+    }
+}
+
+#[tokio::test]
+async fn later_run_wins_in_either_order_of_two_retries() {
+    let monday = (BatchId(1), 48, "monday");
+    let tuesday = (BatchId(2), 24, "tuesday");
+    for order in [[monday, tuesday], [tuesday, monday]] {
+        for site in sites() {
+            let label =
+                rustix::fs::setxattr(site.path(""), "user.test", b"", rustix::fs::XattrFlags::empty());
+            if site.kind == Kind::Shared && label.is_err() {
+                eprintln!("skipped: the temporary directory has no extended attributes");
+                continue;
+            }
+
+            for (batch, hours, text) in order {
+                let mut retry = Delivery::open(&site, batch).await;
+                retry.writer.protect(protection(hours, None)).await.unwrap();
+                retry.save(&[("a", text)]).await.finish().await;
+            }
+            assert_eq!(site.read("a").unwrap(), "tuesday", "{:?}", site.kind);
+        }
     }
 }
 
@@ -233,7 +260,7 @@ async fn released_worker_delivers_unless_the_batch_is_overtaken() {
         assert_eq!(deliver(&site, BatchId(2), &[("a", "2")]).await, Ending::Success);
 
         let mut retry = Delivery::open(&site, BatchId(1)).await;
-        let problem = retry.writer.protect(Protection::Overtaken("later".to_owned())).await.unwrap_err();
+        let problem = retry.writer.protect(protection(1, Some("later"))).await.unwrap_err();
         assert!(problem.to_string().contains("upgrade it"), "{problem}");
     }
 }
