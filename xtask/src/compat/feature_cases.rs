@@ -114,6 +114,17 @@ pub(super) const CASES: &[Case] = &[
     ),
     refused(&["--edition"], "copy --edition 2027"),
     refused(&["--in-place"], "copy --in-place"),
+    // The case above shows whether a cluster is right to refuse `--in-place`.
+    Case {
+        features: &["the protection of results"],
+        kind: Kind::Optional,
+        script: r#"copy --in-place || exit 77
+        write="test \$0 = 1 || test -e $PWD/fixed && echo \$0 > \$1"
+        phalanx batch run --name "$name" --in-place --range 1..2 --out part -- sh -c "$write" {} {out} || touch fixed
+        phalanx batch retry "$name"
+        phalanx batch wait "$name"
+        test "$(cat part/*)" = "$(seq 2)""#,
+    },
     refused(
         &["joins of steps"],
         r#"step='range = "1..1"

@@ -28,6 +28,10 @@ const DIFFERENCES: &[(&str, Difference)] = &[
     ("cluster::cluster_forms_is_operated_and_shuts_down_gracefully", Difference::Wording),
     ("http::front_ends::doubtful_items_are_refused_unless_their_key_has_added_them", HTTP_PATHS),
     ("http::front_ends::same_form_gives_the_same_batch_warnings_and_error", HTTP_PATHS),
+    (
+        "in_place::staged_file_is_not_published_after_an_edit_that_keeps_its_size_and_time",
+        Difference::Correction("`batch retry` no longer saves all results again"),
+    ),
 ];
 
 const HTTP_PATHS: Difference = Difference::Correction("HTTP accepts an item such as `/products/17`");

@@ -226,16 +226,18 @@ fn batch_fails_if_its_marker_or_directory_is_deleted() {
 #[test]
 fn staged_file_is_not_published_after_an_edit_that_keeps_its_size_and_time() {
     let site = Site::new();
+    let obstacle = site.env.path("out/a");
+    fs::create_dir_all(&obstacle).unwrap();
     let script = r#"head -c 100000 /dev/zero > "$out""#;
     site.run("--edition 2027 --name edit --out out ::: a b", &format!(r#"{script}; [ "$item" = a ]"#))
         .exits_with(1);
 
-    // The saved file is a link to the staged one, from which the retry's session restores it.
-    let moved = site.env.path("moved");
-    fs::rename(site.env.path("out/a"), &moved).unwrap();
-    let modified = moved.metadata().unwrap().modified().unwrap();
-    fs::write(&moved, "x".repeat(100_000)).unwrap();
-    fs::File::open(&moved).unwrap().set_modified(modified).unwrap();
+    // The result that could not be saved is kept as a link to the staged file, from which the retry saves it.
+    fs::remove_dir(obstacle).unwrap();
+    let kept = site.env.path("out/.replaced/item-1/a");
+    let modified = kept.metadata().unwrap().modified().unwrap();
+    fs::write(&kept, "x".repeat(100_000)).unwrap();
+    fs::File::open(&kept).unwrap().set_modified(modified).unwrap();
 
     site.cli("batch retry edit").exits_with(0);
     site.cli("batch wait edit").exits_with(1);
