@@ -107,9 +107,11 @@ pub(super) const CASES: &[Case] = &[
         test "$(cat output)" = later
         phalanx batch cancel "$name""#,
     ),
+    // A control node that has only left may still have the only copy of a file, so a later backup would wait for it.
     refused(
         &["named tasks"],
-        r#""$EXAMPLES/named_task" compat "$SECRET_FILE" "$PEER" "$name" > output
+        r#"trap 'phalanx remove "$name" > removal 2>&1 || true' EXIT
+        "$EXAMPLES/named_task" compat "$SECRET_FILE" "$PEER" "$name" > output
         test "$(cat output)" = "$name""#,
     ),
     refused(&["--edition"], "copy --edition 2027"),
