@@ -11,7 +11,7 @@ use rustix::io::Errno;
 /// A name in an open directory.
 pub(super) type Name<'a> = (&'a OwnedFd, &'a [u8]);
 
-/// Renames a file that nobody else uses. Fails with [`Errno::EXIST`] if the new name is taken.
+/// Renames a private temporary file. Fails with [`Errno::EXIST`] if the new name is taken.
 pub(super) fn rename_to_new((source, from): Name<'_>, (target, to): Name<'_>) -> Result<(), Errno> {
     match renameat_with(source, from, target, to, RenameFlags::NOREPLACE) {
         // NFS and many FUSE file systems lack this flag, but have hard links.

@@ -10,8 +10,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags, fgetxattr, fsetxattr, openat, statat};
 
-/// An extended attribute with two decimal numbers: the file's modification time, which shows that nobody has edited it
-/// since, and the time of the submission.
+/// An extended attribute with the file's modification time and the time of the submission, both in decimal. The label is
+/// ignored if the modification time no longer matches.
 const LABEL: &str = "user.phalanx.submitted";
 
 /// The files that a run neither replaces nor retires.

@@ -171,7 +171,7 @@ impl Run {
         Ok(())
     }
 
-    /// Tells a local run that no result waits for this publisher. Such a run holds its items back while results wait.
+    /// Tells a local run that all recorded results have been uploaded, so that it can start further items.
     fn let_items_start(&self, group: &Group) {
         let Some(local) = &self.publisher.local else { return };
         for (id, stored) in &group.members {

@@ -1,4 +1,4 @@
-//! What the control node's part of a route needs from the rest of the cluster.
+//! The interface through which a route on a control node reaches workers, secrets and recorded files.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -62,8 +62,10 @@ fn profile_from(variable: &dyn Fn(&str) -> Option<String>) -> Result<String, Str
 
         fill(&REGION_VARIABLES, &["region"]);
         fill(&ENDPOINT_VARIABLES, &["s3.endpoint_url", "endpoint_url"]);
-        for name in KEY_VARIABLES.into_iter().filter(|_| takes_keys) {
-            fill(&[name], &[&name.to_ascii_lowercase()]);
+        if takes_keys {
+            for name in KEY_VARIABLES {
+                fill(&[name], &[&name.to_ascii_lowercase()]);
+            }
         }
     }
 

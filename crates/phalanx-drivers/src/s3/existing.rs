@@ -20,7 +20,7 @@ pub(super) const BATCH: &str = "x-amz-meta-phalanx-batch";
 pub(super) const MD5: &str = "x-amz-meta-phalanx-md5";
 pub(super) const SUBMITTED: &str = "x-amz-meta-phalanx-submitted";
 
-/// What the key of an upload holds.
+/// The state of an upload's key before the upload.
 pub(super) enum Existing {
     Nothing,
     /// The keys may not read the object, if there is one.

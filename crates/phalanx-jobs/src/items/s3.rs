@@ -52,7 +52,7 @@ pub struct Object {
     pub key: String,
     /// The size in bytes.
     pub len: u64,
-    /// What distinguishes this version from others.
+    /// The identifier of this version.
     pub version: Version,
 }
 

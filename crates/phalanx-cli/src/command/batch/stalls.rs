@@ -44,7 +44,9 @@ async fn stalled_on_disk(connection: &Connection, id: BatchId, files: &LocalFile
             _ => is_disk_full().then(|| "the disk is full".to_owned()),
         };
         checks = if fault.is_some() { checks + 1 } else { 0 };
-        if let Some(fault) = fault.filter(|_| checks >= STALLED_CHECKS) {
+        if let Some(fault) = fault
+            && checks >= STALLED_CHECKS
+        {
             return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
         }
     }
