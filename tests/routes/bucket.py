@@ -7,6 +7,7 @@ import hmac
 import os
 import time
 from concurrent.futures import ThreadPoolExecutor
+from http.client import HTTPResponse
 from urllib.parse import quote, unquote_plus, urlsplit
 from urllib.request import Request, urlopen
 from xml.etree import ElementTree
@@ -15,6 +16,13 @@ from xml.etree import ElementTree
 def request(
     method: str, key: str = "", query: dict[str, str] | None = None, body: bytes | None = None
 ) -> bytes:
+    with send(method, key, query, body) as response:
+        return response.read()
+
+
+def send(
+    method: str, key: str = "", query: dict[str, str] | None = None, body: bytes | None = None
+) -> HTTPResponse:
     endpoint = os.environ["AWS_ENDPOINT_URL"]
     path = quote(f"/test/{key}")
     parameters = "&".join(f"{name}={quote(value, safe='')}" for name, value in sorted((query or {}).items()))
@@ -39,8 +47,8 @@ def request(
         f"AWS4-HMAC-SHA256 Credential={credential}, SignedHeaders={names}, Signature={signature.hex()}"
     )
 
-    with urlopen(Request(f"{endpoint}{path}?{parameters}", body, headers, method=method)) as response:
-        return bytes(response.read())
+    response: HTTPResponse = urlopen(Request(f"{endpoint}{path}?{parameters}", body, headers, method=method))
+    return response
 
 
 def put(prefix: str, files: dict[str, bytes]) -> None:

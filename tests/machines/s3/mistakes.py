@@ -202,6 +202,30 @@ def slow_upload_does_not_replace_the_result_of_a_later_run(site: Site) -> None:
     site.run("schedule rm overlap")
 
 
+def retry_keeps_an_old_result_that_a_later_batch_has_confirmed(site: Site) -> None:
+    day = Path("jobs/day").resolve()
+    out = Path("jobs/confirmed").resolve()
+    script = f"""--script 'grep -v fails {day} > "$outdir/$item"'"""
+
+    for name, place in [("old-s3", "--out s3://test/confirmed"), ("old-in-place", f"--in-place --out {out}")]:
+        for text, flags, code in [
+            ("sunday", "--range 1..2", 0),
+            ("fails", f"--range 1..2 --name {name}", 1),
+            ("sunday", "--range 2..3", 0),
+        ]:
+            day.write_text(f"{text}\n")
+            site.run(f"batch run {flags} {place} {script}", code)
+
+        day.write_text("monday\n")
+        site.run(f"batch retry {name}")
+        messages = site.run(f"batch wait {name}", code=1).stderr
+        assert 'cannot save "2"' in messages, messages
+
+    expected = {"1": b"monday\n", "2": b"sunday\n", "3": b"sunday\n"}
+    assert bucket.get("confirmed/") == expected
+    assert {name: (out / name).read_bytes() for name in expected} == expected
+
+
 def retry_keeps_only_the_files_that_are_newer_than_its_batch(site: Site) -> None:
     day = Path("jobs/day").resolve()
     out = Path("jobs/shards").resolve()
@@ -258,6 +282,7 @@ def main() -> None:
         expired_keys_hold_the_batch_until_they_are_replaced,
         batch_that_cannot_list_is_a_finding,
         slow_upload_does_not_replace_the_result_of_a_later_run,
+        retry_keeps_an_old_result_that_a_later_batch_has_confirmed,
         retry_keeps_only_the_files_that_are_newer_than_its_batch,
         pipeline_and_http_request_take_urls,
     ]:

@@ -7,9 +7,11 @@ from __future__ import annotations
 
 import os
 import sys
-import time
+from datetime import datetime
+from email.utils import parsedate_to_datetime
 from pathlib import Path
 from random import Random
+from xml.etree import ElementTree
 
 import bucket
 from harness import phalanx, wait_until
@@ -33,6 +35,27 @@ def copy(each: str, out: str) -> tuple[int, str]:
     return len(starts.read_text()), run.stderr
 
 
+def await_versions(prefix: str) -> int:
+    """Waits until the objects' versions are final, and returns the number of objects that have none, and are never cached.
+
+    Without an ETag, the version is the second of the last change. rclone may list a multipart object with the time at which
+    its upload has ended, but serve it with the time of the start.
+    """
+    page = ElementTree.fromstring(bucket.request("GET", query={"list-type": "2", "prefix": prefix + "large"}))
+    if page.findtext("{*}Contents/{*}ETag", "").strip('"'):
+        return 0
+
+    def served(name: str, header: str) -> datetime:
+        with bucket.send("HEAD", prefix + name) as response:
+            return parsedate_to_datetime(response.headers[header])
+
+    latest = max(served(name, "last-modified") for name in FILES)
+    wait_until(lambda: served("empty", "date") > latest, "the server's clock has passed the last change")
+
+    listed = datetime.fromisoformat(page.findtext("{*}Contents/{*}LastModified", "")[:19] + "+00:00")
+    return int(listed != served("large +", "last-modified"))
+
+
 def main() -> None:
     top = sys.argv[1]
     print(top, flush=True)
@@ -47,16 +70,13 @@ def main() -> None:
         path.write_bytes(data)
 
     copy(f"{top}/in", url)
-    uploaded = time.time()
     assert {name: bucket.request("GET", f"{top}/in/{name}") for name in FILES} == FILES
     started, messages = copy(f"{top}/in", url)
     assert started == 0 and f"{len(FILES)} were already there" in messages, messages
 
-    # Without an ETag, an object's version is a time in seconds, and is not cached until that second has passed.
-    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
-    # An object without an ETag is cached only once the second of its last change has passed.
-    wait_until(lambda: time.time() > uploaded + 1, "a second has passed")
-    for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), 0)]:
+    uncached = await_versions(f"{top}/in/")
+    print("uncached", uncached, flush=True)
+    for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), uncached)]:
         started, messages = copy(url, str(out))
         assert started == expected_starts, messages
         assert {name: (out / name).read_bytes() for name in FILES} == FILES
@@ -65,7 +85,7 @@ def main() -> None:
     changed = FILES["a b"].upper()
     bucket.put(f"{top}/in/", {"a b": changed})
     started, messages = copy(url, f"{top}/changed")
-    assert started == 1 and Path(top, "changed/a b").read_bytes() == changed, messages
+    assert started == 1 + uncached and Path(top, "changed/a b").read_bytes() == changed, messages
 
 
 if __name__ == "__main__":

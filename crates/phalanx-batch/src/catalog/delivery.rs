@@ -10,6 +10,7 @@ use phalanx_jobs::items::BatchId;
 
 use super::layout::{DELIVERED, Delivered, OVERTAKEN, SETTINGS, child_key, encode};
 use super::{Catalog, Group, Stored};
+use crate::model::BatchState;
 use crate::model::entry::Entry;
 use crate::model::error::BatchError;
 use crate::model::options::TrackedOutput;
@@ -22,6 +23,13 @@ fn is_same_work(one: &Entry, other: &Entry) -> bool {
     let identity = |entry: &Entry| entry.header.spec.fields.get::<TrackedOutput>().ok()??.identity;
     let is_same_schedule = one.template.is_some() && one.template == other.template;
     is_same_schedule || (identity(one).is_some() && identity(one) == identity(other))
+}
+
+/// Returns whether a batch can be retried, or is being retried.
+fn has_setback(entry: &Entry) -> bool {
+    let state = entry.state();
+    let is_retriable = entry.failed() > 0 || state.is_finished();
+    state != BatchState::Succeeded && (is_retriable || entry.header.round > 0)
 }
 
 impl Group {
@@ -41,6 +49,15 @@ impl Catalog {
     /// retry, and for a run whose schedule has been applied again.
     pub(crate) fn may_be_late(&self, group: &Group) -> bool {
         group.round() > 0 || group.first().template.is_some_and(|template| self.is_released(template))
+    }
+
+    /// Returns the latest *rival* of `group`: an earlier batch with the same destination that is not overtaken,
+    /// and whose retry could still deliver.
+    pub(crate) fn latest_rival(&self, group: &Group) -> Option<Group> {
+        let earlier_groups = self.earlier_groups(group, |_| true);
+        let rivals =
+            earlier_groups.filter(|earlier| earlier.members.iter().any(|(_, it)| has_setback(&it.entry)));
+        rivals.max_by_key(|rival| rival.first().header.created_ms)
     }
 
     /// Records the delivered results of some batches. Returns false if one of those batches has changed.
@@ -66,7 +83,8 @@ impl Catalog {
     /// Marks the batches that `group` overtakes. The marks stay if `group` is removed.
     pub(crate) async fn mark_overtaken(&self, group: &Group) -> Result<(), BatchError> {
         loop {
-            let overtaken = self.newly_overtaken(group);
+            let same_work = self.earlier_groups(group, |entry| is_same_work(entry, group.first()));
+            let overtaken = Vec::from_iter(same_work.take(MARKS_PER_WRITE));
             if overtaken.is_empty() {
                 return Ok(());
             }
@@ -82,8 +100,13 @@ impl Catalog {
         }
     }
 
-    /// Returns some of the groups that `group` overtakes, and that have no mark yet.
-    fn newly_overtaken(&self, group: &Group) -> Vec<Group> {
+    /// Returns the earlier groups that publish to the destination of `group`, are not marked as overtaken, and whose first
+    /// batch `is_wanted`.
+    fn earlier_groups(
+        &self,
+        group: &Group,
+        is_wanted: impl Fn(&Entry) -> bool,
+    ) -> impl Iterator<Item = Group> {
         let own = &group.first().header;
         let destination = own.spec.route().results.path();
         let is_candidate = |entry: &Entry| {
@@ -91,18 +114,12 @@ impl Catalog {
             entry.publication.is_some() && is_first && entry.header.created_ms < own.created_ms
         };
 
-        let mut overtaken = Vec::new();
-        for (id, stored) in self.select(is_candidate) {
+        self.select(is_candidate).into_iter().filter_map(move |(id, stored)| {
             let spec = &stored.entry.header.spec;
-            if stored.delivery.overtaken_by.is_none()
-                && overtaken.len() < MARKS_PER_WRITE
+            let is_match = stored.delivery.overtaken_by.is_none()
                 && spec.route().results.path() == destination
-                && is_same_work(&stored.entry, group.first())
-                && let Ok(earlier) = self.group(spec.group_id(id))
-            {
-                overtaken.push(earlier);
-            }
-        }
-        overtaken
+                && is_wanted(&stored.entry);
+            if is_match { self.group(spec.group_id(id)).ok() } else { None }
+        })
     }
 }

@@ -138,6 +138,8 @@ pub struct Directory {
     delegation: Option<Delegation>,
     /// The files that are neither replaced nor retired.
     pub(crate) newer_files: Option<NewerFiles>,
+    /// The files from before this time are renewed if they equal a result.
+    pub(crate) renews_before: Option<SystemTime>,
     /// The totals so far.
     pub totals: Cell<SavedTotals>,
 }
@@ -211,6 +213,7 @@ impl Directory {
             names,
             delegation,
             newer_files: None,
+            renews_before: None,
             totals: Cell::default(),
         })
     }
@@ -366,10 +369,10 @@ impl Directory {
         // A file that is already there needs the sync too, because a killed run may have written it.
         self.note_device(parent()?.into())?;
         let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
-        if is_present(self.file_system, &parent()?, name, file, local.as_deref(), attributes)
+        let is_equal = is_present(self.file_system, &parent()?, name, file, local.as_deref(), attributes)
             .await
-            .unwrap_or(false)
-        {
+            .unwrap_or(false);
+        if is_equal && (self.is_input(&file.path) || self.renew(&parent()?, name)?) {
             return Ok(Written::Unchanged);
         }
         if self.is_input(&file.path) && file_type(&parent()?, name)?.is_some() {

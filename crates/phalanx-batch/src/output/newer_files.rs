@@ -1,7 +1,8 @@
 //! Recognizes the files that may be newer than the results which a run is about to save.
 //!
 //! A file is as new as its modification time, unless a late run has saved it. That run *labels* the file with the time of
-//! its submission, so that the retry of a later run can still replace it.
+//! its submission, so that the retry of a later run can still replace it. A run also labels an old file that equals its
+//! result, if the retry of an earlier run would replace that file otherwise.
 
 use std::fs::File;
 use std::io;
@@ -10,9 +11,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, XattrFlags, fgetxattr, fsetxattr, openat, statat};
 
+use super::Directory;
+
 /// An extended attribute with the file's modification time and the time of the submission, both in decimal. The label is
 /// ignored if the modification time no longer matches.
 const LABEL: &str = "user.phalanx.submitted";
+
+const OPEN_FLAGS: OFlags = OFlags::NOFOLLOW.union(OFlags::NONBLOCK).union(OFlags::CLOEXEC);
 
 /// The files that a run neither replaces nor retires.
 #[derive(Debug, Clone)]
@@ -41,13 +46,36 @@ fn time_of(parent: &OwnedFd, name: &[u8]) -> io::Result<i128> {
     }
 
     let read_label = || {
-        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let file = openat(parent, name, flags, Mode::empty()).ok()?;
+        let file = openat(parent, name, OPEN_FLAGS, Mode::empty()).ok()?;
         let mut label = [0; 64];
         let len = fgetxattr(file, LABEL, &mut label).ok()?;
         str::from_utf8(&label[..len]).ok()?.strip_prefix(&format!("{modified} "))?.parse().ok()
     };
     Ok(read_label().unwrap_or(modified))
+}
+
+/// Makes a file count as written at `time`.
+fn label(file: &File, time: SystemTime) -> io::Result<()> {
+    let label = format!("{} {}", unix_nanos(file.metadata()?.modified()?), unix_nanos(time));
+    Ok(fsetxattr(file, LABEL, label.as_bytes(), XattrFlags::empty())?)
+}
+
+impl Directory {
+    /// Makes a file that equals a result count as one, unless it is new enough already. Returns false if the file must be
+    /// written again for that.
+    pub(super) fn renew(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<bool> {
+        let Some(limit) = self.renews_before else { return Ok(true) };
+        if time_of(parent, name)? > unix_nanos(limit) {
+            return Ok(true);
+        }
+
+        let time = match &self.newer_files {
+            Some(newer) => newer.submitted_at,
+            None => self.now()?,
+        };
+        let file = File::from(openat(parent, name, OPEN_FLAGS, Mode::empty())?);
+        Ok(label(&file, time).or_else(|_| file.set_modified(time)).is_ok())
+    }
 }
 
 impl NewerFiles {
@@ -61,10 +89,7 @@ impl NewerFiles {
 
     /// Labels a result of the run, if the file system allows it. Without a label, the result only seems newer than it is.
     pub(super) fn label(&self, file: &File) {
-        if let Ok(modified) = file.metadata().and_then(|metadata| metadata.modified()) {
-            let label = format!("{} {}", unix_nanos(modified), unix_nanos(self.submitted_at));
-            let _ = fsetxattr(file, LABEL, label.as_bytes(), XattrFlags::empty());
-        }
+        let _ = label(file, self.submitted_at);
     }
 
     /// Returns why a result cannot take the name of such a file.

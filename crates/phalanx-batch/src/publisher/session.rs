@@ -16,7 +16,7 @@ use crate::model::encoded_len;
 use crate::model::error::BatchError;
 use crate::output::{Destination, list_outputs};
 use crate::routes::{
-    self, CALL_BYTES, FoundWorker, Outputs, Problem, Protection, ResultWriter, Subject, Synced,
+    self, CALL_BYTES, FoundWorker, Outputs, Problem, Protection, ResultWriter, Rival, Subject, Synced,
 };
 
 /// The number of unsaved items that the record of a delivery can hold.
@@ -83,8 +83,13 @@ impl Session {
         let writer = match self.writer.take() {
             Some(writer) => writer,
             None => {
-                let writer = routes::open_writer(cluster, Subject::of(group), &mut self.failed).await?;
+                let mut writer = routes::open_writer(cluster, Subject::of(group), &mut self.failed).await?;
                 catalog.mark_overtaken(group).await?;
+                if let Some(rival) = catalog.latest_rival(group) {
+                    let submitted_ms = rival.first().header.created_ms;
+                    writer.outdate(Rival { submitted_ms, age: catalog.age(&rival) }).await?;
+                }
+
                 self.synced_at = Instant::now();
                 writer
             }

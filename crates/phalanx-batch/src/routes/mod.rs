@@ -16,7 +16,9 @@ use phalanx_base::NodeId;
 
 pub(crate) use self::cluster::{Cluster, ClusterAccess, FoundWorker, ResultSource, RouteCall, Subject};
 pub(crate) use self::worker::{Work, WorkerRoutes};
-pub(crate) use self::writer::{CALL_BYTES, Outputs, Problem, Protection, ResultWriter, SavedOutput, Synced};
+pub(crate) use self::writer::{
+    CALL_BYTES, Outputs, Problem, Protection, ResultWriter, Rival, SavedOutput, Synced,
+};
 use crate::model::route::Place;
 
 /// Starts a session that delivers the results of `subject`. Prefers a worker that is not in `avoid`, and adds one that fails.

@@ -34,6 +34,13 @@ pub(crate) struct Protection {
     pub(crate) overtaken_by: Option<String>,
 }
 
+/// The submission of an earlier batch whose retry could deliver to the session's destination.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Rival {
+    pub(crate) submitted_ms: u64,
+    pub(crate) age: Duration,
+}
+
 /// The state of a session whose files are durable.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Synced {
@@ -76,6 +83,10 @@ pub(crate) trait ResultWriter: Send + Sync {
 
     /// Makes the session leave some files alone from now on.
     fn protect(&mut self, protection: Protection) -> BoxFuture<'_, Result<(), Problem>>;
+
+    /// Makes the session *renew* each file that equals a result but is older than `rival`, so that the rival's retry keeps it.
+    /// An older worker renews nothing.
+    fn outdate(&mut self, rival: Rival) -> BoxFuture<'_, Result<(), Problem>>;
 
     /// Makes the saved files durable.
     fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Problem>>;

@@ -29,6 +29,10 @@ pub(super) enum Existing {
     Equal {
         is_own: bool,
     },
+    /// A result with the upload's content, which the terms renew.
+    OldEqual {
+        etag: Option<String>,
+    },
     /// A different result of a later batch, which the terms keep.
     LaterResult,
     /// A different result of this or another batch, which has not been changed since.
@@ -69,7 +73,11 @@ pub(super) async fn inspect(
     let is_own = header(&response, BATCH) == Some(&upload.batch.to_string());
     let submitted_ms = header(&response, SUBMITTED).and_then(|text| text.parse().ok());
     let etag = strong_etag(&response).map(str::to_owned);
-    Ok(if has_size && actual == Some(&hex::encode(&upload.digest)) {
+    let is_equal = has_size && actual == Some(&hex::encode(&upload.digest));
+    let is_old = terms.renews_until_ms.is_some() && submitted_ms <= terms.renews_until_ms;
+    Ok(if is_equal && is_old && claimed.is_some() {
+        Existing::OldEqual { etag }
+    } else if is_equal {
         Existing::Equal { is_own }
     } else if terms.keeps_later_results && submitted_ms > Some(terms.submitted_ms) {
         Existing::LaterResult

@@ -106,7 +106,7 @@ impl<'a> Uploader<'a> {
         match (existing, self.terms.overwrite) {
             (Existing::Nothing | Existing::Unknown, _) => Written::New,
             (Existing::Equal { is_own: true } | Existing::Result { is_own: true, .. }, _) => Written::New,
-            (Existing::Equal { .. }, _) => Written::Unchanged,
+            (Existing::Equal { .. } | Existing::OldEqual { .. }, _) => Written::Unchanged,
             (Existing::Result { .. }, Overwrite::Anything | Overwrite::Results) => Written::Superseded,
             (Existing::LaterResult, _) => Written::Outdated,
             (Existing::Foreign { .. }, Overwrite::Anything) => Written::Replaced,
@@ -120,7 +120,9 @@ impl<'a> Uploader<'a> {
         match existing {
             _ if may_overwrite && !self.terms.keeps_later_results => None,
             Existing::Unknown if may_overwrite => None,
-            Existing::Result { etag, .. } | Existing::Foreign { etag } => Some(("if-match", etag.clone()?)),
+            Existing::OldEqual { etag } | Existing::Result { etag, .. } | Existing::Foreign { etag } => {
+                Some(("if-match", etag.clone()?))
+            }
             _ => Some(("if-none-match", "*".to_owned())),
         }
     }

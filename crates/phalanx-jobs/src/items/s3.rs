@@ -110,6 +110,8 @@ pub struct Terms {
     pub submitted_ms: u64,
     /// Whether to keep a result of a batch that was submitted later.
     pub keeps_later_results: bool,
+    /// An equal result of a batch that was submitted until this time is uploaded again, to renew its metadata.
+    pub renews_until_ms: Option<u64>,
 }
 
 /// The objects that an upload may replace.

@@ -22,7 +22,9 @@ use crate::model::route::Place;
 use crate::model::s3::{KEY_BYTES_MAX, S3Url};
 use crate::output::{Output, Rules, as_path, check_path, overtaken_reason};
 use crate::reuse::Refresh;
-use crate::routes::{Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, Subject, Synced};
+use crate::routes::{
+    Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, Rival, Subject, Synced,
+};
 
 /// The number of files that are uploaded at once.
 const FILES_IN_FLIGHT: usize = 16;
@@ -103,6 +105,7 @@ impl BucketWriter {
             submitted_ms: subject.submitted_ms,
             // The runs of a schedule may overlap, and one may be overtaken in the middle of an upload.
             keeps_later_results: subject.is_scheduled,
+            renews_until_ms: None,
         };
         Ok(Self {
             sender: Sender { buckets, subject, worker, url, terms },
@@ -290,6 +293,11 @@ impl ResultWriter for BucketWriter {
             }
             Ok(())
         })
+    }
+
+    fn outdate(&mut self, rival: Rival) -> BoxFuture<'_, Result<(), Problem>> {
+        self.sender.terms.renews_until_ms = Some(rival.submitted_ms);
+        Box::pin(async { Ok(()) })
     }
 
     fn sync(&mut self) -> BoxFuture<'_, Result<Synced, Problem>> {

@@ -1,5 +1,7 @@
 //! The requests that a control node sends to a worker in order to change the output directory of an in-place batch.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use phalanx_jobs::items::{BatchId, Content};
 use phalanx_jobs::wire::ClassId;
@@ -52,6 +54,8 @@ pub(crate) enum SessionRequest {
     Protect(Protection),
     /// Like `Save`, but returns `Unsaved`. Since 0.1.16.
     SaveAndReport(Outputs),
+    /// Makes the session renew the files that equal its results and are older than this. Since 0.1.16.
+    RenewOlderThan(Duration),
 }
 
 #[derive(Debug, Serialize, Deserialize)]

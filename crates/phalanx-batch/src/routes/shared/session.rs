@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
@@ -176,6 +176,7 @@ impl Session {
                 SessionRequest::SaveAndReport(outputs) => self.save(outputs).await.map(Response::Unsaved),
                 SessionRequest::Delivered(outputs) => self.note_delivered(outputs).map(|()| Response::Done),
                 SessionRequest::Protect(protection) => self.protect(protection).map(|()| Response::Done),
+                SessionRequest::RenewOlderThan(age) => self.renew_older_than(age).map(|()| Response::Done),
                 SessionRequest::Sync => {
                     self.sync().await.map(Response::Synced).map_err(|error| error.to_string())
                 }
@@ -207,6 +208,7 @@ impl Session {
 
         let directory = self.earlier_steps.insert(open_directory(&self.store, &self.scratch, STEPS)?);
         directory.newer_files.clone_from(&self.results.newer_files);
+        directory.renews_before = self.results.renews_before;
         Ok(())
     }
 
@@ -226,16 +228,23 @@ impl Session {
     }
 
     fn protect(&mut self, Protection { age, overtaken_by }: Protection) -> Result<(), String> {
-        // The file system's clock may differ from the control node's.
-        let now = File::create(self.scratch.join(CLOCK)).and_then(|file| file.metadata()?.modified());
-        let now = now.map_err(|error| self.store.explain(&error))?;
-        let newer_files =
-            NewerFiles { submitted_at: now.checked_sub(age).unwrap_or(UNIX_EPOCH), overtaken_by };
-
+        let newer_files = NewerFiles { submitted_at: self.time_ago(age)?, overtaken_by };
         for directory in [&mut self.results].into_iter().chain(&mut self.earlier_steps) {
             directory.newer_files = Some(newer_files.clone());
         }
         Ok(())
+    }
+
+    fn renew_older_than(&mut self, age: Duration) -> Result<(), String> {
+        self.results.renews_before = Some(self.time_ago(age)?);
+        Ok(())
+    }
+
+    /// Returns a past time by the file system's clock, which may differ from the control node's.
+    fn time_ago(&self, age: Duration) -> Result<SystemTime, String> {
+        let now = File::create(self.scratch.join(CLOCK)).and_then(|file| file.metadata()?.modified());
+        let now = now.map_err(|error| self.store.explain(&error))?;
+        Ok(now.checked_sub(age).unwrap_or(UNIX_EPOCH))
     }
 
     /// Saves outputs, and returns the items with a file that can never be saved.

@@ -10,7 +10,7 @@ use crate::model::in_place::InPlace;
 use crate::model::shortened;
 use crate::output::Output;
 use crate::routes::{
-    Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, RouteCall, Subject, Synced,
+    Cluster, FoundWorker, Outputs, Problem, Protection, ResultWriter, Rival, RouteCall, Subject, Synced,
 };
 
 /// The base timeout of a call, to which the time for reading the call's files is added. It is long, because a sync or a
@@ -153,6 +153,15 @@ impl ResultWriter for DirectoryWriter {
             self.worker().check_protects(&protection)?;
             if self.worker().protects_results() {
                 self.send(SessionRequest::Protect(protection), 0).await?;
+            }
+            Ok(())
+        })
+    }
+
+    fn outdate(&mut self, rival: Rival) -> BoxFuture<'_, Result<(), Problem>> {
+        Box::pin(async move {
+            if self.worker().protects_results() {
+                self.send(SessionRequest::RenewOlderThan(rival.age), 0).await?;
             }
             Ok(())
         })

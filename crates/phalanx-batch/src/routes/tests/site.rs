@@ -123,7 +123,12 @@ impl Bucket for Objects {
             let existing = self.0.lock().unwrap().get(&upload.key).map(|(_, earlier)| earlier.clone());
             let written = match (existing, terms.overwrite) {
                 (None, _) => Written::New,
-                (Some(Some((old, _))), _) if old.digest == upload.digest => return Ok(Written::Unchanged),
+                (Some(Some((old, old_terms))), _) if old.digest == upload.digest => {
+                    if Some(old_terms.submitted_ms) > terms.renews_until_ms {
+                        return Ok(Written::Unchanged);
+                    }
+                    Written::Unchanged
+                }
                 (Some(Some((_, old))), _)
                     if terms.keeps_later_results && old.submitted_ms > terms.submitted_ms =>
                 {

@@ -11,7 +11,7 @@ use super::attempts::produce;
 use super::site::{Kind, Site};
 use crate::model::options::{Strict, TrackedOutput};
 use crate::output::{Destination, FindingKind, Output, Rules};
-use crate::routes::{Cluster, Outputs, Protection, ResultWriter, Subject, Synced, open_writer};
+use crate::routes::{Cluster, Outputs, Protection, ResultWriter, Rival, Subject, Synced, open_writer};
 
 fn sites() -> [Arc<Site>; 2] {
     [Kind::Shared, Kind::Bucket].map(Site::new)
@@ -226,6 +226,32 @@ async fn retry_replaces_only_the_results_from_before_its_submission() {
         assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
 
         assert_eq!(["a", "b"].map(|name| site.read(name).unwrap()), ["tuesday", "monday"]);
+    }
+}
+
+#[tokio::test]
+async fn retry_keeps_an_old_file_that_a_later_run_has_found_up_to_date() {
+    for site in sites() {
+        deliver(&site, BatchId(1), &[("a", "sunday"), ("b", "sunday")]).await;
+        if site.kind == Kind::Shared {
+            for name in ["a", "b"] {
+                let file = std::fs::File::options().write(true).open(site.path(name)).unwrap();
+                file.set_modified(UNIX_EPOCH).unwrap();
+            }
+        }
+
+        let monday = protection(1, None);
+        let mut tuesday = Delivery::open(&site, BatchId(3)).await;
+        tuesday.writer.outdate(Rival { submitted_ms: 2, age: monday.age }).await.unwrap();
+        let synced = tuesday.save(&[("a", "sunday")]).await.writer.finish(false).await.unwrap();
+        assert_eq!(synced.report.unwrap().totals.unchanged, 1);
+
+        let mut retry = Delivery::open(&site, BatchId(2)).await;
+        retry.writer.protect(monday).await.unwrap();
+        let retry = retry.save(&[("a", "monday"), ("b", "monday")]).await;
+        assert_eq!(retry.finish().await, Ending::Unsaved(vec![0]), "{:?}", site.kind);
+
+        assert_eq!(["a", "b"].map(|name| site.read(name).unwrap()), ["sunday", "monday"]);
     }
 }
 
