@@ -5,4 +5,4 @@
 . "$HERE/servers/s3.sh"
 . "$HERE/servers/nodes.sh"
 unset PHALANX_SOCKET
-PYTHONPATH=$REPOSITORY/tests/routes /usr/bin/python3 -B "$HERE/s3/histories.py" ${SEED:-1} ${SEEDS:-1}
+PYTHONPATH=$REPOSITORY/tests/routes /usr/bin/python3 -B "$HERE/s3/histories.py" ${SEED:-1} ${SEEDS:-2}

@@ -4,7 +4,7 @@
 . "$HERE/servers/slurm.sh"
 for flag in ssh slurm; do
     as_tester mkdir $HOME/$flag && cd $HOME/$flag
-    recipe=$(sed -n "/batch run --$flag /s/^[$] //p" "$REPOSITORY/docs/guides/recipes.md")
+    recipe=$(sed -n "/phalanx run --$flag /s/^[$] //p" "$REPOSITORY/docs/guides/recipes.md")
     as_tester sh -c "$recipe" || fail "$recipe: $(cat slurm-*.out)"
     [ "$(sort -n factors/*.txt)" = "$(seq 100 | factor)" ] || fail "wrong results with --$flag"
 done

@@ -11,13 +11,16 @@ If `machines/servers/s3.sh` has started a server, its bucket is compared with di
 from __future__ import annotations
 
 import os
+import re
 import shlex
+import signal
 import struct
 import subprocess
 import sys
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 import bucket
 from pipelines import DECLARED, Project, write
@@ -30,23 +33,28 @@ class Route:
     flags: str
     directory: Path
 
-    def batch(self, line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
-        verb, *words = shlex.split(line)
+    def command(self, line: str) -> list[str]:
+        """Returns the arguments for a subcommand of `phalanx batch`, or for a line that starts with `phalanx run`."""
+        group = [] if line.startswith("phalanx ") else ["batch"]
+        verb, *words = shlex.split(line.removeprefix("phalanx "))
         flags = [flag for flag in shlex.split(self.flags) if flag != "--in-place" or "--out" in words]
-        command = [PROGRAM, "batch", verb, *flags, *words]
+        return [PROGRAM, *group, verb, *flags, *words]
+
+    def batch(self, line: str, code: int = 0) -> subprocess.CompletedProcess[str]:
+        command = self.command(line)
         run = subprocess.run(
             command, cwd=self.directory, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
         )
         assert run.returncode == code, f"{shlex.join(command)} exits with {run.returncode}: {run.stderr}"
         return run
 
-    def tree(self, name: str) -> dict[str, tuple[str, bool] | None]:
+    def tree(self, name: str, edition: int = 2028) -> dict[str, tuple[str, bool] | None]:
         """Returns the text of each file below a directory and whether it is private, or None for a directory."""
         root = self.directory / name
         entries = {}
         for path in root.rglob("*"):
             relative = path.relative_to(root)
-            if relative.parts[0] not in (".replaced", ".phalanx-results"):
+            if edition >= 2028 or relative.parts[0] not in (".replaced", ".phalanx-results"):
                 entries[str(relative)] = (
                     (path.read_text(), not path.stat().st_mode & 0o077) if path.is_file() else None
                 )
@@ -63,9 +71,13 @@ def pipeline_equals_the_loop(route: Route) -> None:
         expected = route.tree(version)
 
         for out, cache in [("plain", "false"), ("cached", route.directory.name)]:
+            # The second plain run converts the directory of the first.
+            edition = 2027 if (version, out) == ("first", "plain") else 2028
+            project.save(edition)
             (route.directory / "database/month").unlink()
-            run = route.batch(f"run -f pipeline.toml --strict --cache={cache} --out {out}")
-            saved = route.tree(out)
+
+            run = route.batch(f"phalanx run -f pipeline.toml --strict --cache={cache} --out {out}")
+            saved = route.tree(out, edition)
             assert saved == expected, (
                 f"{version}, {out}: {sorted(saved.items() ^ expected.items(), key=str)[:6]}"
             )
@@ -128,6 +140,55 @@ def replicates_keep_their_results_until_a_refresh(route: Route) -> None:
     assert draw("") == refreshed
 
 
+def advice_finishes_an_interrupted_refresh(route: Route) -> None:
+    names = [f"in/{number} x.txt" for number in range(6)]
+    for name in names:
+        write(route.directory / name, f"{name}\n")
+
+    # The cache does not notice a new version of the tool, and the gate holds one item until the run is interrupted.
+    tool = route.directory / "tool"
+    script = f"""while [ "$item" = "$(cat {tool}/hold)" ]; do touch {tool}/held; sleep 0.05; done
+        cat {tool}/version "$in" > "$out\""""
+    flags = f"--strict -j 1 --cache={route.directory.name} --untracked {tool} --out out"
+    line = f"{flags} --script {shlex.quote(script)} ::: {shlex.join(names)}"
+
+    def set_tool(version: str, hold: str = "") -> None:
+        write(tool / "version", version)
+        write(tool / "hold", hold)
+
+    def check(version: str) -> None:
+        expected = {name: (f"{version}{name}\n", False) for name in names}
+        assert route.tree("out") == {"in": None, **expected}, route.tree("out")
+
+    def interrupt_refresh(version: str) -> str:
+        (tool / "held").unlink(missing_ok=True)
+        set_tool(version, Random(f"{SEED}{version}").choice(names))
+        command = route.command(f"phalanx run --refresh {line}")
+        with subprocess.Popen(command, cwd=route.directory, stderr=subprocess.PIPE, text=True) as run:
+            subprocess.run(["sh", "-c", f"until [ -e {tool}/held ]; do sleep 0.05; done"], timeout=60, check=True)
+            run.send_signal(signal.SIGINT)
+            messages = run.communicate()[1]
+        set_tool(version)
+        return messages
+
+    set_tool("first ")
+    route.batch(f"phalanx run {line}")
+    check("first ")
+
+    messages = interrupt_refresh("second ")
+    if advice := re.search("continue it with `(.*)`", messages):
+        shell = f'phalanx() {{ command "$0" "$@"; }}; {advice[1]}'
+        subprocess.run(["bash", "-c", shell, PROGRAM], cwd=route.directory, check=True)
+    else:
+        assert "repeat the command" in messages, messages
+        route.batch(f"phalanx run --refresh {line}")
+    check("second ")
+
+    interrupt_refresh("third ")
+    route.batch(f"phalanx run {line}")
+    check("third ")
+
+
 def nothing_is_destroyed(route: Route) -> None:
     write(route.directory / "data/sample", "mine\n")
     script = """'echo "$PHALANX_INDEX" > "$outdir/sample"'"""
@@ -161,10 +222,10 @@ def results_of_every_size_inherit_the_default_acl(route: Route) -> None:
         print("skipped: the file system has no ACLs")
         return
 
-    route.batch(
-        """run --edition 2027 --out out --script 'head -c "$item" /dev/zero > "$out"' ::: 2 2000000"""
-    )
-    for name in ("2", "2000000"):
+    script = """--script 'head -c "$item" /dev/zero > "$out"'"""
+    route.batch(f"run --edition 2027 --out out {script} ::: 2 2000000")
+    route.batch(f"phalanx run --out out {script} ::: 3 3000000")
+    for name in ("2", "2000000", "3", "3000000"):
         assert colleague in os.getxattr(out / name, "system.posix_acl_access"), name
 
 
@@ -178,7 +239,7 @@ def strict_run_notices_a_deleted_result(route: Route) -> None:
 def strict_runs_refuse_doubtful_results(route: Route) -> None:
     write(route.directory / "out/notes", "mine\n")
     route.batch("""run --edition 2027 --strict --out out --script 'echo > "$out"' ::: a""", code=1)
-    assert set(route.tree("out")) == {"a", "notes"}
+    assert set(route.tree("out", 2027)) == {"a", "notes"}
     route.batch(
         f"run --edition 2027 --strict --cache=v1 --script 'dd if={route.directory}/out/notes' ::: a", code=2
     )
@@ -212,6 +273,7 @@ def main() -> None:
         strict_run_notices_a_deleted_result,
         strict_runs_refuse_doubtful_results,
         replicates_keep_their_results_until_a_refresh,
+        advice_finishes_an_interrupted_refresh,
         items_get_the_search_paths_and_no_trace_of_the_launcher,
         pipeline_equals_the_loop,
     ]

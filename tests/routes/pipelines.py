@@ -138,8 +138,8 @@ class Project:
         for path in ["reference", "texts/a b.md"]:
             write(self.root / path, f"{path.upper()}\n")
 
-    def save(self) -> None:
-        lines = ["edition = 2027", 'pass-env = ["SEED"]', 'untracked = ["database"]', "cores = 0.25"]
+    def save(self, edition: int = 2028) -> None:
+        lines = [f"edition = {edition}", 'pass-env = ["SEED"]', 'untracked = ["database"]', "cores = 0.25"]
         for name, step in self.steps.items():
             keys = {**step.keys, "script": step.script()} | (
                 {"env.STEM": "{out.}"} if step.output == "stem" else {}

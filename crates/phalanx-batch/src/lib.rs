@@ -42,7 +42,9 @@ pub mod internal {
     pub use crate::model::backup::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
     pub use crate::model::feature::SHARED_VALUES;
     pub use crate::model::flow::{Joined, ReadsTick, SourceOrder, TICK_VARIABLE, Temporary};
-    pub use crate::model::in_place::{DirectoryReport, InPlace, OtherFiles, PROTECTED_INPUTS, SavedTotals};
+    pub use crate::model::in_place::{
+        DirectoryReport, InPlace, InputDirectory, ListedInput, OtherFiles, PROTECTED_INPUTS, SavedTotals,
+    };
     pub use crate::model::options::*;
     pub use crate::model::pattern::Patterns;
     pub use crate::model::pipeline::{STEPS_MAX, StepError, StepPlan, plan_pipeline};
@@ -58,14 +60,14 @@ pub mod internal {
     pub use crate::model::*;
     pub use crate::output::{
         Destination, Directory, Finding, FindingKind, Listed, LocalOutputs, Outcome, Output, REPLACED, Rules,
-        STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking, has_unusable_name, is_kept_aside,
-        list_outputs,
+        STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking, create_side_directory,
+        has_unusable_name, is_kept_aside, is_same_directory, list_outputs, replaced_path,
     };
     pub use crate::reuse::{
-        CacheSalt, DryRun, ItemKeys, Refresh, ResultKey, ResultScope, ResultStore, StoredResult,
+        CacheSalt, DryRun, ItemKeys, Refresh, RefreshId, ResultKey, ResultScope, ResultStore, StoredResult,
         WorkIdentity, stored_contents,
     };
-    pub use crate::routes::shared::origin_of;
+    pub use crate::routes::shared::{Selection, Walk, origin_of};
     pub use crate::server::artifacts::{JobTables, retain_artifacts};
     pub use crate::server::{BatchService, Removals, start_on_control, start_on_worker};
     pub use crate::store::is_storage_worker;

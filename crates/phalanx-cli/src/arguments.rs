@@ -65,7 +65,9 @@ pub(crate) enum Command {
     /// List and watch the healthy endpoints of jobs that have ports
     #[command(subcommand)]
     Service(Box<service::Command>),
-    /// Run a command over many items, and collect the results
+    /// Run a command once for each number, file, line or row, or a pipeline of such steps
+    Run(Box<batch::Run>),
+    /// List, follow, retry and cancel batches, and download their results
     #[command(subcommand)]
     Batch(Box<batch::Command>),
     /// Queue one command, which runs when a worker has the resources for it
@@ -332,12 +334,17 @@ mod tests {
     }
 
     #[test]
-    fn short_help_of_batch_run_fits_on_a_screen() {
-        let error =
-            Arguments::command().term_width(100).try_get_matches_from(["phalanx", "batch", "run", "-h"]);
-        let (short, long) = (error.unwrap_err().to_string(), message("phalanx batch run --help"));
-        assert!(short.lines().count() <= 40, "{short}");
-        assert!(long.contains("--lost-after") && long.contains("{outdir}"), "{long}");
+    fn short_help_of_run_fits_on_a_screen() {
+        for command in ["phalanx run", "phalanx batch run"] {
+            let error =
+                Arguments::command().term_width(100).try_get_matches_from(command.split(' ').chain(["-h"]));
+            let short = error.unwrap_err().to_string();
+            assert!(short.lines().count() <= 40, "{short}");
+
+            let long = message(&format!("{command} --help"));
+            assert!(long.contains("--lost-after") && long.contains("{outdir}"), "{long}");
+            assert_eq!(long.contains("--edition"), command.contains("batch"));
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(crate) fn missing(feature: &str) -> String {
 pub(crate) fn require_programs() -> Result<(), String> {
     if !cfg!(target_os = "linux") {
         return Err(
-            "only a worker on Linux can run programs: use Linux hosts with `phalanx batch run --ssh HOSTS`, \
+            "only a worker on Linux can run programs: use Linux hosts with `phalanx run --ssh HOSTS`, \
                     or connect to a cluster with `phalanx login`"
                 .to_owned(),
         );

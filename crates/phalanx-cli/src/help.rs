@@ -1,4 +1,4 @@
-//! The layout of the help: commands are grouped by purpose, and `batch run -h` has only the common flags.
+//! The layout of the help: commands are grouped by purpose, and `run -h` has only the common flags.
 
 use std::fmt::Write;
 
@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The headings of `phalanx --help`, each with its commands. A build may lack some of the commands.
 const GROUPS: [(&str, &str); 8] = [
-    ("Run work", "batch submit schedule job service task exec docker class"),
+    ("Run work", "run batch submit schedule job service task exec docker class"),
     ("Set up a cluster", "dev init worker agent config secret"),
     ("Monitor", "status doctor top ui usage events debug discover"),
     ("Data and messages", "cp data kv vault topic mqtt publish"),
@@ -16,13 +16,23 @@ const GROUPS: [(&str, &str); 8] = [
     ("Other", "completion version"),
 ];
 
-/// The flags that `batch run -h` shows.
-const COMMON_RUN_FLAGS: &str = "file name detach local out range each lines csv upload cores memory retries";
+/// The flags that `run -h` shows.
+const COMMON_RUN_FLAGS: &str = "file local cache out keep-order range each csv upload stdout script";
 
 const RUN_SUMMARY: &str = "\
-Placeholders: {} the item, {in} its file, {out} a path for its result. No shell is involved.
-Example: phalanx batch run --each photos --out thumbs -- convert {in} -resize 200 {out}
-`phalanx batch run --help` has all flags, including SSH, Slurm, GPUs, pipelines and schedules.";
+Placeholders: {} the item, {1} one of its values, {in} its file, {out} a path for its result, and
+{out.} that path without its extension. Each item starts in a fresh directory, without a shell.
+  phalanx run --local --out jpeg -- convert {in} {out.}.jpg ::: *.png
+  phalanx run --local -k --upload sim.py -- python3 sim.py {1} {2} ::: 0.1 0.2 ::: 4 8 > sweep.csv
+`phalanx run --help` has all flags, including SSH, Slurm, GPUs, pipelines and schedules.";
+
+const BATCH_RUN_SUMMARY: &str = "\
+Use `phalanx run` for new work. `phalanx batch run --help` has all flags.";
+
+const EARLIER_DEFAULTS: &str = "\
+This describes the edition 2028. Without an edition, items may run in your directory and with the worker's environment, \
+and --out saves only the final steps. Before the edition 2028, replaced files move to DIR/.replaced, and a schedule \
+never lists a directory again.";
 
 pub(crate) trait HelpLayout {
     /// Applies the layout to the complete definition of `phalanx`.
@@ -41,7 +51,11 @@ impl HelpLayout for Command {
             }
         }
         let _ = write!(text, "\n{header}Options:{header:#}\n{{options}}{{after-help}}");
-        edit(self.help_template(text), "batch", |batch| edit(batch, "run", shorten_run))
+
+        let program = edit(self.help_template(text), "run", |run| shorten_run(run, RUN_SUMMARY, ""));
+        edit(program, "batch", |batch| {
+            edit(batch, "run", |run| shorten_run(run, BATCH_RUN_SUMMARY, EARLIER_DEFAULTS))
+        })
     }
 }
 
@@ -50,9 +64,10 @@ fn edit(group: Command, name: &str, change: fn(Command) -> Command) -> Command {
     group.mut_subcommands(|one| if one.get_name() == name { change(one) } else { one })
 }
 
-fn shorten_run(run: Command) -> Command {
-    let details = run.get_after_help().cloned().unwrap_or_default();
-    run.after_long_help(details).after_help(RUN_SUMMARY).mut_args(|flag| {
+/// Makes `-h` show only the common flags and `summary`. `--help` ends with `postscript`.
+fn shorten_run(run: Command, summary: &'static str, postscript: &str) -> Command {
+    let details = format!("{}\n{postscript}", run.get_after_help().cloned().unwrap_or_default());
+    run.after_long_help(details.trim_end().to_owned()).after_help(summary).mut_args(|flag| {
         let is_common = flag.get_long().is_none_or(|name| COMMON_RUN_FLAGS.split(' ').any(|it| it == name));
         flag.hide_short_help(!is_common)
     })

@@ -89,7 +89,11 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Man(arguments) => arguments.run(Arguments::command()),
         command => {
             // A command's own workers must stay connected while a slow reader of the output blocks the main thread.
-            let has_hosts = matches!(&command, Command::Batch(batch) if batch.has_hosts());
+            let has_hosts = match &command {
+                Command::Run(run) => run.has_hosts(),
+                Command::Batch(batch) => batch.has_hosts(),
+                _ => false,
+            };
             let mut builder =
                 if has_hosts { Builder::new_multi_thread() } else { Builder::new_current_thread() };
             let runtime = runtime(builder.worker_threads(HOSTING_THREADS))?;
@@ -103,7 +107,10 @@ fn run(command: Command) -> Result<(), Failure> {
 
 /// Runs a command that may connect to a node.
 async fn run_client_command(command: Command) -> Result<(), Failure> {
-    if matches!(command, Command::Batch(_) | Command::Submit(_) | Command::Schedule(_) | Command::Job(_)) {
+    if matches!(
+        command,
+        Command::Run(_) | Command::Batch(_) | Command::Submit(_) | Command::Schedule(_) | Command::Job(_)
+    ) {
         delay::expect_quorum();
     }
 
@@ -142,6 +149,7 @@ async fn run_client_command(command: Command) -> Result<(), Failure> {
         Command::Topic(arguments) => arguments.run().await,
         Command::Mqtt(arguments) => arguments.run().await,
         Command::Task(arguments) => arguments.run().await,
+        Command::Run(arguments) => Box::pin(arguments.run()).await,
         Command::Batch(arguments) => arguments.run().await,
         Command::Submit(arguments) => arguments.run().await,
         Command::Service(arguments) => arguments.run().await,

@@ -4,9 +4,10 @@
 //! login; or the cluster of `phalanx dev`.
 
 use std::collections::BTreeSet;
-use std::fs;
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Once, OnceLock};
+use std::{env, fs};
 
 use clap::Args;
 use phalanx::{Address, Boot, ClusterId, Credential, Login, NodeId, Role, TraceParent};
@@ -65,7 +66,7 @@ pub(crate) struct ClusterAccess {
 impl ClusterAccess {
     /// Reads the cluster's secrets. Returns `None` if neither a flag nor the environment provides them.
     pub(crate) fn secrets(&self) -> Result<Option<phalanx::Secrets>, Failure> {
-        let from_environment = || std::env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
+        let from_environment = || env::var_os("PHALANX_SECRET_FILE").map(PathBuf::from);
         let (file, is_flag) = match &self.secret_file {
             Some(file) => (Some(file.to_path_buf()), true),
             None => (from_environment(), false),
@@ -136,18 +137,24 @@ impl Target {
         self.embedded.is_some()
     }
 
-    /// Returns the first flag on the command line that selects a cluster. A flag whose value equals that of its environment
-    /// variable is ignored, because the value may have come from the environment.
+    /// Returns the flags on the command line that select a cluster, with their values. A flag whose value equals that of its
+    /// environment variable is ignored, because the value may have come from the environment.
+    pub(crate) fn flags(&self) -> Vec<(&'static str, OsString)> {
+        let unless_inherited =
+            |variable, value: Option<OsString>| value.filter(|it| env::var_os(variable).as_ref() != Some(it));
+        let socket = unless_inherited("PHALANX_SOCKET", self.socket.as_deref().map(OsString::from));
+        let cluster = unless_inherited("PHALANX_CLUSTER", self.access.cluster.as_ref().map(OsString::from));
+
+        let mut flags = Vec::from_iter(socket.map(|path| ("--socket", path)));
+        flags.extend(self.address.iter().map(|address| ("--address", address.to_string().into())));
+        flags.extend(cluster.map(|name| ("--cluster", name)));
+        flags.extend(self.access.secret_file.as_deref().map(|path| ("--secret-file", path.into())));
+        flags
+    }
+
+    /// Returns the first of the [`flags`](Self::flags).
     pub(crate) fn flag(&self) -> Option<&'static str> {
-        let socket = std::env::var_os("PHALANX_SOCKET").map(PathBuf::from);
-        let cluster = std::env::var("PHALANX_CLUSTER").ok();
-        let flags = [
-            ("--socket", self.socket.is_some() && self.socket.as_deref() != socket.as_deref()),
-            ("--address", !self.address.is_empty()),
-            ("--cluster", self.access.cluster.is_some() && self.access.cluster != cluster),
-            ("--secret-file", self.access.secret_file.is_some()),
-        ];
-        flags.into_iter().find_map(|(flag, is_given)| is_given.then_some(flag))
+        self.flags().first().map(|(flag, _)| *flag)
     }
 
     /// Connects to the selected node.

@@ -1,12 +1,16 @@
 """Compares random histories of a strict batch with a model, for a directory, in place, and a bucket.
 
 Usage: histories.py FIRST_SEED COUNT
+
+Odd seeds use the edition 2028, and even seeds 2027.
 """
 
 from __future__ import annotations
 
 import random
+import re
 import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Collection
@@ -44,6 +48,7 @@ class History:
         self.route = route
         self.random = random.Random(seed)
         self.name = f"{route}-{seed}"
+        self.edition = 2027 + seed % 2
         self.top = Path("jobs", self.name).resolve()
         (self.top / "in").mkdir(parents=True)
         (self.top / "out").mkdir()
@@ -69,13 +74,14 @@ class History:
     def found(self) -> Files:
         if self.route == "bucket":
             return bucket.get(f"{self.name}/")
-        paths = [path for path in (self.top / "out").iterdir() if not path.name.startswith(".")]
-        return {path.name: path.read_bytes() for path in paths}
+        paths = self.top.glob("out/**/*" if self.edition == 2028 else "out/[!.]*")
+        return {path.name: path.read_bytes() if path.is_file() else b"" for path in paths}
 
     def check(self) -> None:
         found = self.found()
         assert found == self.expected, f"found {found}, expected {self.expected}"
-        kept = {path.read_bytes() for path in self.top.glob("out/.replaced/*")}
+        pattern = ".out.phalanx-kept/files/*" if self.edition == 2028 else "out/.replaced/*"
+        kept = {path.read_bytes() for path in self.top.glob(pattern)}
         assert self.set_aside <= kept, f"lost {self.set_aside - kept}"
 
     # The model.
@@ -156,7 +162,7 @@ class History:
         self.latest_batch = self.unique(self.name)
         out = f"s3://test/{self.name}" if self.route == "bucket" else f"{self.top}/out"
         script = shlex.quote(SCRIPT.replace("GATES", str(self.top)))
-        flags = f"--name {self.latest_batch} --edition 2027 --strict" + " --in-place" * (
+        flags = f"--name {self.latest_batch} --edition {self.edition} --strict" + " --in-place" * (
             self.route == "in-place"
         )
         return f"batch run {flags} --each {self.top}/in --out {out} --script {script}"
@@ -213,8 +219,11 @@ class History:
             self.retire(protected | batch.inputs.keys())
         self.check_exit(run, batch.inputs, contested)
 
-    def interrupt(self, action: Callable[[], None]) -> set[str]:
-        """Starts a run, and calls `action` when all results but one have been delivered. Returns the contested names."""
+    def interrupt(self, stop: signal.Signals) -> tuple[set[str], str]:
+        """Starts a run, and stops its client when all results but one have been delivered. That item is still held.
+
+        Returns the contested names, and the client's messages.
+        """
         item = self.random.choice(sorted(self.inputs))
         # An unchanged result would not show when it has been delivered.
         self.tidy_output()
@@ -222,17 +231,12 @@ class History:
             self.write_input(name)
         self.set_gates(hold=item)
 
-        line = f"{self.submission()} --socket {self.site.socket}.sock" + " --detach" * (
-            self.route != "directory"
-        )
-        quiet = subprocess.DEVNULL
-        with subprocess.Popen(["phalanx", *shlex.split(line)], stdout=quiet, stderr=quiet) as client:
+        command = ["phalanx", *shlex.split(self.submission()), "--socket", f"{self.site.socket}.sock"]
+        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as client:
             contested = self.deliver(self.other_inputs(item))
             wait_until(self.is_delivered, "the other results are delivered")
-            client.kill()
-        action()
-        self.set_gates()
-        return contested
+            client.send_signal(stop)
+            return contested, client.communicate()[1]
 
     def is_delivered(self) -> bool:
         try:
@@ -241,24 +245,30 @@ class History:
             return False
 
     def cancel(self) -> None:
-        def cancel() -> None:
-            self.site.run(f"batch cancel {self.latest_batch}")
-            self.site.run(f"batch wait {self.latest_batch}", code=None)
+        self.interrupt(signal.SIGINT)
+        self.site.run(f"batch wait {self.latest_batch}", code=1)
 
-        self.interrupt(cancel)
+    def follow_advice(self) -> None:
+        contested, messages = self.interrupt(signal.SIGINT)
+        self.set_gates()
+
+        advice = re.search("continue it with `(.*)`", messages)
+        assert advice, messages
+        run = subprocess.run(["sh", "-c", advice[1]], capture_output=True, text=True, check=False)
+        self.finish(run, contested | self.deliver(self.inputs))
 
     def kill_publisher(self) -> None:
-        def kill() -> None:
-            # The client is the publisher of a directory.
-            if self.route == "directory":
-                return
+        # The client is the publisher of a directory.
+        contested, _ = self.interrupt(signal.SIGKILL)
+        if self.route != "directory":
             scheduler = self.site.describe(self.latest_batch)["scheduler"]
             for node in self.random.choice([[scheduler], ["w1", "w2", "w3"]]):
                 self.site.kill(node)
                 self.site.start(node)
             self.site.await_nodes()
 
-        contested = self.interrupt(kill) | self.deliver(self.inputs)
+        self.set_gates()
+        contested |= self.deliver(self.inputs)
         run = self.site.run(f"batch wait {self.latest_batch}", code=None)
         if self.route == "directory":
             run = self.site.run(f"batch get {self.latest_batch} {self.top}/out --strict", code=None)
@@ -267,7 +277,7 @@ class History:
     def play(self) -> None:
         steps: list[Callable[[], None]] = [self.run, self.fail, self.retry, self.write_input] * 3
         steps += [self.remove_input, self.write_output, self.tidy_output] * 2
-        steps += [self.cancel, self.kill_publisher]
+        steps += [self.cancel, self.follow_advice, self.kill_publisher]
         self.random.shuffle(steps)
 
         for step in [*steps, self.tidy_output, self.run]:

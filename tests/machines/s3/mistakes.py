@@ -123,7 +123,7 @@ def schedule_runs_only_new_and_changed_objects(site: Site) -> None:
 
     files = {f"{number:03}": str(number).encode() for number in range(510)}
     bucket.put("inbox/", files)
-    retry = re.search("`phalanx (batch retry .*?)`", failure)
+    retry = re.search("`phalanx (batch retry [^ ]*)", failure)
     assert retry, failure
     site.run(retry[1])
     site.run(retry[1].replace("retry", "wait"))

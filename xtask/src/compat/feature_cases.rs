@@ -116,7 +116,8 @@ pub(super) const CASES: &[Case] = &[
     ),
     refused(&["--edition"], "copy --edition 2027"),
     refused(&["--in-place"], "copy --in-place"),
-    // The case above shows whether a cluster is right to refuse `--in-place`.
+    refused(&["--in-place with the edition 2028"], "copy --in-place --edition 2028"),
+    // The case of `--in-place` shows whether a cluster is right to refuse that flag.
     Case {
         features: &["the protection of results"],
         kind: Kind::Optional,

@@ -17,7 +17,7 @@ pub(super) const TOOLS: [Tool; 3] = [
 /// The time in which a package must install and finish the batch.
 const LIMIT_SECONDS: &str = "60";
 
-const BATCH: &str = "phalanx batch run --local --range 1000001..1000003 --keep-order -- factor {}";
+const BATCH: &str = "phalanx run --local --range 1000001..1000003 --keep-order -- factor {}";
 const RESULTS: &str = "1000001: 101 9901\n1000002: 2 3 166667\n1000003: 1000003\n";
 
 /// Enters the root file system `$1` with an empty environment, and runs the script `$2` in `/packages`.

@@ -77,6 +77,8 @@ pub(super) enum Call {
     InPlace(Box<shared::Call>),
     /// Lists a bucket, or uploads a file to it.
     S3(Box<bucket::Call>),
+    /// Like `InPlace`, with the path of the side directory, which the settings do not encode. Since 0.1.16.
+    InPlaceWithSide(Box<shared::Call>, Bytes),
 }
 
 /// An attempt that was asked to stop.

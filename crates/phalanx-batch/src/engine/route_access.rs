@@ -84,7 +84,10 @@ impl ClusterAccess for Access {
         timeout: Duration,
     ) -> BoxFuture<'a, Option<Bytes>> {
         let call = match call {
-            RouteCall::Shared(call) => Call::InPlace(Box::new(call)),
+            RouteCall::Shared(call) => match call.settings.side_directory.clone() {
+                Some(side) => Call::InPlaceWithSide(Box::new(call), side),
+                None => Call::InPlace(Box::new(call)),
+            },
             RouteCall::Bucket(call) => Call::S3(Box::new(call)),
         };
         let options = CallOptions { deadline: timeout, patience: Duration::from_secs(1), idempotent: false };

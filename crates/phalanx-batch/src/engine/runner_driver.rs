@@ -335,6 +335,11 @@ impl Driver {
                 let launcher = self.launchers.get(&call.class);
                 self.launchers.routes.serve_shared(*call, launcher, reply);
             }
+            Input::Call(_, Call::InPlaceWithSide(mut call, side), reply) => {
+                call.settings.side_directory = Some(side);
+                let launcher = self.launchers.get(&call.class);
+                self.launchers.routes.serve_shared(*call, launcher, reply);
+            }
             Input::Call(_, Call::S3(call), reply) => self.launchers.routes.serve_bucket(*call, reply),
             Input::Allocation(allocation) => self.core.allocation = allocation,
             Input::Load(reply) => {

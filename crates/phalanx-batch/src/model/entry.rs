@@ -158,7 +158,7 @@ impl Entry {
         self.publication.is_some() && is_started && !self.state().is_finished()
     }
 
-    /// Returns whether the batch waits for its publisher to check and list the buckets.
+    /// Returns whether the batch waits for its publisher to check the buckets, or to list the inputs.
     pub(crate) fn awaits_listing(&self) -> bool {
         self.gate.is_waiting && self.is_publishing() && self.header.spec.starts_after_listing()
     }

@@ -43,3 +43,6 @@ pub(crate) const S3: Feature = Feature::new("s3:// URLs", Release::V0_1_15);
 
 /// A worker's protection of delivered and newer results, and of changed objects. Older workers still save files without it.
 pub(crate) const PROTECTED_RESULTS: Feature = Feature::new("the protection of results", Release::V0_1_16);
+/// The side directory of an in-place batch, and the listing of its inputs at each tick.
+pub(crate) const SIDE_DIRECTORIES: Feature =
+    Feature::new("--in-place with the edition 2028", Release::V0_1_16);

@@ -1,8 +1,8 @@
 //! The settings and the recorded progress of an *in-place* batch, which reads and writes its files on a shared file
 //! system.
 //!
-//! The *marker* is a hidden directory, `.phalanx-run-*`, that the submitting client creates in the output directory. Its
-//! name is random, so a worker that sees it must share that file system with the client.
+//! The *marker* is a hidden directory, `.phalanx-run-*`, that the submitting client creates in the output directory, or
+//! in its side directory. Its name is random, so a worker that sees it must share that file system with the client.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -45,6 +45,9 @@ pub struct InPlace {
     /// Whether the outputs are also stored in the cluster as chunks. This is set if a later step takes each line of the
     /// outputs as an item, because a control node must then read them.
     pub stores_chunks: bool,
+    /// The canonical path of the output directory's side directory, if the batch uses one. Another field stores it.
+    #[serde(skip)]
+    pub side_directory: Option<Bytes>,
 }
 
 impl Extension for InPlace {
@@ -59,11 +62,17 @@ impl InPlace {
         OsStr::from_bytes(&self.directory).as_ref()
     }
 
-    /// Returns the path of the marker, the hidden directory that the submitter has created in the output directory. A
-    /// worker that sees the marker shares the file system with the submitter.
+    /// Returns the output directory's side directory, if the batch uses one.
+    #[must_use]
+    pub fn side_path(&self) -> Option<&Path> {
+        Some(OsStr::from_bytes(self.side_directory.as_ref()?).as_ref())
+    }
+
+    /// Returns the path of the marker, the hidden directory that the submitter has created. A worker that sees the marker
+    /// shares the file system with the submitter.
     #[must_use]
     pub fn marker_path(&self) -> PathBuf {
-        self.path().join(format!("{MARKER_PREFIX}{:016x}", self.marker))
+        self.side_path().unwrap_or(self.path()).join(format!("{MARKER_PREFIX}{:016x}", self.marker))
     }
 
     /// Returns the path of the file in the marker that a worker creates to show which Unix user will own the results.
@@ -80,6 +89,29 @@ impl InPlace {
 
 pub(crate) fn is_marker(name: &OsStr) -> bool {
     name.as_bytes().starts_with(MARKER_PREFIX.as_bytes())
+}
+
+/// Makes each run of a schedule wait until workers have listed its input directories. If one step has a directory, all steps
+/// have the field.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ListedInput(pub Option<InputDirectory>);
+
+impl Extension for ListedInput {
+    const TAG: u16 = 37;
+    const IS_CRITICAL: bool = true;
+}
+
+/// A directory on the shared file system whose files are the items of a batch or step.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct InputDirectory {
+    /// The absolute path.
+    pub path: Bytes,
+    /// The patterns of `--include`.
+    pub include: Vec<String>,
+    /// The patterns of `--exclude`.
+    pub exclude: Vec<String>,
+    /// Whether symbolic links are followed.
+    pub follows_links: bool,
 }
 
 /// Marks a success that must not be cached, because an input file has changed since it was hashed.
@@ -101,11 +133,12 @@ pub struct SavedTotals {
     /// The number of result files that were already there with the same content.
     pub unchanged: u64,
     /// The number of existing files that a result with other content has replaced. In a directory, the old files were
-    /// moved to `.replaced`.
+    /// moved aside.
     pub replaced: u64,
-    /// The number of replaced files that were results of earlier runs, and had not been edited since.
+    /// The number of replaced files that were results of earlier runs, and had not been edited since. A directory with a
+    /// side directory does not keep those.
     pub superseded: u64,
-    /// The number of results of earlier runs that this run has not produced. These were also moved to `.replaced`.
+    /// The number of results of earlier runs that this run has not produced. These were also moved aside.
     pub obsolete: u64,
 }
 

@@ -25,12 +25,12 @@ use serde::{Deserialize, Serialize};
 use crate::compat::ignore;
 use crate::model::feature;
 use crate::model::flow::{Joined, Layout, ReadsTick, SourceOrder, Temporary, Tick};
-use crate::model::in_place::{DirectoryReport, InPlace};
+use crate::model::in_place::{DirectoryReport, InPlace, InputDirectory, ListedInput};
 use crate::model::retention::Retention;
 use crate::model::revision::{RetryPolicy, Revision};
 use crate::model::s3::{S3Files, S3Input, S3Url};
 use crate::model::{Activity, EXAMPLES_MAX, Spec, Totals};
-use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, Refresh, WorkIdentity};
+use crate::reuse::{CacheSalt, CachedCount, DryRun, ItemKeys, Refresh, RefreshId, WorkIdentity};
 
 /// Makes an attempt fail if it has a warning.
 #[derive(Debug, Serialize, Deserialize)]
@@ -54,6 +54,32 @@ pub struct TrackedOutput {
 
 impl Extension for TrackedOutput {
     const TAG: u16 = 28;
+    const IS_CRITICAL: bool = false;
+}
+
+/// Keeps everything but the results out of the output directory, in its *side directory*.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct SideDirectory {
+    /// The canonical path that the submitter of an in-place batch has chosen. A client that downloads files chooses its own.
+    pub path: Option<Bytes>,
+}
+
+impl Extension for SideDirectory {
+    const TAG: u16 = 36;
+    const IS_CRITICAL: bool = false;
+}
+
+/// The hashes by which a repeated command recognizes the batch that has its name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Provenance {
+    /// The hash of the batch file's path, or else of the command's directory and its source of items.
+    pub source: [u8; 16],
+    /// The hash of the definition, the items, and the versions of their files.
+    pub work: [u8; 16],
+}
+
+impl Extension for Provenance {
+    const TAG: u16 = 38;
     const IS_CRITICAL: bool = false;
 }
 
@@ -200,6 +226,10 @@ impl Extensible for Spec {
         Notify::TAG,
         DefinitionText::TAG,
         S3Files::TAG,
+        SideDirectory::TAG,
+        ListedInput::TAG,
+        Provenance::TAG,
+        RefreshId::TAG,
     ];
 }
 
@@ -218,6 +248,7 @@ impl Spec {
             (self.has::<Refresh>(), feature::REFRESH),
             (self.has::<InPlace>(), feature::IN_PLACE),
             (self.has::<S3Files>(), feature::S3),
+            (self.has::<InPlace>() && self.has::<SideDirectory>(), feature::SIDE_DIRECTORIES),
         ];
         features.into_iter().filter_map(|(is_used, feature)| is_used.then_some(feature))
     }
@@ -272,6 +303,7 @@ impl Spec {
         }
 
         self.fields.remove::<DefinitionText>();
+        self.fields.remove::<RefreshId>();
         if matches!(self.fields.get(), Ok(Some(Notify(false)))) {
             self.fields.remove::<Notify>();
         }
@@ -311,12 +343,16 @@ impl Spec {
         spec.fields.remove::<AwaitsClass>();
         spec.fields.remove::<DefinitionText>();
         spec.fields.remove::<Notify>();
+        spec.fields.remove::<Provenance>();
         spec.fields.remove::<Refresh>();
+        spec.fields.remove::<RefreshId>();
+        spec.fields.remove::<SideDirectory>();
         spec.fields.remove::<TrackedOutput>();
         spec.fields.remove::<UploadExclusions>();
         // The inheritance of a cached batch follows from its other settings, and from the store's context.
         spec.fields.remove::<Inheritance>();
-        // The handle of an item's file identifies its object.
+        // The handle of an item's file identifies its content or its object.
+        spec.fields.remove::<ListedInput>();
         spec.fields.remove::<S3Files>();
 
         if let Some(in_place) = spec.in_place() {
@@ -382,7 +418,15 @@ impl Spec {
     /// Returns the settings of a batch whose files are on a shared file system.
     #[must_use]
     pub fn in_place(&self) -> Option<InPlace> {
-        self.fields.get().ok()?
+        let settings = self.fields.get().ok()??;
+        let side_directory = self.fields.get().ok()?.and_then(|SideDirectory { path }| path);
+        Some(InPlace { side_directory, ..settings })
+    }
+
+    /// Returns the directory whose files a worker lists when the batch starts.
+    #[must_use]
+    pub fn listed_directory(&self) -> Option<InputDirectory> {
+        self.fields.get().ok()?.and_then(|ListedInput(directory)| directory)
     }
 
     /// Returns the settings of a batch whose inputs or results are in S3.

@@ -10,6 +10,7 @@ use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::items::{BatchId, Command, Feed, Piece};
 
 use crate::model::error::BatchError;
+use crate::model::in_place::ListedInput;
 use crate::model::options::TrackedOutput;
 use crate::model::s3::S3Files;
 use crate::model::{BatchState, Spec, Step, is_name_character};
@@ -87,15 +88,21 @@ impl Spec {
         self.step.as_ref().is_some_and(|step| step.each.is_some())
     }
 
-    /// Returns whether the cluster adds the batch's items, which are the results of a step or the objects in a bucket.
+    /// Returns whether the cluster adds the batch's items, which are the results of a step, or the files that it lists.
     #[must_use]
     pub fn receives_items(&self) -> bool {
-        self.is_fed() || self.s3_input().is_some()
+        self.is_fed() || self.s3_input().is_some() || self.listed_directory().is_some()
     }
 
-    /// Returns whether the batch waits for the check and the listing of its buckets. Later steps wait for such a one.
+    /// Returns whether the batch or its pipeline starts with a check of its buckets, or a listing of its inputs.
+    #[must_use]
+    pub fn has_listing(&self) -> bool {
+        self.has::<S3Files>() || self.has::<ListedInput>()
+    }
+
+    /// Returns whether the batch waits for that check and listing. Later steps wait for such a one.
     pub(crate) fn starts_after_listing(&self) -> bool {
-        self.has::<S3Files>() && self.step.as_ref().is_none_or(|step| step.upstream().next().is_none())
+        self.has_listing() && self.step.as_ref().is_none_or(|step| step.upstream().next().is_none())
     }
 
     /// Returns whether the batch is a step whose standard output is its file.

@@ -1,9 +1,9 @@
 //! Where the files of a batch are.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::Spec;
-use super::in_place::InPlace;
+use super::in_place::{InPlace, ListedInput};
 use super::s3::S3Url;
 
 /// The places of a batch's input files and results.
@@ -53,6 +53,12 @@ impl Place {
     pub fn keeps_replaced_files(&self) -> bool {
         !matches!(self, Self::Bucket(_))
     }
+
+    /// Returns the side directory of a shared output directory, if it has one.
+    #[must_use]
+    pub fn side_directory(&self) -> Option<&Path> {
+        if let Self::Shared(settings) = self { settings.side_path() } else { None }
+    }
 }
 
 impl Spec {
@@ -68,9 +74,11 @@ impl Spec {
         }
     }
 
-    /// Returns whether the batch has `s3://` URLs, and other settings that exclude them.
+    /// Returns whether the batch has `s3://` URLs or a listed directory, and other settings that exclude them.
     pub(crate) fn has_route_conflict(&self) -> bool {
-        let is_fed_twice = self.is_fed() && self.s3_input().is_some();
-        self.s3().is_some() && (self.lease.is_some() || self.in_place().is_some() || is_fed_twice)
+        let is_fed_twice = self.is_fed() && (self.s3_input().is_some() || self.listed_directory().is_some());
+        let has_other_route =
+            if self.in_place().is_some() { self.s3().is_some() } else { self.has::<ListedInput>() };
+        self.has_listing() && (self.lease.is_some() || has_other_route || is_fed_twice)
     }
 }

@@ -11,11 +11,13 @@ use rustix::fs::{AtFlags, FileType, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
 use super::manifest::{Manifest, Version};
-use super::names::{first_free, link_to_free, move_to_free};
+use super::names::{FirstName, first_free, link_to_free, move_to_free};
+use super::side_directory::{FILES, create_side_directory, replaced_path};
+use super::temporary::remove_if_abandoned;
 use super::{Delegation, Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
 use crate::model::error::BatchError;
 use crate::model::in_place::{OtherFiles, SavedTotals};
-use crate::model::options::TrackedOutput;
+use crate::model::options::{SideDirectory, TrackedOutput};
 use crate::model::{Spec, Status};
 
 /// The name in a session's scratch directory through which a replaced file is removed.
@@ -27,24 +29,41 @@ fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 impl Directory {
-    /// Keeps a manifest of the results, if the spec of the batch or of any of its steps asks for one.
-    pub fn tracking(self, spec: &Spec) -> Self {
-        self.with_manifest(spec.fields.get().ok().flatten())
+    /// Keeps a manifest of the results, and a side directory, if the spec of the batch or of any of its steps asks for them.
+    pub fn tracking(self, spec: &Spec) -> Result<Self, BatchError> {
+        Ok(self.with_layout_of(spec)?.with_manifest(spec.fields.get().ok().flatten()))
     }
 
     /// Like [`tracking`](Self::tracking), for a download. A single step is not the whole result, and supersedes nothing.
-    pub fn tracking_download(self, status: &Status) -> Self {
+    pub fn tracking_download(self, status: &Status) -> Result<Self, BatchError> {
         if status.spec.step.is_some() && status.spec.has::<TrackedOutput>() {
-            return self.with_manifest(Some(TrackedOutput { identity: None }));
+            return Ok(self
+                .with_layout_of(&status.spec)?
+                .with_manifest(Some(TrackedOutput { identity: None })));
         }
         self.tracking(&status.parts()[0].spec)
     }
 
-    pub(crate) fn with_manifest(self, output: Option<TrackedOutput>) -> Self {
-        Self {
-            manifest: output.map(|output| RefCell::new(Manifest::open(&self.root, output.identity))),
-            ..self
+    fn with_layout_of(self, spec: &Spec) -> Result<Self, BatchError> {
+        if !spec.has::<SideDirectory>() {
+            return Ok(self);
         }
+
+        let side = create_side_directory(&self.path).map_err(|error| {
+            storage_error(format!("cannot record the results in {}: {error}", self.path.display()))
+        })?;
+        self.with_side_directory(&side)
+    }
+
+    pub(crate) fn with_manifest(self, output: Option<TrackedOutput>) -> Self {
+        let manifest =
+            output.map(|output| RefCell::new(Manifest::open(self.manifest_root(), output.identity)));
+        Self { manifest, ..self }
+    }
+
+    /// Returns the directory to which files are moved aside.
+    pub(super) fn aside_path(&self) -> PathBuf {
+        replaced_path(&self.path, self.side_directory())
     }
 
     /// Returns whether the directory keeps a manifest.
@@ -88,7 +107,7 @@ impl Directory {
 
         // Another user's manifest may be read-only. The end of the run replaces it, and reports any error.
         if let Some(version) = self.version(path)? {
-            let _ = manifest.insert(&self.root, path, version);
+            let _ = manifest.insert(self.manifest_root(), path, version);
         }
         Ok(())
     }
@@ -97,7 +116,8 @@ impl Directory {
         let Some(manifest) = self.manifest.as_ref().map(RefCell::borrow).filter(|it| it.has_changes()) else {
             return Ok(());
         };
-        let saved = self.create_temporary(&self.root, 0o666).and_then(|it| manifest.save(&self.root, &it));
+        let root = self.manifest_root();
+        let saved = self.create_temporary(root, 0o666).and_then(|it| manifest.save(root, &it));
         saved.map_err(|error| {
             storage_error(format!("cannot record the results in {}: {error}", self.path.display()))
         })
@@ -109,11 +129,11 @@ impl Directory {
         recorded.is_some() && self.version(path).is_ok_and(|version| version == recorded)
     }
 
-    /// Moves a file to the same path below [`REPLACED`]. Earlier files there stay.
+    /// Moves a file to the same path among the displaced files. Earlier files there stay.
     pub(super) fn set_aside(&self, path: &[u8]) -> io::Result<()> {
         let (directory, name) = split_path(path);
         let source = self.descend(directory, open_directory)?;
-        move_to_free((&source, name), (&self.create_aside(directory)?, name))
+        move_to_free((&source, name), (&self.create_aside(directory)?, name), self.first_name()).map(drop)
     }
 
     /// Like [`set_aside`](Self::set_aside), for a file whose name a result is about to take.
@@ -123,7 +143,9 @@ impl Directory {
         let (directory, name) = split_path(path);
         let source = self.descend(directory, open_directory)?;
         let target = self.create_aside(directory)?;
-        let Ok(kept) = link_to_free((&source, name), (&target, name)) else { return self.set_aside(path) };
+        let Ok(kept) = link_to_free((&source, name), (&target, name), self.first_name()) else {
+            return self.set_aside(path);
+        };
 
         // A worker that was frozen here may have been replaced meanwhile, and must not remove its successor's file. This
         // fails then, because the successor has deleted the scratch directory.
@@ -132,20 +154,23 @@ impl Directory {
         // Another run may have replaced the file since it was linked.
         let inode = |parent, name: &[u8]| statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).map(|it| it.st_ino);
         if inode(scratch, DISPLACED)? != inode(&target, &kept)? {
-            return move_to_free((scratch, DISPLACED), (&target, name));
+            return move_to_free((scratch, DISPLACED), (&target, name), self.first_name()).map(drop);
         }
         Ok(unlinkat(scratch, DISPLACED, AtFlags::empty())?)
     }
 
-    /// Creates and opens a directory below [`REPLACED`].
-    fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
-        let mut target = self.enter(&self.root, REPLACED.as_bytes())?;
+    /// Creates and opens a directory among the displaced files.
+    pub(super) fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
+        let mut target = match &self.side {
+            Some(side) => self.enter(&side.root, FILES.as_bytes())?,
+            None => self.enter(&self.root, REPLACED.as_bytes())?,
+        };
         for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
             let check = |name: &[u8]| match file_type(&target, name) {
                 Ok(Some(kind)) if kind != FileType::Directory => Err(Errno::EXIST),
                 _ => Ok(()),
             };
-            target = self.enter(&target, &first_free(part, check)?)?;
+            target = self.enter(&target, &first_free(part, FirstName::Plain, check)?)?;
         }
         Ok(target)
     }
@@ -175,7 +200,7 @@ impl Directory {
         obstacles.iter().try_for_each(|path| self.retire(manifest, path))
     }
 
-    /// Moves the batch's earlier results that this run does not have to [`REPLACED`].
+    /// Moves aside the batch's earlier results that this run does not have.
     pub(super) fn retire_obsolete(&self) -> Result<(), BatchError> {
         let Some(manifest) = &self.manifest else { return Ok(()) };
         let leftovers = manifest.borrow().own_leftovers();
@@ -187,8 +212,9 @@ impl Directory {
         {
             self.retire(manifest, path).map_err(|error| {
                 storage_error(format!(
-                    "cannot move the earlier result {:?} to {REPLACED}: {error}",
-                    as_path(path)
+                    "cannot move the earlier result {:?} to {}: {error}",
+                    as_path(path),
+                    self.aside_path().display()
                 ))
             })?;
         }
@@ -232,6 +258,8 @@ impl Directory {
     }
 
     /// Counts the files that are neither hidden nor results of this run. Skips the directory `current`.
+    ///
+    /// If the directory must hold only results, also deletes the incomplete files of killed runs.
     pub(super) fn other_files(&self, current: Option<&Path>) -> Option<OtherFiles> {
         let root = self.path.canonicalize().ok()?;
         let mut found: Option<OtherFiles> = None;
@@ -242,10 +270,11 @@ impl Directory {
                 let start = stack.len();
                 for entry in fs::read_dir(root.join(&path)).into_iter().flatten().flatten() {
                     let Ok(kind) = entry.file_type() else { continue };
-                    if (kind.is_dir() || kind.is_file())
-                        && !entry.file_name().as_encoded_bytes().starts_with(b".")
-                    {
+                    let is_hidden = entry.file_name().as_encoded_bytes().starts_with(b".");
+                    if !is_hidden && (kind.is_dir() || kind.is_file()) {
                         stack.push((path.join(entry.file_name()), kind.is_dir()));
+                    } else if kind.is_file() && self.side.is_some() {
+                        remove_if_abandoned(&entry.path(), self.opened_at);
                     }
                 }
                 stack[start..].shared_sort_by(|one, other| other.0.as_os_str().cmp(one.0.as_os_str()));

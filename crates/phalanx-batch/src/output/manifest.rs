@@ -1,4 +1,4 @@
-//! The file in an output directory that records which batch has saved each result.
+//! The file in an output directory, or in its side directory, that records which batch has saved each result.
 //!
 //! A run appends an entry for each result, so that a killed run leaves its records too, and compacts the file at its end.
 //! Without a record, a file counts as the user's own. A lost or damaged manifest therefore never causes a file to be moved.
@@ -8,7 +8,8 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::os::fd::OwnedFd;
 
-use rustix::fs::{FileType, Mode, OFlags, Stat, openat, renameat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, Stat, openat, renameat, unlinkat};
+use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use super::temporary::Temporary;
@@ -75,6 +76,33 @@ fn encode(path: &[u8], record: Record) -> io::Result<Vec<u8>> {
     postcard::to_extend(&(FORMAT, path, record), Vec::new()).map_err(io::Error::other)
 }
 
+fn open_to_append(root: &OwnedFd) -> io::Result<File> {
+    let flags = OFlags::WRONLY
+        | OFlags::APPEND
+        | OFlags::CREATE
+        | OFlags::NOFOLLOW
+        | OFlags::NONBLOCK
+        | OFlags::CLOEXEC;
+    Ok(openat(root, NAME, flags, Mode::from_raw_mode(0o666))?.into())
+}
+
+/// Moves the records in the directory `from`, if it has any, to the manifest in `to`.
+pub(super) fn transfer(from: &OwnedFd, to: &OwnedFd) -> io::Result<()> {
+    let Some(records) = read(from) else { return Ok(()) };
+    let mut bytes = Vec::new();
+    for (path, record) in records {
+        bytes.extend(encode(&path, record)?);
+    }
+
+    let mut target = open_to_append(to)?;
+    target.write_all(&bytes)?;
+    target.sync_data()?;
+    match unlinkat(from, NAME, AtFlags::empty()) {
+        Ok(()) | Err(Errno::NOENT) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 impl Manifest {
     pub(super) fn open(root: &OwnedFd, batch: Option<[u8; 16]>) -> Self {
         Self {
@@ -133,13 +161,7 @@ impl Manifest {
             return Ok(());
         }
 
-        let flags = OFlags::WRONLY
-            | OFlags::APPEND
-            | OFlags::CREATE
-            | OFlags::NOFOLLOW
-            | OFlags::NONBLOCK
-            | OFlags::CLOEXEC;
-        File::from(openat(root, NAME, flags, Mode::from_raw_mode(0o666))?).write_all(&encode(path, record)?)
+        open_to_append(root)?.write_all(&encode(path, record)?)
     }
 
     /// Notes that an earlier session of this run has saved a path. Its record stays as it is.

@@ -5,6 +5,7 @@ mod earlier_files;
 mod manifest;
 mod names;
 mod newer_files;
+mod side_directory;
 mod temporary;
 #[cfg(test)]
 mod tests;
@@ -16,22 +17,25 @@ use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use futures_util::{StreamExt, TryStreamExt};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
-use phalanx_jobs::items::{ChunkStore, Content, NamedFile, file_name_key};
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, statat};
+use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentError, NamedFile, file_name_key};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
-use self::names::rename_to_new;
+use self::names::{move_to_free, numbered, rename_to_new};
 pub(crate) use self::newer_files::{NewerFiles, overtaken_reason};
+use self::side_directory::{Side, is_side_directory};
+pub use self::side_directory::{create_side_directory, replaced_path};
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
@@ -40,7 +44,7 @@ pub use self::whole_file::{WholeFile, blocking};
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::in_place::{DirectoryReport, SavedTotals};
 
-/// The subdirectory that keeps the files that results have replaced.
+/// The subdirectory that keeps the files that results have replaced, unless there is a side directory.
 pub const REPLACED: &str = ".replaced";
 
 /// The subdirectory that keeps the files of a pipeline's earlier steps.
@@ -60,7 +64,26 @@ pub fn is_kept_aside(path: &Path) -> bool {
 
 /// Returns whether the name alone shows that a file or directory is [kept aside](is_kept_aside).
 pub(crate) fn is_reserved_name(name: &std::ffi::OsStr) -> bool {
-    name == REPLACED || name == manifest::NAME || crate::model::in_place::is_marker(name)
+    name == REPLACED
+        || name == manifest::NAME
+        || is_side_directory(name)
+        || crate::model::in_place::is_marker(name)
+}
+
+/// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
+pub fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));
+    if key != other_key {
+        return false;
+    }
+
+    // A directory lists only one spelling of each entry.
+    let is_listed = |path: &Path| match path.parent().map(fs::read_dir) {
+        Some(Ok(entries)) => entries.flatten().any(|entry| entry.path() == path),
+        _ => true,
+    };
+    let mut levels = one.ancestors().zip(other.ancestors());
+    levels.all(|(one, other)| one.file_name() == other.file_name() || !is_listed(one) || !is_listed(other))
 }
 
 /// Returns whether [`Directory::save`] has failed because another file or directory has the name.
@@ -87,7 +110,7 @@ struct FileAttributes {
 enum Written {
     Unchanged,
     Created,
-    /// The earlier file, which may be an unchanged result of an earlier run, is now below [`REPLACED`].
+    /// The earlier file was moved aside. If it was an unchanged result of an earlier run, it may have been dropped instead.
     Replaced {
         was_result: bool,
     },
@@ -123,6 +146,11 @@ pub trait LocalOutputs {
 pub struct Directory {
     path: PathBuf,
     root: OwnedFd,
+    side: Option<Side>,
+    /// The number of files that were moved to the side directory when it was opened.
+    converted: u64,
+    /// When the directory was opened, by its file system's clock.
+    opened_at: SystemTime,
     local_files: Option<Arc<dyn LocalOutputs>>,
     file_system: FileSystem,
     /// The item to which each path belongs. Paths are hashed, because there may be millions.
@@ -191,19 +219,25 @@ impl Directory {
         delegation: Option<Delegation>,
     ) -> Result<Self, BatchError> {
         let names = TemporaryNames::new(entropy);
-        let open = || -> io::Result<(OwnedFd, FileSystem)> {
+        let open = || -> io::Result<(OwnedFd, FileSystem, SystemTime)> {
             fs::create_dir_all(path)?;
             let root = rustix::fs::open(path, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())?;
-            let file_system = FileSystem::probe(delegation.as_ref().map_or(&root, |it| &it.scratch), &names)?;
-            Ok((root, file_system))
+
+            let scratch = delegation.as_ref().map_or(&root, |it| &it.scratch);
+            let file_system = FileSystem::probe(scratch, &names)?;
+            let now = names.create(scratch, 0o666)?.file.metadata()?.modified()?;
+            Ok((root, file_system, now))
         };
         let unusable =
             |error| BatchError::invalid(format!("cannot write to the directory {}: {error}", path.display()));
-        let (root, file_system) = open().map_err(unusable)?;
+        let (root, file_system, opened_at) = open().map_err(unusable)?;
 
         Ok(Self {
             path: path.to_owned(),
             root,
+            side: None,
+            converted: 0,
+            opened_at,
             file_system,
             local_files: None,
             owners: RefCell::default(),
@@ -221,6 +255,12 @@ impl Directory {
     /// Moves outputs into the directory, instead of streaming them.
     pub fn with_local_files(self, local_files: Option<Arc<dyn LocalOutputs>>) -> Self {
         Self { local_files, ..self }
+    }
+
+    /// Returns whether the directory has been deleted or moved since it was opened.
+    pub(crate) fn is_displaced(&self) -> bool {
+        let identity = |stat: rustix::fs::Stat| (stat.st_dev, stat.st_ino);
+        rustix::fs::stat(&self.path).map(identity).ok() != rustix::fs::fstat(&self.root).map(identity).ok()
     }
 
     /// Returns whether no item has had a file to save.
@@ -328,7 +368,7 @@ impl Directory {
     ) -> io::Result<bool> {
         self.claim(index, &file.path)?;
         self.clear_way(&file.path, FileType::RegularFile)?;
-        let written = self.write(file, attributes, self.newer_files.as_ref(), store).await?;
+        let written = self.write(file, attributes, store).await?;
         self.record(&file.path, written == Written::Unchanged)?;
 
         let mut totals = self.totals.get().with_file(file.content.size());
@@ -341,7 +381,7 @@ impl Directory {
         Ok(written == Written::Unchanged)
     }
 
-    /// Saves a file whose name is taken below [`REPLACED`] instead, and returns its path.
+    /// Saves a file whose name is taken among the displaced files instead, and returns its path.
     async fn save_aside(
         &self,
         index: u64,
@@ -350,17 +390,48 @@ impl Directory {
         store: &dyn ChunkStore,
     ) -> io::Result<PathBuf> {
         check_path(&file.path)?;
-        let path = [format!("{REPLACED}/item-{}/", index + 1).as_bytes(), &file.path].concat();
-        let file = NamedFile { path: path.into(), ..file.clone() };
-        self.write(&file, attributes, None, store).await?;
-        Ok(self.path.join(as_path(&file.path)))
+        let path = [format!("item-{}/", index + 1).as_bytes(), &file.path].concat();
+        let (directory, name) = split_path(&path);
+        let parent = self.create_aside(directory)?;
+        self.note_device(parent.try_clone()?.into())?;
+
+        // A repeated download adds no further copy.
+        let mut kept = if self.side.is_some() { numbered(name, 1) } else { name.to_vec() };
+        let local = self.find_local(file);
+        if !is_present(self.file_system, &parent, &kept, file, local.as_deref(), attributes)
+            .await
+            .unwrap_or(false)
+        {
+            let mut temporary = self.create_for(&parent, file, attributes)?;
+            fill(&mut temporary, local, file, file.content.stream(store), attributes).await?;
+            kept = move_to_free(
+                (temporary.parent, temporary.name.as_bytes()),
+                (&parent, name),
+                self.first_name(),
+            )?;
+        }
+        Ok(self.aside_path().join(as_path(directory)).join(as_path(&kept)))
+    }
+
+    fn find_local(&self, file: &NamedFile) -> Option<Arc<WholeFile>> {
+        self.local_files.as_ref()?.find(&file.content)
+    }
+
+    /// Creates the temporary file that becomes `file` in `parent`.
+    fn create_for<'a>(
+        &'a self,
+        parent: &'a OwnedFd,
+        file: &NamedFile,
+        attributes: FileAttributes,
+    ) -> io::Result<Temporary<'a>> {
+        let mode = if file.is_executable { 0o777 } else { 0o666 };
+        self.create_temporary(parent, if attributes.is_private { mode & 0o700 } else { mode })
     }
 
     async fn write(
         &self,
         file: &NamedFile,
         attributes: FileAttributes,
-        newer_files: Option<&NewerFiles>,
         store: &dyn ChunkStore,
     ) -> io::Result<Written> {
         let (directory, name) = split_path(&file.path);
@@ -368,7 +439,7 @@ impl Directory {
 
         // A file that is already there needs the sync too, because a killed run may have written it.
         self.note_device(parent()?.into())?;
-        let local = self.local_files.as_ref().and_then(|files| files.find(&file.content));
+        let local = self.find_local(file);
         let is_equal = is_present(self.file_system, &parent()?, name, file, local.as_deref(), attributes)
             .await
             .unwrap_or(false);
@@ -381,40 +452,20 @@ impl Directory {
         }
 
         // Thousands of small files wait for their first chunk, so nothing is open yet.
-        let streamed = if local.is_some() { &Content::default() } else { &file.content };
-        let mut chunks = streamed.stream(store).peekable();
-        std::pin::Pin::new(&mut chunks).peek().await;
+        let mut chunks = file.content.stream(store).peekable();
+        if local.is_none() {
+            std::pin::Pin::new(&mut chunks).peek().await;
+        }
 
         let parent = parent()?;
-        let mode = if file.is_executable { 0o777 } else { 0o666 };
-        let mut temporary =
-            self.create_temporary(&parent, if attributes.is_private { mode & 0o700 } else { mode })?;
-        if let Some(local) = local {
-            local.save(&mut temporary.file, temporary.parent, &temporary.name).await?;
-        }
-
-        let wrong_size = || io::Error::other("the stored content does not have its recorded size");
-        let mut missing = streamed.size();
-        while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
-            missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
-            temporary.file.write_all(&chunk)?;
-        }
-        if missing > 0 {
-            return Err(wrong_size());
-        }
-
-        set_time(&temporary.file, attributes.modified);
-        self.name(&temporary, &parent, &file.path, newer_files)
+        let mut temporary = self.create_for(&parent, file, attributes)?;
+        fill(&mut temporary, local, file, chunks, attributes).await?;
+        self.name(&temporary, &parent, &file.path)
     }
 
-    /// Gives a complete file its `path`, whose directory is `parent`. Any file that has the path moves below [`REPLACED`].
-    fn name(
-        &self,
-        temporary: &Temporary<'_>,
-        parent: &OwnedFd,
-        path: &[u8],
-        newer_files: Option<&NewerFiles>,
-    ) -> io::Result<Written> {
+    /// Gives a complete file its `path`, whose directory is `parent`. A file that has the path is moved aside.
+    fn name(&self, temporary: &Temporary<'_>, parent: &OwnedFd, path: &[u8]) -> io::Result<Written> {
+        let newer_files = self.newer_files.as_ref();
         let (_, name) = split_path(path);
         let mut written = Written::Created;
         if let Some(newer) = newer_files {
@@ -437,6 +488,10 @@ impl Directory {
 
             // A further file comes from a concurrent writer.
             let was_result = written == Written::Created && self.is_unchanged_result(path);
+            if was_result && self.side.is_some() {
+                renameat(temporary.parent, &temporary.name, parent, name)?;
+                return Ok(Written::Replaced { was_result });
+            }
             match self.displace(path) {
                 Ok(()) => written = Written::Replaced { was_result },
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -497,8 +552,47 @@ impl Directory {
     }
 }
 
+/// Writes the content of `file`, from its `local` copy or else from its `chunks`.
+async fn fill(
+    temporary: &mut Temporary<'_>,
+    local: Option<Arc<WholeFile>>,
+    file: &NamedFile,
+    mut chunks: impl Stream<Item = Result<Bytes, ContentError>> + Unpin,
+    attributes: FileAttributes,
+) -> io::Result<()> {
+    // Only a large file waits for its bytes.
+    if file.content.size() > CHUNK_BYTES as u64 {
+        temporary.lock();
+    }
+
+    if let Some(local) = local {
+        local.save(&mut temporary.file, temporary.parent, &temporary.name).await?;
+    } else {
+        let wrong_size = || io::Error::other("the stored content does not have its recorded size");
+        let mut missing = file.content.size();
+        while let Some(chunk) = chunks.try_next().await.map_err(io::Error::other)? {
+            missing = missing.checked_sub(chunk.len() as u64).ok_or_else(wrong_size)?;
+            temporary.file.write_all(&chunk)?;
+        }
+        if missing > 0 {
+            return Err(wrong_size());
+        }
+    }
+
+    set_time(&temporary.file, attributes.modified);
+    Ok(())
+}
+
 pub(crate) fn as_path(bytes: &[u8]) -> &Path {
     std::ffi::OsStr::from_bytes(bytes).as_ref()
+}
+
+/// Creates a directory that only this user can access, unless the path exists.
+pub(crate) fn create_private(path: &Path) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    }
 }
 
 fn storage_error(message: String) -> BatchError {
@@ -512,7 +606,7 @@ pub(crate) fn check_path(path: &[u8]) -> io::Result<()> {
             "the name is not a path below the output directory",
         ));
     }
-    if path == manifest::NAME.as_bytes() {
+    if path == manifest::NAME.as_bytes() || as_path(path).starts_with(side_directory::SUFFIX) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidFilename,
             "the name is reserved for the record of the results",

@@ -1,12 +1,18 @@
 //! The hidden files that become results once they are complete.
 
 use std::cell::Cell;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use phalanx_base::Entropy;
 use rustix::fs::{AtFlags, Mode, OFlags, RawMode, openat, unlinkat};
+
+const PREFIX: &str = ".phalanx-";
+const SUFFIX: &str = ".part";
 
 /// The number of the next temporary file. It starts at random, because several machines may write to one directory.
 pub(super) struct TemporaryNames(Cell<u64>);
@@ -17,10 +23,25 @@ impl TemporaryNames {
     }
 
     pub(super) fn create<'a>(&self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
-        let name = format!(".phalanx-{:016x}.part", self.0.replace(self.0.get().wrapping_add(1)));
+        let name = format!("{PREFIX}{:016x}{SUFFIX}", self.0.replace(self.0.get().wrapping_add(1)));
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = openat(parent, &name, flags, Mode::from_raw_mode(mode))?;
         Ok(Temporary { parent, name, file: file.into() })
+    }
+}
+
+/// Deletes the file at `path` if it is a temporary file that a killed run has left before the time `start`.
+pub(super) fn remove_if_abandoned(path: &Path, start: SystemTime) {
+    let name = path.file_name().and_then(|name| name.to_str()?.strip_prefix(PREFIX)?.strip_suffix(SUFFIX));
+    if !name.is_some_and(|number| number.len() == 16 && u64::from_str_radix(number, 16).is_ok()) {
+        return;
+    }
+
+    let Ok(file) = File::open(path) else { return };
+    let Ok(metadata) = file.metadata() else { return };
+    let changed = Duration::new(metadata.ctime().cast_unsigned(), metadata.ctime_nsec() as u32);
+    if start.duration_since(UNIX_EPOCH).is_ok_and(|start| changed < start) && file.try_lock_shared().is_ok() {
+        let _ = fs::remove_file(path);
     }
 }
 
@@ -29,6 +50,13 @@ pub(super) struct Temporary<'a> {
     pub(super) parent: &'a OwnedFd,
     pub(super) name: String,
     pub(super) file: File,
+}
+
+impl Temporary<'_> {
+    /// Shows other runs that the file is in use, however long it stays unchanged. Some file systems have no locks.
+    pub(super) fn lock(&self) {
+        let _ = self.file.try_lock();
+    }
 }
 
 impl Drop for Temporary<'_> {

@@ -282,9 +282,9 @@ impl WholeFile {
     }
 }
 
-/// Gives `file` the access control list of `model`, or removes its own if `model` has none.
+/// Gives `file` the access control lists of `model`, or removes its own if `model` has none.
 #[cfg(target_os = "linux")]
-fn copy_acl(model: &File, file: &File) -> io::Result<()> {
+pub(super) fn copy_acl(model: &File, file: &File) -> io::Result<()> {
     use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
     use rustix::io::Errno;
 
@@ -300,7 +300,7 @@ fn copy_acl(model: &File, file: &File) -> io::Result<()> {
         }
     };
 
-    for name in ["system.posix_acl_access", "system.nfs4_acl"] {
+    for name in ["system.posix_acl_access", "system.posix_acl_default", "system.nfs4_acl"] {
         match (read(model, name)?, read(file, name)?) {
             (wanted, present) if wanted == present => {}
             (Some(wanted), _) => fsetxattr(file, name, &wanted, XattrFlags::empty())?,
@@ -312,7 +312,7 @@ fn copy_acl(model: &File, file: &File) -> io::Result<()> {
 
 /// Fails, so that the file is copied, and inherits its list as any new file does.
 #[cfg(not(target_os = "linux"))]
-fn copy_acl(_: &File, _: &File) -> io::Result<()> {
+pub(super) fn copy_acl(_: &File, _: &File) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

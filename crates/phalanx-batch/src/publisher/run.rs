@@ -15,7 +15,7 @@ use crate::model::BatchState;
 use crate::model::entry::{Entry, Phase, Publication};
 use crate::model::in_place::Unsaved;
 use crate::output::{FindingKind, Rules};
-use crate::routes::{self, Problem, Subject, Synced, bucket};
+use crate::routes::{self, Problem, Subject, Synced};
 
 /// The initial and the maximum backoff. The backoff doubles after each consecutive failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(200);
@@ -143,7 +143,7 @@ impl Run {
         if entries().any(Entry::awaits_listing) {
             let Publisher { catalog, cluster, .. } = &self.publisher;
             self.let_items_start(group);
-            bucket::prepare(catalog, cluster, group, &mut self.session.failed).await?;
+            routes::prepare(catalog, cluster, group, &mut self.session.failed).await?;
             self.backoff = BACKOFF_MIN;
             return Ok(());
         }

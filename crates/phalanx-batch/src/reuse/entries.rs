@@ -8,7 +8,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{Item, ItemEnd};
 use serde::{Deserialize, Serialize};
 
-use super::{Execution, Recipe, Refresh, ResultKey, ResultScope, ResultStore};
+use super::{Execution, Recipe, Refresh, RefreshId, ResultKey, ResultScope, ResultStore};
 use crate::model::Spec;
 use crate::model::options::Strict;
 
@@ -47,6 +47,7 @@ pub(crate) struct Found {
 pub(crate) struct ResultCache {
     pub(crate) store: Arc<dyn ResultStore>,
     pub(crate) scope: ResultScope,
+    pub(crate) refresh: Option<RefreshId>,
 }
 
 impl ResultCache {
@@ -83,6 +84,7 @@ impl ResultCache {
         hits.retain(|(_, (entry, _))| {
             entry.approval.is_none_or(|key| matches!(approvals.get(&key), Some(Some(_))))
                 && !(is_strict && entry.end.warning().is_some())
+                && (self.refresh.is_none() || entry.end.fields.get().ok() == Some(self.refresh))
         });
         let ends = hits.iter().map(|(_, (entry, _))| &entry.end).collect();
         let mut restored = self.store.restore(&self.scope, ends).await.into_iter();
@@ -122,10 +124,17 @@ impl ResultCache {
     }
 
     /// Saves results after their files, as far as the store accepts them.
-    pub(crate) async fn save(&self, entries: Vec<(ResultKey, CacheEntry)>) {
+    pub(crate) async fn save(&self, mut entries: Vec<(ResultKey, CacheEntry)>) {
         if entries.is_empty() {
             return;
         }
+        if let Some(refresh) = &self.refresh {
+            for (_, entry) in &mut entries {
+                // Without the field, the item only runs once more.
+                let _ = entry.end.fields.set(refresh);
+            }
+        }
+
         let kept = self.store.keep(&self.scope, entries.iter().map(|(_, entry)| &entry.end).collect()).await;
         let kept = entries.iter().zip(kept).filter(|(_, is_kept)| *is_kept);
         let encoded = kept.filter_map(|((key, entry), _)| Some((*key, entry.encode(key)?))).collect();

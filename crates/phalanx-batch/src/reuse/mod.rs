@@ -18,7 +18,7 @@ use phalanx_jobs::items::{BatchId, ChunkStore, Content, ItemEnd};
 pub(crate) use self::entries::{CacheEntry, Found, ResultCache};
 pub(crate) use self::key::Recipe;
 pub(crate) use self::occurrences::Occurrences;
-pub use self::settings::{CacheSalt, DryRun, ItemKeys, Refresh, WorkIdentity};
+pub use self::settings::{CacheSalt, DryRun, ItemKeys, Refresh, RefreshId, WorkIdentity};
 pub(crate) use self::settings::{CachedCount, Execution, Hit};
 use crate::model::Spec;
 

@@ -18,6 +18,11 @@ pub struct DryRun;
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Refresh;
 
+/// Names a refresh. A batch with this field adds it to the results that it caches, and reuses only results that have it, so
+/// that it can finish an interrupted refresh.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefreshId(pub u64);
+
 /// Makes the last value of each item its key, and leaves the uploads to the salt. Python needs this, because equal
 /// calls have different pickles.
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,6 +65,11 @@ impl Extension for DryRun {
 impl Extension for Refresh {
     const TAG: u16 = 26;
     const IS_CRITICAL: bool = true;
+}
+
+impl Extension for RefreshId {
+    const TAG: u16 = 39;
+    const IS_CRITICAL: bool = false;
 }
 
 impl Execution {

@@ -19,7 +19,25 @@ pub(crate) use self::worker::{Work, WorkerRoutes};
 pub(crate) use self::writer::{
     CALL_BYTES, Outputs, Problem, Protection, ResultWriter, Rival, SavedOutput, Synced,
 };
+use crate::catalog::{Catalog, Group};
 use crate::model::route::Place;
+
+/// The maximum amount of memory for the files of one listing, all of which are recorded at once. With paths of 40 bytes, the
+/// limit allows two million objects, or one million files in a directory.
+const LISTING_BYTES_MAX: usize = 256 << 20;
+
+/// Checks the buckets of a group, and lists its inputs. Then lets the group start, or fails it if a problem is permanent.
+pub(crate) async fn prepare(
+    catalog: &Catalog,
+    cluster: &Cluster,
+    group: &Group,
+    avoid: &mut Vec<NodeId>,
+) -> Result<(), Problem> {
+    match group.first().header.spec.route().results {
+        Place::Shared(_) => shared::prepare(catalog, cluster, group, avoid).await,
+        Place::Bucket(_) | Place::Chunks => Ok(bucket::prepare(catalog, cluster, group, avoid).await?),
+    }
+}
 
 /// Starts a session that delivers the results of `subject`. Prefers a worker that is not in `avoid`, and adds one that fails.
 pub(crate) async fn open_writer(

@@ -42,7 +42,7 @@ impl WorkerRoutes {
     pub(crate) fn admit(&self, spec: &Spec, launcher: &dyn Launcher) -> Result<(), String> {
         match spec.route().inputs {
             Place::Shared(settings) => {
-                shared::admit(&self.sessions.open_store(settings, BatchId(0), launcher)?)
+                shared::admit(&self.sessions.open_store(settings, BatchId(0), launcher)?, spec)
             }
             Place::Bucket(_) if self.buckets.access.is_none() => Err(bucket::NO_ENDPOINTS.to_owned()),
             Place::Bucket(_) | Place::Chunks => Ok(()),

@@ -55,7 +55,7 @@ pub(crate) enum Problem {
     /// A later try, or another worker, may succeed.
     #[error("{0}")]
     Temporary(String),
-    #[error("the batch's .phalanx-run-* directory in the output directory was deleted or moved")]
+    #[error("the output directory, or the batch's .phalanx-run-* directory, was deleted or moved")]
     MarkerDeleted,
 }
 

@@ -64,7 +64,10 @@ pub(super) fn check_spec(spec: &Spec) -> Result<(), BatchError> {
     check_size("the batch's command and list of uploads", encoded_len(spec), PAGE_BYTES_MAX)?;
     check_size("the column names", encoded_len(&spec.columns), COLUMNS_BYTES_MAX)?;
     phalanx_jobs::internal::SecretRef::check_count(&spec.used_secrets()).map_err(BatchError::invalid)?;
-    require(!spec.has_route_conflict(), "the batch's other settings conflict with its s3:// URLs")?;
+    require(
+        !spec.has_route_conflict(),
+        "the batch's other settings conflict with its s3:// URLs or its listed directory",
+    )?;
     spec.check_retention()?;
     spec.cache_conflict().map_or(Ok(()), |problem| Err(BatchError::invalid(problem)))?;
     spec.needs.check().map_err(BatchError::invalid)?;

@@ -34,7 +34,8 @@ impl Files {
         let (holder, owner) = (entry.header.spec.group_id(batch), entry.header.owner.clone());
         let chunks = self.union([holder].into_iter().chain(entry.template).collect());
         let store = self.result_store.get().cloned().unwrap_or_else(|| Arc::new(self.clone()));
-        ResultCache { store, scope: ResultScope { batch, chunks, holder, owner } }
+        let refresh = entry.header.spec.fields.get().ok().flatten();
+        ResultCache { store, scope: ResultScope { batch, chunks, holder, owner }, refresh }
     }
 
     /// Returns the size of the cache of one user, or of each.

@@ -9,10 +9,10 @@ use rustix::process::Signal;
 
 use crate::agents::{CommandOutput, TestEnv, eventually};
 
-struct Project(TestEnv);
+pub(crate) struct Project(pub(crate) TestEnv);
 
 impl Project {
-    fn new(files: &[(&str, &str)]) -> Self {
+    pub(crate) fn new(files: &[(&str, &str)]) -> Self {
         let mut env = TestEnv::new();
         let cache = env.path("cache").display().to_string();
         env.variables.push(("XDG_CACHE_HOME", cache));
@@ -22,12 +22,12 @@ impl Project {
         project
     }
 
-    fn write(&self, path: &str, text: &str) {
+    pub(crate) fn write(&self, path: &str, text: &str) {
         fs::create_dir_all(self.0.path(path).parent().unwrap()).unwrap();
         fs::write(self.0.path(path), text).unwrap();
     }
 
-    fn read(&self, path: &str) -> String {
+    pub(crate) fn read(&self, path: &str) -> String {
         fs::read_to_string(self.0.path(path)).unwrap()
     }
 
@@ -74,8 +74,8 @@ fn join_runs_only_the_new_sample_and_fails_items_without_a_partner() {
 fn definitions_without_one_meaning_are_refused() {
     let project = Project::new(&[("left", "a"), ("right", "a")]);
     for (old, new, expected) in [
-        ("2027", "2028", "use 2027"),
-        ("edition = 2027", "", "needs `edition = 2027`"),
+        ("2027", "2029", "use 2028"),
+        ("edition = 2027", "", "needs `edition = 2028`"),
         ("\"$indir\"/reads/*", "\"$in\"", "has no {in}"),
         ("join = [\"reads\", \"calls\"]", "each = 'reads', out-name = '{#}'", "as they arrive"),
         ("join =", "depends =", "use `after`"),
@@ -149,7 +149,7 @@ fn flags_override_the_steps_of_a_file() {
         .run("-f p.toml --strict -j 1 --retries 1 --cores 1 --env A=flag")
         .exits_with(0);
     assert_eq!(run.out, "flag\n");
-    assert_eq!(run.err.matches("edition = 2027").count(), 1);
+    assert_eq!(run.err.matches("edition = 2028").count(), 1);
 }
 
 #[test]

@@ -111,6 +111,7 @@ mod retained;
 mod rolling_restart;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]
 mod routes;
+mod run_command;
 #[cfg(feature = "process")]
 mod saved_files;
 #[cfg(all(feature = "kv", feature = "files", feature = "process"))]

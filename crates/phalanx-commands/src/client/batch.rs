@@ -170,10 +170,11 @@ impl CommandBatch {
     /// that writes none are the standard outputs of its items.
     ///
     /// Under an [edition](crate::CommandBatchBuilder::edition), saves every step that is not temporary. The results of an
-    /// earlier run that this one does not have move to `.replaced`, and a strict batch fails if other files remain.
+    /// earlier run that this one does not have are moved aside, and a strict batch fails if other files remain.
     ///
     /// A file appears only once it is complete and verified. An equal file is not downloaded again, and a different one of
-    /// the same name moves to the subdirectory `.replaced`. A queue's expired results are skipped, as in
+    /// the same name moves to the subdirectory `.replaced`, or under the edition 2028 to `.NAME.phalanx-kept` beside the
+    /// directory. A queue's expired results are skipped, as in
     /// [`results`](Self::results). All files are synced to the disk before the method returns `Ok`.
     ///
     /// # Errors
@@ -191,7 +192,7 @@ impl CommandBatch {
                     _ => this.local.check_output(&path)?,
                 }
             }
-            let directory = open_directory(&path)?.tracking_download(&status).protecting(&this.local.inputs);
+            let directory = open_directory(&path)?.tracking_download(&status)?.protecting(&this.local.inputs);
             save_all(&this.batches, &status, &directory).await
         })
         .await

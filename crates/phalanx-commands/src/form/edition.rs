@@ -2,14 +2,16 @@
 
 use phalanx_base::fields::FieldError;
 use phalanx_base::planted;
-use phalanx_batch::internal::{Items, SourceOrder, Spec, TrackedOutput};
+use phalanx_batch::internal::{Items, SideDirectory, SourceOrder, Spec, TrackedOutput};
 use phalanx_jobs::items::{Command, Feed, Inheritance, Piece, ValueNames};
 
 use super::placeholders::parse_range;
 use super::{BatchForm, FormError};
 
-/// The only edition so far.
-pub(crate) const EDITION: u32 = 2027;
+pub(crate) const FIRST_EDITION: u32 = 2027;
+
+/// The newest edition, which `phalanx run` uses.
+pub const EDITION: u32 = 2028;
 
 /// The directories that change although a project's code does not.
 const EXCLUDED_UPLOADS: [&str; 2] = [".git", "__pycache__"];
@@ -19,9 +21,15 @@ impl BatchForm {
         self.edition.is_some()
     }
 
+    /// Returns whether the rules of the edition 2028 apply.
+    #[must_use]
+    pub fn has_edition_2028(&self) -> bool {
+        self.edition >= Some(2028)
+    }
+
     pub(super) fn check_edition(&self) -> Result<(), FormError> {
         match self.edition {
-            None | Some(EDITION) => Ok(()),
+            None | Some(FIRST_EDITION..=EDITION) => Ok(()),
             Some(other) => Err(FormError::new(
                 "edition",
                 format!("{other} is unknown: use {EDITION}, or upgrade Phalanx"),
@@ -50,6 +58,9 @@ impl BatchForm {
         }
         spec.fields.set(&SourceOrder)?;
         spec.fields.set(&output)?;
+        if self.has_edition_2028() {
+            spec.fields.set(&SideDirectory { path: None })?;
+        }
 
         // The locale is the submitter's, and part of the command.
         spec.fields.set(&Inheritance {

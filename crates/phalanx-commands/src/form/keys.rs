@@ -29,7 +29,7 @@ use crate::text::{Section, Size, Text, check_memory_need};
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct BatchForm {
-    /// The set of defaults. With 2027, the results and their names do not depend on where the batch runs, or on the cache.
+    /// The set of defaults. Use 2028, as `phalanx run` does. The results then do not depend on where the batch runs.
     pub edition: Option<u32>,
     /// The program and its arguments, with the placeholders of `phalanx batch run`.
     pub command: Vec<String>,

@@ -18,7 +18,8 @@ mod values;
 mod writer;
 
 pub use cache::CacheSetting;
-pub(crate) use edition::EDITION;
+pub use edition::EDITION;
+pub(crate) use edition::FIRST_EDITION;
 pub use error::FormError;
 pub(crate) use file::{BATCH_FILE_BYTES_MAX, BatchFile};
 pub use keys::{BatchForm, LocalFiles};

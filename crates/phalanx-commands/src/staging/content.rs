@@ -1,9 +1,7 @@
 //! Turns local files into a batch's content.
 
-use std::ffi::OsStr;
 use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -19,6 +17,7 @@ use phalanx_jobs::items::{
 };
 
 use super::file_columns::FileColumns;
+use super::source::input_path;
 use crate::error::{invalid, storage_error, transfer_error, unreadable};
 use crate::local_files::LocalFiles;
 
@@ -169,8 +168,7 @@ pub fn send_pages<'a>(
     let entries =
         pages.map_ok(|page| stream::iter((0..=page.count()).map(move |at| Ok(page.get(at))))).try_flatten();
     let transfers = entries.map(move |entry: Result<Option<Item>, BatchError>| {
-        let name = entry.iter().flatten().find_map(|item| item.values.first());
-        let path = root.join(OsStr::from_bytes(name.map_or(&[][..], |name| name)));
+        let path = entry.iter().flatten().next().map(|item| input_path(root, item)).unwrap_or_default();
         (fs::metadata(&path).map_or(0, |it| it.len()), async move {
             let Some(item) = entry? else { return Ok(None) };
             let Input { content, origin, .. } = inputs.add(0, &path).await?;

@@ -11,13 +11,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use blake3::Hasher;
-use phalanx_batch::internal::{CacheSalt, Patterns};
+use phalanx_batch::internal::{CacheSalt, Patterns, Selection, Walk};
 use serde::{Deserialize, Serialize};
 
 use super::part::Part;
 use super::user_records;
-use super::walk::{Selection, Walk};
-use super::warnings::WarningSink;
 use crate::error::unreadable;
 use crate::form::BatchForm;
 
@@ -100,7 +98,7 @@ impl Dependency {
         };
         // Ignore the warnings of the walk. They only concern special files, which have no content to hash.
         let mut digest = Hasher::new_derive_key("phalanx directory dependency");
-        for name in Walk::new(self.path.clone(), selection, WarningSink::new(|_| ()))? {
+        for name in Walk::new(self.path.clone(), selection)? {
             let name = name?;
             digest
                 .update(&hash(&self.path.join(&name))?)

@@ -1,12 +1,10 @@
 //! Opens and checks the output directory of a client, and describes what it holds.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use phalanx_batch::BatchError;
-pub use phalanx_batch::internal::{Directory, REPLACED, STEPS, STEPS_MARKER, SavedTotals};
+pub use phalanx_batch::internal::{Directory, REPLACED, STEPS, STEPS_MARKER, SavedTotals, is_same_directory};
 use phalanx_batch::internal::{DirectoryReport, FindingKind, OtherFiles, Outcome};
-use phalanx_jobs::items::file_name_key;
 use phalanx_transport::SystemEntropy;
 
 use crate::error::invalid;
@@ -43,22 +41,6 @@ pub fn describe_finding(kind: &FindingKind) -> String {
             )
         }
     }
-}
-
-/// Compares two canonical paths. On Linux, those keep the user's spelling even if the file system ignores case.
-pub fn is_same_directory(one: &Path, other: &Path) -> bool {
-    let [key, other_key] = [one, other].map(|path| file_name_key(path.as_os_str().as_encoded_bytes(), true));
-    if key != other_key {
-        return false;
-    }
-
-    // A directory lists only one spelling of each entry.
-    let is_listed = |path: &Path| match path.parent().map(fs::read_dir) {
-        Some(Ok(entries)) => entries.flatten().any(|entry| entry.path() == path),
-        _ => true,
-    };
-    let mut levels = one.ancestors().zip(other.ancestors());
-    levels.all(|(one, other)| one.file_name() == other.file_name() || !is_listed(one) || !is_listed(other))
 }
 
 /// Refuses to save a step below `out` if its subdirectory there contains one of the pipeline's `inputs`.

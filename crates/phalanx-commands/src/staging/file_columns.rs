@@ -27,6 +27,26 @@ pub struct FileColumns {
     directories: [PathBuf; 2],
 }
 
+/// Returns the readable file that a value names in either of two directories, and its metadata.
+pub(super) fn find_file(directories: &[PathBuf; 2], value: &[u8]) -> Result<(PathBuf, fs::Metadata), String> {
+    let [first, second] = directories.each_ref().map(|it| it.join(OsStr::from_bytes(value)));
+    let path = match (first != second).then(|| (first.canonicalize(), second.canonicalize())) {
+        Some((Ok(one), Ok(other))) if one != other => {
+            return Err(format!("the file could be {one:?} or {other:?}: use an absolute path"));
+        }
+        Some((Err(_), Ok(_))) => second,
+        _ => first,
+    };
+
+    let describe = |error| format!("cannot read {path:?}: {error}");
+    let metadata = fs::metadata(&path).map_err(describe)?;
+    if !metadata.is_file() {
+        return Err(format!("{path:?} is not a regular file"));
+    }
+    File::open(&path).map_err(describe)?;
+    Ok((path, metadata))
+}
+
 impl FileColumns {
     pub fn of(spec: &Spec, directories: [PathBuf; 2]) -> Option<Self> {
         let columns = Self { layout: spec.layout(), names: spec.columns.clone(), directories };
@@ -40,21 +60,7 @@ impl FileColumns {
 
     /// Returns the readable file that a value names, and its metadata.
     fn find(&self, value: &[u8]) -> Result<(PathBuf, fs::Metadata), String> {
-        let [first, second] = self.directories.each_ref().map(|it| it.join(OsStr::from_bytes(value)));
-        let path = match (first != second).then(|| (first.canonicalize(), second.canonicalize())) {
-            Some((Ok(one), Ok(other))) if one != other => {
-                return Err(format!("the file could be {one:?} or {other:?}: use an absolute path"));
-            }
-            Some((Err(_), Ok(_))) => second,
-            _ => first,
-        };
-        let describe = |error| format!("cannot read {path:?}: {error}");
-        let metadata = fs::metadata(&path).map_err(describe)?;
-        if !metadata.is_file() {
-            return Err(format!("{path:?} is not a regular file"));
-        }
-        File::open(&path).map_err(describe)?;
-        Ok((path, metadata))
+        find_file(&self.directories, value)
     }
 
     /// Checks that all files are readable, and returns their size. `label` names the item with an index.

@@ -11,11 +11,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use phalanx_base::Entropy;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{InPlace, PROTECTED_INPUTS, Place, Status};
+use phalanx_batch::internal::{
+    InPlace, ListedInput, PROTECTED_INPUTS, Place, SideDirectory, Status, create_side_directory,
+};
 use phalanx_jobs::items::Feed;
 use phalanx_transport::SystemEntropy;
 
 use super::directory::refuse_url;
+use super::pages::Pages;
 use super::part::Part;
 use crate::error::invalid;
 use crate::text::escape;
@@ -27,12 +30,13 @@ pub struct Marker {
     owner_path: PathBuf,
     /// The output directory and those of its parents that did not exist, from the innermost.
     created: Vec<PathBuf>,
+    side_directory: Option<PathBuf>,
     is_submitted: AtomicBool,
 }
 
 impl Marker {
-    /// Creates the marker in `out`. Returns it with the settings that all steps share.
-    fn create(out: &Path) -> io::Result<(Self, InPlace)> {
+    /// Creates the marker in `out` or in its side directory. Returns it with the settings that all steps share.
+    fn create(out: &Path, has_side_directory: bool) -> io::Result<(Self, InPlace)> {
         let out = std::path::absolute(out)?;
         let created = out.ancestors().take_while(|path| !path.exists()).map(Path::to_owned).collect();
         if out.is_file() {
@@ -41,12 +45,18 @@ impl Marker {
         fs::create_dir_all(&out)?;
         let out = out.canonicalize()?;
 
-        let mut settings =
-            InPlace { directory: bytes(&out), marker: SystemEntropy::new().bits64(), ..InPlace::default() };
+        let side_directory = has_side_directory.then(|| create_side_directory(&out)).transpose()?;
+        let mut settings = InPlace {
+            directory: bytes(&out),
+            marker: SystemEntropy::new().bits64(),
+            side_directory: side_directory.as_deref().map(bytes),
+            ..InPlace::default()
+        };
         let marker = Self {
             path: settings.marker_path(),
             owner_path: settings.owner_path(),
             created,
+            side_directory,
             is_submitted: false.into(),
         };
         fs::create_dir(&marker.path)?;
@@ -93,7 +103,8 @@ impl Drop for Marker {
     fn drop(&mut self) {
         if !*self.is_submitted.get_mut() {
             self.remove();
-            // This fails unless a directory is empty.
+            // These fail unless a directory is empty.
+            let _ = self.side_directory.iter().try_for_each(fs::remove_dir);
             let _ = self.created.iter().try_for_each(fs::remove_dir);
         }
     }
@@ -131,7 +142,8 @@ fn list_inputs(marker: &Marker, out: &Path, parts: &[Part]) -> io::Result<()> {
 pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Result<(), BatchError> {
     refuse_url(out)?;
     let unusable = |error| invalid(format!("cannot write to the directory {}: {error}", out.display()));
-    let (marker, mut settings) = Marker::create(out).map_err(unusable)?;
+    let (marker, mut settings) =
+        Marker::create(out, parts[0].spec.has::<SideDirectory>()).map_err(unusable)?;
     list_inputs(&marker, settings.path(), parts).map_err(unusable)?;
     let marker = Arc::new(marker);
 
@@ -143,20 +155,34 @@ pub(super) fn attach(parts: &mut [Part], out: &Path, is_schedule: bool) -> Resul
     let split = Vec::from_iter(splitters.filter_map(|part| part.spec.step.as_ref()?.each.clone()));
 
     for part in parts {
-        let has_files = part.source.root.is_some() || part.source.file_columns.is_some();
-        if is_schedule && has_files && part.spec.is_cached() {
-            return Err(invalid(
-                "a schedule cannot hash its input files again at each tick: turn the cache off, or remove --in-place",
-            ));
-        }
-
         let own = InPlace {
             input_directory: part.source.root.as_deref().map(bytes),
             stores_chunks: part.spec.step.as_ref().is_some_and(|step| split.contains(&step.name)),
             ..settings.clone()
         };
         part.spec.fields.set(&own).map_err(invalid)?;
+        if own.side_directory.is_some() {
+            part.spec.fields.set(&SideDirectory { path: own.side_directory }).map_err(invalid)?;
+        }
         part.marker = Some(marker.clone());
+    }
+    Ok(())
+}
+
+/// Makes each run of a schedule list the directories of `--each` again, instead of taking the files that they have now.
+pub(super) fn list_at_each_tick(parts: &mut [Part]) -> Result<(), BatchError> {
+    if parts.iter().all(|part| part.source.directory.is_none()) {
+        return Ok(());
+    }
+
+    for part in parts {
+        let directory = part.source.directory.take();
+        if directory.is_some() {
+            part.source.root = None;
+            part.source.pages = Pages::default();
+            part.is_local = false;
+        }
+        part.spec.fields.set(&ListedInput(directory)).map_err(invalid)?;
     }
     Ok(())
 }

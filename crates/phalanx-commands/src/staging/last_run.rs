@@ -12,6 +12,7 @@ use super::definition::Definition;
 use super::dependencies::Dependency;
 use super::part::Part;
 use super::user_records;
+use crate::form::FIRST_EDITION;
 use crate::local_files::local_context;
 use crate::text::{abridged_list, escape};
 
@@ -63,7 +64,8 @@ impl KeyInputs {
 
         this.add_files(part);
         this.add("the salt", salt);
-        this.add("the edition", form.edition);
+        // The later editions give the same results as the first.
+        this.add("the edition", form.edition.map(|_| FIRST_EDITION));
         this.add("the image", &command.image);
         this.add("the selector", &spec.selector);
         this.add("the columns", &spec.columns);
@@ -92,6 +94,11 @@ impl KeyInputs {
                 (content, generation),
             );
         }
+    }
+
+    /// Returns a hash of all inputs, and of the batch's origin.
+    pub(super) fn digest(&self) -> blake3::Hash {
+        hash(self).into()
     }
 
     fn record_name(&self) -> String {

@@ -163,6 +163,11 @@ impl Pages {
         Ok(self.ready.front())
     }
 
+    /// Returns the next item without consuming it.
+    pub(super) async fn peek_first(&mut self) -> Result<Option<Item>, BatchError> {
+        Ok(self.peek().await?.and_then(|page| page.get(0)))
+    }
+
     pub fn into_stream(self) -> impl Stream<Item = Result<Items, BatchError>> {
         stream::try_unfold(self, async |mut pages| Ok(pages.next().await?.map(|page| (page, pages))))
     }

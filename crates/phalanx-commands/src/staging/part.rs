@@ -10,9 +10,9 @@ use phalanx_jobs::items::{BatchId, Command, Item, Word};
 
 use super::dependencies::Dependency;
 use super::in_place::Marker;
-use super::source::Source;
+use super::source::{Source, input_path};
 use super::stream::ItemStream;
-use super::uploads::{UploadPlan, as_path};
+use super::uploads::UploadPlan;
 use super::warnings::WarningSink;
 use crate::compat::warn_of_lost_links;
 use crate::error::{invalid, storage_error, unreadable};
@@ -32,6 +32,8 @@ pub struct Part {
     pub is_local: bool,
     /// The files and directories on this machine that the batch reads, and that no result may replace.
     pub inputs: Vec<PathBuf>,
+    /// The local file that the first item's value names, if the batch does not send it.
+    pub unsent_input: Option<PathBuf>,
     pub dependencies: Vec<Dependency>,
     /// The marker of an in-place batch, which all steps share.
     pub marker: Option<Arc<Marker>>,
@@ -49,6 +51,7 @@ impl Part {
             is_local: false,
             stream: None,
             inputs: Vec::new(),
+            unsent_input: None,
             dependencies: Vec::new(),
             marker: None,
         }
@@ -80,8 +83,8 @@ impl Part {
         let mut count = 0;
         while let Some(page) = source.pages.next().await? {
             for mut item in (0..).map_while(|offset| page.get(offset)) {
-                if let (Some(root), [name]) = (&source.root, &item.values[..]) {
-                    let path = root.join(as_path(name));
+                if let Some(root) = &source.root {
+                    let path = input_path(root, &item);
                     let metadata = File::open(&path).and_then(|file| file.metadata());
                     let metadata = metadata.map_err(|error| invalid(unreadable(&path, &error)))?;
                     if marker.is_some() {

@@ -14,10 +14,10 @@ use crate::form::{BatchForm, FormError};
 /// The name of the secret with the keys, unless the batch names another one.
 const DEFAULT_SECRET: &str = "s3";
 
-/// Returns why a batch or step has failed before any item ran, if its buckets are the reason. A retry checks them again.
+/// Returns why a batch or step has failed before any item ran, if its buckets or its listing are the reason. A retry repeats those.
 pub fn listing_failure(status: &Status) -> Option<&str> {
     let Totals { succeeded, failed, failures, .. } = &status.totals;
-    let has_not_started = status.spec.s3().is_some() && succeeded + failed == 0;
+    let has_not_started = status.spec.has_listing() && succeeded + failed == 0;
     if has_not_started { failures.first().map(|group| &*group.message) } else { None }
 }
 

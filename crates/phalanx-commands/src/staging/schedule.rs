@@ -7,11 +7,12 @@ use phalanx_jobs::items::BatchId;
 use phalanx_transport::SystemEntropy;
 
 use super::definition::{Definition, LocalAccess};
+use super::in_place::list_at_each_tick;
 use super::part::Part;
 use super::submission::submit;
 use super::warnings::WarningSink;
 use crate::error::invalid;
-use crate::form::FormError;
+use crate::form::{EDITION, FormError};
 
 /// A schedule whose template is ready to be sent.
 pub struct Template {
@@ -35,8 +36,16 @@ impl Template {
 
         let id = BatchId(SystemEntropy::new().bits64());
         let name = format!("template-{id}");
-        let parts = definition.prepare(&name, id, access).await?;
+        let mut parts = definition.prepare(&name, id, access).await?;
+        if definition.form.local.in_place {
+            check_in_place(definition, &parts)?;
+        }
         check_cache(definition, &parts)?;
+
+        // A dry run shows the items that a run would have now.
+        if definition.lists_at_each_tick() && !definition.form.dry_run {
+            list_at_each_tick(&mut parts)?;
+        }
         Ok(Self { schedule, id, name, parts })
     }
 
@@ -51,10 +60,32 @@ impl Template {
     }
 }
 
+/// Returns whether each run lists the items of `part` again.
+fn is_listed(definition: &Definition, part: &Part) -> bool {
+    definition.lists_at_each_tick() && part.source.directory.is_some()
+}
+
+/// Refuses to cache the items of files that are read in place, but hashed only once.
+fn check_in_place(definition: &Definition, parts: &[Part]) -> Result<(), BatchError> {
+    for part in parts.iter().filter(|part| part.spec.is_cached() && !is_listed(definition, part)) {
+        if part.source.root.is_some() || part.source.file_columns.is_some() {
+            return Err(invalid(format!(
+                "a schedule cannot hash its input files again at each tick: turn the cache off, remove --in-place, or \
+                 take the files from a directory in `each` with the edition {EDITION}"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Warns of a cached batch or step whose inputs are the same at every tick, unless the step itself sets `cache`.
-fn check_cache(Definition { form, warnings, .. }: &Definition, parts: &[Part]) -> Result<(), BatchError> {
-    for Part { spec, .. } in parts {
-        let can_change = spec.receives_items() || !spec.awaited_steps().is_empty() || spec.has::<ReadsTick>();
+fn check_cache(definition: &Definition, parts: &[Part]) -> Result<(), BatchError> {
+    let Definition { form, warnings, .. } = definition;
+    for part @ Part { spec, .. } in parts {
+        let can_change = spec.receives_items()
+            || is_listed(definition, part)
+            || !spec.awaited_steps().is_empty()
+            || spec.has::<ReadsTick>();
         let text = match spec.step.as_ref().map(|step| &step.name) {
             _ if can_change || !spec.is_cached() => continue,
             Some(name) if form.steps.get(name).is_some_and(|step| step.cache.is_some()) => continue,

@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{ITEM_BYTES_MAX, Items, Patterns, S3Input, S3Url, Spec};
+use phalanx_batch::internal::{
+    ITEM_BYTES_MAX, InputDirectory, Items, Patterns, S3Input, S3Url, Selection, Spec, Walk,
+};
 use phalanx_jobs::items::{Content, Item};
 
 use super::file_columns::FileColumns;
@@ -17,7 +19,7 @@ use super::lines::{Lines, too_large};
 use super::pages::{ItemIterator, Pages, encoded_size};
 use super::records::{self, Records, Rows};
 use super::table;
-use super::walk::{Selection, Walk};
+use super::uploads::as_path;
 use super::warnings::WarningSink;
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{ITEM_TEXT_BYTES_MAX, parse_range, range_warning};
@@ -28,6 +30,9 @@ pub const LIST: &str = ":::";
 
 /// The number of items in memory whose files are sent before any of them is added.
 const ROWS_PER_PORTION: usize = 8_192;
+
+/// The limit on the combinations of `:::` lists. Each is stored, unlike the numbers of a range.
+const COMBINATIONS_MAX: usize = 1_000_000_000;
 
 /// The limit on [`Origins::jumps`], because a pipe may never end.
 const JUMPS_MAX: usize = 1 << 20;
@@ -63,8 +68,11 @@ pub struct Source {
     pub columns: Vec<String>,
     /// The number of values of each item.
     pub width: usize,
-    /// The directory of the files to send. Each item has a relative path, and a placeholder for the content.
+    /// The directory of the files to send. Each item has a relative name, and a placeholder for the content. See
+    /// [`input_path`].
     pub root: Option<PathBuf>,
+    /// The directory and the selection of `--each`, if its files are sent.
+    pub directory: Option<InputDirectory>,
     /// The objects that the cluster lists when the batch starts. The source then has no items itself.
     pub objects: Option<S3Input>,
     /// Whether the row that names the columns looks like data.
@@ -97,6 +105,16 @@ pub fn check_separators(words: &[OsString]) -> Result<(), BatchError> {
     problem.map_or(Ok(()), |problem| Err(invalid(problem)))
 }
 
+/// Returns the path of the file that an item of a source with this `root` sends. That is the path in the item's placeholder, or
+/// else its name.
+pub(super) fn input_path(root: &Path, item: &Item) -> PathBuf {
+    let path = match &item.file {
+        Some(Content::Inline(path)) if !path.is_empty() => path,
+        _ => item.values.first().map_or(&[][..], |name| name),
+    };
+    root.join(as_path(path))
+}
+
 impl Source {
     /// Returns the source of a command that runs once.
     pub fn single() -> Self {
@@ -122,6 +140,7 @@ impl Source {
             columns: Vec::new(),
             width,
             root: None,
+            directory: None,
             objects: None,
             is_header_doubtful: false,
             file_columns: None,
@@ -245,8 +264,13 @@ impl SourceOptions {
 
     /// Returns the file columns of a batch whose paths are relative to `directory`.
     pub fn file_columns(&self, spec: &Spec, directory: &Path) -> Option<FileColumns> {
+        FileColumns::of(spec, self.file_directories(directory))
+    }
+
+    /// Returns the directories to which the values that name files may be relative.
+    pub(super) fn file_directories(&self, directory: &Path) -> [PathBuf; 2] {
         let beside_table = self.text_file().and_then(|path| path.parent()).unwrap_or(directory);
-        FileColumns::of(spec, [directory, beside_table].map(Path::to_owned))
+        [directory, beside_table].map(Path::to_owned)
     }
 
     /// Returns whether the items come from standard input or from a named pipe. `has_lists` says whether `:::` gives them.
@@ -294,8 +318,15 @@ impl SourceOptions {
             let root =
                 std::path::absolute(directory).map_err(|error| invalid(unreadable(directory, &error)))?;
             let pages = Pages::of(self.files(root.clone()).map_err(invalid)?)?;
+            let directory = InputDirectory {
+                path: root.clone().into_os_string().into_vec().into(),
+                include: self.include.clone(),
+                exclude: self.exclude.clone(),
+                follows_links: self.follow_links,
+            };
             return Ok(Source {
                 root: (!self.no_copy).then_some(root),
+                directory: (!self.no_copy).then_some(directory),
                 bytes: selects.then_some(0),
                 ..source(1, pages)
             });
@@ -344,8 +375,7 @@ impl SourceOptions {
         };
         let Some(output) = selection.output.clone() else { return Vec::new() };
 
-        let paths =
-            Walk::new(root.clone(), selection, WarningSink::new(|_| ())).into_iter().flatten().flatten();
+        let paths = Walk::new(root.clone(), selection).into_iter().flatten().flatten();
         let real_paths = paths.filter_map(|path| root.join(path).canonicalize().ok());
         real_paths.filter(|real| real.starts_with(&output)).collect()
     }
@@ -367,9 +397,15 @@ impl SourceOptions {
                 ))?;
             }
         }
-        let walk = Walk::new(root.clone(), self.selection()?, self.warnings.clone())?;
+
+        let mut walk = Walk::new(root.clone(), self.selection()?)?;
+        let warnings = self.warnings.clone();
+        let paths = std::iter::from_fn(move || {
+            walk.next().or_else(|| warnings.input(&walk.take_warning()?).err().map(Err))
+        });
+
         let Self { no_copy, keeps_times, .. } = *self;
-        Ok(Box::new(walk.map(move |path| {
+        Ok(Box::new(paths.map(move |path| {
             let path = path?;
             let absolute = root.join(&path);
             if no_copy {
@@ -429,7 +465,13 @@ fn items_of(name: String, mut rows: Rows, origins: Arc<Mutex<Origins>>) -> ItemI
 /// Returns every combination of one value from each list. The last list varies fastest.
 fn product(lists: Vec<Vec<Bytes>>) -> Result<ItemIterator, BatchError> {
     let count = lists.iter().try_fold(1_usize, |count, list| count.checked_mul(list.len()));
-    let count = count.ok_or_else(|| invalid("the ::: lists have too many combinations"))?;
+    let Some(count) = count.filter(|count| *count <= COMBINATIONS_MAX) else {
+        return Err(invalid(format!(
+            "the ::: lists have more than {COMBINATIONS_MAX} combinations, which a batch cannot store: use --range, and \
+             derive the values from its numbers"
+        )));
+    };
+
     Ok(Box::new((0..count).map(move |mut rest| {
         let mut values = vec![Bytes::new(); lists.len()];
         for (value, list) in values.iter_mut().zip(&lists).rev() {
@@ -607,6 +649,9 @@ mod tests {
         let lists = [":::", "a", "b", ":::", "1", "2"].map(OsString::from);
         assert_eq!(read(SourceOptions::default(), &lists).await.unwrap(), ["", "a|1", "a|2", "b|1", "b|2"]);
         assert_eq!(read(SourceOptions::default(), &lists[..4]).await.unwrap(), [""]);
+
+        let huge = Vec::from_iter(lists[..3].iter().cycle().take(3 * 30).cloned());
+        assert!(read(SourceOptions::default(), &huge).await.unwrap_err().contains("use --range"));
     }
 
     #[tokio::test]

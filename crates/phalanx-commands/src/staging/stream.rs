@@ -1,6 +1,8 @@
 //! Adds the items that a pipe delivers while their batch already runs.
 
-use futures_util::StreamExt;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt};
 use phalanx_batch::internal::{Addition, Change, Items, Writer};
 use phalanx_batch::{BatchError, Batches};
 use phalanx_jobs::items::BatchId;
@@ -9,6 +11,12 @@ use super::pages::Pages;
 use super::untracked_files::Declarations;
 use super::warnings::WarningSink;
 use crate::error::invalid;
+
+/// The number of items without a result at which the pipe is no longer read.
+const LEAD_ITEMS: u64 = 20_000;
+
+/// The interval at which the progress is checked while the pipe is not read.
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The rest of a pipe.
 pub struct ItemStream {
@@ -32,7 +40,21 @@ impl ItemStream {
         });
 
         let batches = batches.persistent();
-        let added = Writer::new(&batches, id, None).add(id, checked.boxed_local(), Addition::Stream).await;
+        let paced = checked.and_then(async |page| await_demand(&batches, id).await.map(|()| page));
+        let added = Writer::new(&batches, id, None).add(id, paced.boxed_local(), Addition::Stream).await;
         added.and(batches.change(id, Change::Close).await)
+    }
+}
+
+/// Waits until the batch needs further items, or has ended.
+async fn await_demand(batches: &Batches, id: BatchId) -> Result<(), BatchError> {
+    let mut wait = Duration::ZERO;
+    loop {
+        let status = batches.status(id, wait).await?;
+        let ended = status.totals.succeeded + status.totals.failed;
+        if status.items.saturating_sub(ended) < LEAD_ITEMS || status.state.is_finished() {
+            return Ok(());
+        }
+        wait = CHECK_INTERVAL;
     }
 }

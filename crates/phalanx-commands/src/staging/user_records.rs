@@ -16,6 +16,12 @@ pub(super) fn read<T: DeserializeOwned>(name: &str) -> Option<T> {
     postcard::from_bytes(bytes.strip_prefix(&[FORMAT])?).ok()
 }
 
+pub(super) fn remove(name: &str) {
+    if let Some(root) = user_cache() {
+        let _ = fs::remove_file(root.join(name));
+    }
+}
+
 pub(super) fn write(name: &str, record: &impl Serialize) {
     if let Some(path) = user_cache().map(|root| root.join(name))
         && let Some(directory) = path.parent()

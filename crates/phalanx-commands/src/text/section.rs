@@ -84,10 +84,14 @@ impl Section {
             Value::Integer(number) => number.to_string(),
             Value::Boolean(flag) => flag.to_string(),
             other => {
+                let remedy = match other {
+                    Value::Float(_) | Value::Datetime(_) => ": put it in quotes, which keep its spelling",
+                    _ => "",
+                };
                 self.add_error(
                     key,
                     format!(
-                        "expected a string, an integer or a boolean, but found a value of type {}",
+                        "expected a string, an integer or a boolean, but found a value of type {}{remedy}",
                         other.type_str()
                     ),
                 );

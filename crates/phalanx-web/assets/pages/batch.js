@@ -51,6 +51,7 @@ function Actions({ batch: { id, name, state, open, failed, finished, step, each,
 function propertiesOf(batch) {
   const needs = Object.entries(batch.needs).map(([name, amount]) => `${name} ${name === "memory" ? bytes(amount) : amount}`);
   const linkToStep = (step) => html`<a href=${linkTo("batch", { name: `${batch.pipeline}:${step}` })}>${step}</a>`;
+  const linkToSteps = (steps) => steps.length > 0 && html`<span class="labels">${steps.map(linkToStep)}</span>`;
   return [
     ["Progress", html`<${Progress} batch=${batch} />`],
     ["Results", `${number(batch.succeeded)} succeeded${batch.cached ? ` (${number(batch.cached)} cached)` : ""}, ${number(batch.failed)} failed${batch.retried ? `, ${count(batch.retried, "attempt")} retried` : ""}`],
@@ -59,8 +60,9 @@ function propertiesOf(batch) {
     ["Command", batch.command && html`<code>${escapeText(commandLine(batch.command))}</code>`],
     ["Uploads", batch.uploads && `${count(batch.uploads.files, "file")} (${bytes(batch.uploads.bytes)})`],
     ["Shared", batch.shared && `${count(batch.shared.files, "file")} (${bytes(batch.shared.bytes)})`],
-    ["Items from", batch.each && linkToStep(batch.each)],
-    ["After", batch.after.length > 0 && html`<span class="labels">${batch.after.map(linkToStep)}</span>`],
+    ["Items from", batch.each && !batch.join?.length && linkToStep(batch.each)],
+    ["Joins", linkToSteps(batch.join ?? [])],
+    ["After", linkToSteps(batch.after.filter((step) => !batch.join?.includes(step)))],
     ["Job class", !batch.steps.length && escapeText(batch.class)],
     ["Needs", escapeText(needs.join(", "))],
     ["Submitted with", batch.submitted_settings && escapeText(batch.submitted_settings.summary)],

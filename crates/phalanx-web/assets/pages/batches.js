@@ -19,7 +19,7 @@ export const COLUMNS = [
   { name: "Owner", wide: true, cell: ({ owner }) => escapeText(owner) },
 ];
 
-const EMPTY = html`<p>No batches. Submit one with <code>phalanx batch run</code>.</p>`;
+const EMPTY = html`<p>No batches. Submit one with <code>phalanx run</code>.</p>`;
 
 export function Batches({ query }) {
   return html`<${PageHeader} title="Batches" /><${PagedList} label="Batches" path="batches" query=${query} columns=${COLUMNS} keyOf=${({ id }) => id} empty=${EMPTY} />`;

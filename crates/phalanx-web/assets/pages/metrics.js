@@ -13,8 +13,8 @@ const FIELDS = [{ name: "node", label: "Node", hint: "control-1" }];
 const CHARTS = [
   { series: "items", name: "Items per second" },
   { series: "failed_items", name: "Failed items per second", isBad: true },
-  { series: "calls", name: "Calls per second" },
-  { series: "failures", name: "Failed calls per second", isBad: true },
+  { series: "calls", name: "Requests to workers per second" },
+  { series: "failures", name: "Failed requests per second", isBad: true },
   { series: "tasks", name: "Tasks" },
   { series: "workers", name: "Nodes" },
   { series: "cpu_percent", name: "CPU", unit: " %", top: 100 },

@@ -131,8 +131,8 @@ function Rates() {
   return html`<section class="charts" aria-label="Items and calls">
     <${Chart} name="Items per second" samples=${series.items} seconds=${seconds} until=${updatedAt} />
     <${Chart} name="Failed items per second" samples=${series.failed_items} seconds=${seconds} until=${updatedAt} isBad />
-    <${Chart} name="Calls per second" samples=${series.calls} seconds=${seconds} until=${updatedAt} />
-    <${Chart} name="Failed calls per second" samples=${series.failures} seconds=${seconds} until=${updatedAt} isBad />
+    <${Chart} name="Requests to workers per second" samples=${series.calls} seconds=${seconds} until=${updatedAt} />
+    <${Chart} name="Failed requests per second" samples=${series.failures} seconds=${seconds} until=${updatedAt} isBad />
   </section>`;
 }
 

@@ -57,7 +57,7 @@ function Arrows({ steps, boxes, laneWidth, isWide }) {
     if (!boxes[source.step] || !boxes[target.step]) return null;
     const [path, x, y] = arrow(boxes[source.step], boxes[target.step], (source.lane + 1.5) * laneWidth, isWide);
     const isBad = ["failed", "upstream-failed", "cancelled"].includes(source.state);
-    return html`<g class="${target.each === source.step ? "each" : "after"} ${isBad ? "bad" : ""}"><path d=${path} /><path class="tip" d="M${x} ${y}l-8 -4.5v9z" /></g>`;
+    return html`<g class="${target.each === source.step || target.join?.includes(source.step) ? "each" : "after"} ${isBad ? "bad" : ""}"><path d=${path} /><path class="tip" d="M${x} ${y}l-8 -4.5v9z" /></g>`;
   };
   return html`<svg class="arrows" aria-hidden="true">
     ${steps.flatMap((target) => steps.filter(({ step }) => sourcesOf(target).includes(step)).map(draw(target)))}

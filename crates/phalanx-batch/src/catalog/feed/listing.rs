@@ -1,4 +1,4 @@
-//! Records the listing of a bucket, and starts or fails the batches that wait for it.
+//! Records the listing of a bucket or a directory, and starts or fails the batches that wait for it.
 
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, Item};

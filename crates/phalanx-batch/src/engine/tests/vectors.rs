@@ -71,6 +71,15 @@ fn fields_of_version_0_1_15_are_stable() {
 }
 
 #[test]
+fn fields_of_version_0_1_16_are_stable() {
+    use crate::model::in_place::ListedInput;
+    use crate::model::options::{Provenance, SideDirectory};
+    use crate::reuse::RefreshId;
+
+    test_kit::check_extension_vectors!("fields-0.1.16": SideDirectory, ListedInput, Provenance, RefreshId);
+}
+
+#[test]
 fn in_place_messages_are_stable() {
     use crate::engine::protocol::Call;
     type Reply = Result<crate::routes::shared::Response, crate::routes::Problem>;

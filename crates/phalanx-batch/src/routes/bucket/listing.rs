@@ -17,14 +17,10 @@ use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::pattern::Patterns;
 use crate::model::s3::{S3Input, S3Url};
 use crate::output::{Rules, is_reserved_name};
-use crate::routes::{Cluster, Subject};
+use crate::routes::{Cluster, LISTING_BYTES_MAX, Subject};
 
 /// How long a submission waits for the check of its buckets.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The maximum amount of memory for the objects of one listing. All of them are held in memory at once, because they have
-/// to be sorted. With paths of 40 bytes, the limit allows two million objects.
-const LISTING_BYTES_MAX: usize = 256 << 20;
 
 /// Checks the buckets of a batch or step that is being submitted. Returns a warning if the check cannot be completed now,
 /// or if the input of a schedule has no objects yet.

@@ -37,18 +37,19 @@ pub fn origin_of(position: u32, path: &Path, metadata: &Metadata) -> Origin {
 }
 
 /// Checks that this worker can run the batch of `store`. Performs blocking I/O.
-pub(crate) fn admit(store: &SharedStore) -> Result<(), String> {
-    check_inputs(store)?;
+pub(crate) fn admit(store: &SharedStore, spec: &Spec) -> Result<(), String> {
+    check_inputs(store, spec)?;
     store.announce_owner();
     Ok(())
 }
 
 /// Checks that this worker sees the batch's input directory. An empty directory fails the check, because it is probably a
-/// mount point with nothing mounted on it. Performs blocking I/O.
-fn check_inputs(store: &SharedStore) -> Result<(), String> {
+/// mount point with nothing mounted on it. The listing of a scheduled run reports that itself. Performs blocking I/O.
+fn check_inputs(store: &SharedStore, spec: &Spec) -> Result<(), String> {
     let Some(directory) = store.settings.input_directory.as_deref().map(as_path) else { return Ok(()) };
     let problem = match store.as_user().and_then(|_guard| fs::read_dir(directory).map(|mut it| it.next())) {
         Ok(Some(_)) => return Ok(()),
+        Ok(None) if spec.listed_directory().is_some() => return Ok(()),
         Ok(None) => "it is empty".to_owned(),
         Err(error) => error.to_string(),
     };

@@ -1,6 +1,6 @@
 //! The route of an *in-place* batch, which reads and writes its files on a shared file system.
 //!
-//! - The *marker* is a hidden directory that the submitting client creates in the output directory.
+//! - The *marker* is a hidden directory that the submitting client creates in the output directory or its side directory.
 //! - The *store* is a directory inside the marker, which holds outputs under internal names.
 //! - A *handle* identifies a file in the store. A result contains handles instead of the hashes of chunks.
 //! - A *session* runs on one worker, and gives files from the store their final names in the output directory.
@@ -11,13 +11,16 @@
 
 mod attempt;
 mod hits;
+mod listing;
 mod markers;
 mod protocol;
 mod session;
 mod store;
 mod user;
+mod walk;
 mod writer;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,18 +32,26 @@ use tokio::sync::oneshot;
 pub use self::attempt::origin_of;
 pub(crate) use self::attempt::{admit, run_attempt};
 pub(crate) use self::hits::verify_hits;
+use self::listing::Listing;
+pub(super) use self::listing::prepare;
 use self::markers::SeenMarkers;
 use self::protocol::Request;
 pub(crate) use self::protocol::{Call, Response};
 use self::session::SessionHandle;
 pub(crate) use self::store::SharedStore;
+pub use self::walk::{Selection, Walk};
 pub(super) use self::writer::{DirectoryWriter, clean};
 use super::Problem;
 use crate::model::in_place::InPlace;
 
+/// The number of listings that a worker remembers. A control node starts a forgotten one again.
+const LISTINGS_MAX: usize = 64;
+
 /// The sessions that run on one worker, keyed by the ID of their batch or pipeline.
 pub(crate) struct Sessions {
     sessions: SortedMap<BatchId, SessionHandle>,
+    /// The latest listings with their IDs, from the oldest.
+    listings: VecDeque<(u64, Listing)>,
     entropy: Arc<dyn Entropy>,
     markers: SeenMarkers,
     spawn: Arc<dyn Spawn>,
@@ -59,7 +70,13 @@ impl Reply {
 
 impl Sessions {
     pub(crate) fn new(entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
-        Self { sessions: SortedMap::new(), entropy, markers: SeenMarkers::default(), spawn }
+        Self {
+            sessions: SortedMap::new(),
+            listings: VecDeque::new(),
+            entropy,
+            markers: SeenMarkers::default(),
+            spawn,
+        }
     }
 
     /// Opens the store of a batch or pipeline, or returns why this worker cannot use it.
@@ -111,6 +128,25 @@ impl Sessions {
                     reply.send(&removed.map(|()| Response::Done).map_err(Problem::from));
                 }));
             }
+            Request::List(request) => {
+                let listing = self.listing(request.id);
+                self.spawn.spawn_blocking(Box::new(move || {
+                    let store = open_store().map_err(Problem::from);
+                    reply.send(&store.and_then(|store| listing.serve(&store, &request)));
+                }));
+            }
         }
+    }
+
+    /// Returns the listing with this ID, or a new one, and makes it the latest.
+    fn listing(&mut self, id: u64) -> Listing {
+        let position = self.listings.iter().position(|(known, _)| *known == id);
+        let (_, listing) = position.and_then(|at| self.listings.remove(at)).unwrap_or_default();
+
+        if self.listings.len() == LISTINGS_MAX {
+            self.listings.pop_front();
+        }
+        self.listings.push_back((id, listing.clone()));
+        listing
     }
 }

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_jobs::items::{BatchId, Content};
+use phalanx_jobs::items::{BatchId, Content, Item};
 use phalanx_jobs::wire::ClassId;
 use serde::{Deserialize, Serialize};
 
-use crate::model::in_place::InPlace;
+use crate::model::in_place::{InPlace, InputDirectory};
 use crate::model::options::TrackedOutput;
 use crate::output::Destination;
 use crate::routes::{Outputs, Protection, SavedOutput, Synced};
@@ -37,6 +37,26 @@ pub(crate) enum Request {
     Clean {
         removes_marker: bool,
     },
+    /// Returns the next items of an input directory. Since 0.1.16.
+    List(ListRequest),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ListRequest {
+    /// A random number that is equal for the requests of one listing.
+    pub(super) id: u64,
+    /// The directory, in the first request.
+    pub(super) start: Option<InputDirectory>,
+    /// Whether the handles of the files are their hashes.
+    pub(super) is_hashed: bool,
+    /// Whether a skipped link or special file fails the listing.
+    pub(super) is_strict: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Page {
+    pub(super) items: Vec<Item>,
+    pub(super) is_last: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -66,4 +86,6 @@ pub(crate) enum Response {
     Adopted(Vec<bool>),
     /// The items of a request that have a file which could not be saved.
     Unsaved(Vec<u64>),
+    /// A page of a listing, or why the directory cannot be listed.
+    Listed(Result<Page, String>),
 }

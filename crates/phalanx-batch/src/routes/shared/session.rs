@@ -18,13 +18,13 @@ use tokio::time::timeout;
 
 use super::Reply;
 use super::protocol::{Response, SessionRequest};
-use super::store::{SharedStore, create_private, remove_tree};
+use super::store::{SharedStore, remove_tree};
 use crate::model::error::BatchError;
 use crate::model::in_place::{PROTECTED_INPUTS, Unsaved};
 use crate::model::options::TrackedOutput;
 use crate::output::{
     Delegation, Destination, Directory, NewerFiles, Outcome, Output, STEPS, STEPS_MARKER, SaveError,
-    SaveTime, as_path, edited_output, has_unusable_name,
+    SaveTime, as_path, create_private, edited_output, has_unusable_name,
 };
 use crate::routes::{Outputs, Problem, Protection, Synced};
 
@@ -154,8 +154,13 @@ impl Session {
         let inputs = inputs.split(|byte| *byte == 0).filter(|path| !path.is_empty());
         let inputs = Vec::from_iter(inputs.map(|path| as_path(path).to_owned()));
 
+        let mut results = open_directory(&store, &scratch, "")?;
+        if let Some(side) = store.settings.side_path() {
+            results = results.with_side_directory(side).map_err(|error| error.to_string())?;
+        }
+
         Ok(Self {
-            results: open_directory(&store, &scratch, "")?.with_manifest(output).protecting(&inputs),
+            results: results.with_manifest(output).protecting(&inputs),
             earlier_steps: None,
             unsaved: SortedMap::new(),
             last_item: None,
@@ -186,8 +191,11 @@ impl Session {
             };
 
             // A request can succeed although the output directory is gone: an open directory stays writable after it was
-            // moved, and can be synced after it was deleted. So check that the marker is still at its path.
-            let response = self.store.check_marker().and(response.map_err(Problem::from));
+            // moved, and can be synced after it was deleted. So check that it and the marker are still at their paths.
+            let response = match self.store.check_marker() {
+                Ok(()) if self.results.is_displaced() => Err(Problem::MarkerDeleted),
+                checked => checked.and(response.map_err(Problem::from)),
+            };
 
             let has_failed = response.is_err();
             reply.send(&response);

@@ -1,10 +1,9 @@
 //! The *store*: a hidden directory that holds the outputs of an in-place batch. A session gives these files their final
 //! names in the output directory, and the later steps of a pipeline read them as inputs.
 
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::ops::Range;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +17,8 @@ use super::markers::{MarkerState, SeenMarkers};
 use super::user::UserGuard;
 use crate::model::in_place::InPlace;
 use crate::output::{
-    HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, edited_output, hash_of,
+    HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, create_private,
+    edited_output, hash_of,
 };
 use crate::routes::Problem;
 
@@ -35,13 +35,6 @@ pub(crate) struct SharedStore {
 
 fn check_writable(path: &Path) -> io::Result<()> {
     Ok(accessat(CWD, path, Access::WRITE_OK, AtFlags::EACCESS)?)
-}
-
-pub(super) fn create_private(path: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        created => created,
-    }
 }
 
 pub(super) fn remove_tree(path: &Path) -> io::Result<()> {
@@ -70,8 +63,8 @@ impl SharedStore {
 
         // The worker's rules on output directories apply to the canonical path. Check that path too, because a symbolic
         // link may resolve differently on this machine than on the submitter's.
-        if let Ok(real) = store.settings.path().canonicalize() {
-            launcher.check_output_directory(&real)?;
+        for path in [store.settings.path()].into_iter().chain(store.settings.side_path()) {
+            launcher.check_output_directory(&path.canonicalize().unwrap_or_else(|_| path.to_owned()))?;
         }
         match store.check_marker() {
             Ok(()) => {}
@@ -98,7 +91,9 @@ impl SharedStore {
     pub(super) fn check_marker(&self) -> Result<(), Problem> {
         let marker = self.settings.marker_path();
         let reason = match self.markers.inspect(&marker) {
-            Ok(MarkerState::Present) => match check_writable(&marker) {
+            // The output directory may have been deleted without its side directory.
+            Ok(MarkerState::Present) if !self.settings.path().exists() => return Err(Problem::MarkerDeleted),
+            Ok(MarkerState::Present) => match check_writable(&marker).and(self.check_output()) {
                 Ok(()) => return Ok(()),
                 Err(error) => format!("{}; give the workers' user write access", self.explain(&error)),
             },
@@ -110,6 +105,11 @@ impl SharedStore {
             Err(error) => self.explain(&error),
         };
         Err(reason.into())
+    }
+
+    /// Checks the output directory if the marker is not in it, and so does not show whether it is writable.
+    fn check_output(&self) -> io::Result<()> {
+        if self.settings.side_directory.is_some() { check_writable(self.settings.path()) } else { Ok(()) }
     }
 
     /// Shows the submitter who will own the results. This is only a note, so errors are ignored.
@@ -197,7 +197,7 @@ impl SharedStore {
     }
 
     /// Syncs the store directory, which makes the entries of the added files durable. The first successful call also
-    /// syncs the marker and the output directory.
+    /// syncs the marker and its parent.
     pub(super) fn sync(&self) -> io::Result<()> {
         let levels = if self.is_durable.load(Ordering::Relaxed) { 1 } else { 3 };
         for directory in self.path.ancestors().take(levels) {

@@ -49,6 +49,25 @@ impl Worker {
         Self::new(cluster, subject, cluster.find_worker(&subject.specs, avoid).await?)
     }
 
+    /// Like [`find`](Self::find), but starts again with all workers once each is in `avoid`.
+    pub(super) async fn find_any(
+        cluster: &Cluster,
+        subject: &Subject,
+        avoid: &mut Vec<NodeId>,
+    ) -> Result<Self, Problem> {
+        match Self::find(cluster, subject, avoid).await {
+            Err(_) if !avoid.is_empty() => {
+                avoid.clear();
+                Self::find(cluster, subject, &[]).await
+            }
+            found => found,
+        }
+    }
+
+    pub(super) fn name(&self) -> &NodeId {
+        &self.found.name
+    }
+
     /// Sends a request without retrying it. `file_bytes` is the total size of the files in the request, and extends the
     /// timeout.
     pub(super) async fn call(&self, request: Request, file_bytes: u64) -> Result<Response, Problem> {
@@ -78,14 +97,7 @@ impl DirectoryWriter {
         subject: &Subject,
         avoid: &mut Vec<NodeId>,
     ) -> Result<Self, Problem> {
-        let worker = match Worker::find(cluster, subject, avoid).await {
-            Err(_) if !avoid.is_empty() => {
-                avoid.clear();
-                Worker::find(cluster, subject, &[]).await?
-            }
-            found => found?,
-        };
-
+        let worker = Worker::find_any(cluster, subject, avoid).await?;
         let session = cluster.random();
         let output = subject.specs[0].fields.get().ok().flatten();
         if let Err(problem) = worker.call(Request::Open { session, output }, 0).await {

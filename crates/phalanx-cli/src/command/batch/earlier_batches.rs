@@ -1,4 +1,4 @@
-//! Finds the work that an earlier run of a Python script has left in the cluster.
+//! Finds the work that an earlier run of a command or of a Python script has left in the cluster.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -6,8 +6,10 @@ use std::time::Duration;
 use phalanx::{BatchError, BatchErrorKind, BatchState};
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_batch::internal::{
-    Activity, Amendment, CacheSalt, Filter, Patch, ResultReader, Status, WorkIdentity,
+    Activity, Amendment, CacheSalt, Change, Filter, Patch, Provenance, Refresh, ResultReader, Spec, Status,
+    WorkIdentity,
 };
+use phalanx_commands::staging::part::Part;
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::access::GetIdentity;
 use serde::{Deserialize, Serialize};
@@ -24,26 +26,82 @@ pub(super) async fn attach(
     identity: WorkIdentity,
     patch: Patch,
 ) -> Result<Option<Status>, BatchError> {
+    let Some(status) = find_own(connection, name).await? else { return Ok(None) };
+    if status.spec.fields.get().ok().flatten() == Some(identity) {
+        return resume(connection, &status, patch).await.map(|()| Some(status));
+    }
+
+    let problem = format!(
+        "has another function, input or environment; choose another name, or cancel it and run `phalanx \
+             batch rm {name}`"
+    );
+    Err(name_conflict(name, &problem))
+}
+
+/// Prepares the repetition of a command whose batch has a name. Returns that batch if it still runs, and otherwise frees the name.
+///
+/// The finished batch is removed only if the cluster would accept the new `parts`.
+pub(super) async fn take_over(
+    connection: &Connection,
+    name: &str,
+    provenance: Provenance,
+    parts: &[Part],
+) -> Result<Option<Status>, BatchError> {
+    let Some(status) = find_own(connection, name).await? else { return Ok(None) };
+    let earlier = status.parts()[0].spec.fields.get::<Provenance>().ok().flatten();
+    if earlier.is_none_or(|earlier| earlier.source != provenance.source) {
+        // The cluster refuses the name, with advice.
+        return Ok(None);
+    }
+
+    if !status.state.is_finished() {
+        if earlier == Some(provenance) && !parts.iter().any(|part| part.spec.has::<Refresh>()) {
+            return Ok(Some(status));
+        }
+        let problem = format!(
+            "still runs with an earlier definition or earlier inputs; wait for it, or stop it with `phalanx batch cancel \
+             {name}`, and then repeat this command"
+        );
+        return Err(name_conflict(name, &problem));
+    }
+
+    for part in parts {
+        connection.batches.check(renamed(&part.spec, &format!("check-{}", parts[0].id))).await?;
+    }
+    connection.batches.persistent().change(status.id, Change::Remove).await?;
+    Ok(None)
+}
+
+/// Returns a spec whose batch or pipeline has another name.
+fn renamed(spec: &Spec, name: &str) -> Spec {
+    let mut spec = Spec { name: name.to_owned(), ..spec.clone() };
+    if let Some(step) = &mut spec.step {
+        name.clone_into(&mut step.pipeline);
+        spec.name = format!("{name}:{}", step.name);
+    }
+    spec
+}
+
+/// Returns the submitted batch with this name, if there is one. Fails unless it is the caller's.
+async fn find_own(connection: &Connection, name: &str) -> Result<Option<Status>, BatchError> {
     let status = match connection.batches.persistent().find(name).await {
-        Ok(status) if status.state != BatchState::Submitting => status,
+        Ok(status) if status.state != BatchState::Submitting && status.spec.name == name => status,
         Err(error) if error.kind() != BatchErrorKind::NotFound => return Err(error),
         _ => return Ok(None),
     };
+
     let caller = connection.cx.after_failover().await.invoke(GetIdentity {}).await;
     let caller = caller.map_err(|error| BatchError::new(BatchErrorKind::Unavailable, error.message))?;
     // The owner's name is in parentheses if the caller has used the cluster's secret.
     let names = [format!("({})", caller.name), caller.user.unwrap_or_default(), caller.name];
-    let problem = if !names.contains(&status.owner) {
-        format!("is owned by {}; choose another name", status.owner)
-    } else if status.spec.fields.get().ok().flatten() != Some(identity) {
-        format!(
-            "has another function, input or environment; choose another name, or cancel it and run `phalanx \
-             batch rm {name}`"
-        )
-    } else {
-        return resume(connection, &status, patch).await.map(|()| Some(status));
-    };
-    Err(BatchError::new(BatchErrorKind::Conflict, format!("a batch named {name} exists, and {problem}")))
+    if !names.contains(&status.owner) {
+        return Err(name_conflict(name, &format!("is owned by {}; choose another name", status.owner)));
+    }
+    Ok(Some(status))
+}
+
+fn name_conflict(name: &str, problem: &str) -> BatchError {
+    BatchError::new(BatchErrorKind::Conflict, format!("a batch named {name} exists, and {problem}"))
 }
 
 async fn resume(connection: &Connection, status: &Status, mut patch: Patch) -> Result<(), BatchError> {

@@ -2,18 +2,52 @@
 
 use std::path::Path;
 
-use phalanx_batch::internal::{DirectoryReport, Finding, FindingKind, Rules};
-use phalanx_commands::staging::directory::{REPLACED, SavedTotals, describe_finding};
+use phalanx_batch::internal::{DirectoryReport, Finding, FindingKind, Rules, replaced_path};
+use phalanx_commands::staging::directory::{Directory, SavedTotals, describe_finding};
 
 use super::views::quote;
 use crate::output::plural;
 
+fn shown(path: &Path) -> String {
+    let current = std::env::current_dir().unwrap_or_default();
+    quote(path.strip_prefix(current).unwrap_or(path).as_os_str().as_encoded_bytes())
+}
+
+/// Reports the files that an earlier edition had kept in the directory at `path`, and that are now in its side directory.
+pub(super) fn report_conversion(directory: &Directory, path: &Path) {
+    if directory.converted_files() > 0 {
+        let kept = shown(&replaced_path(path, directory.side_directory()));
+        errln!("moved {} that earlier runs had kept to {kept}", plural(directory.converted_files(), "file"));
+    }
+}
+
 /// Prints the notes about the directory at `path`, and returns the warnings for the caller to handle.
-pub(super) fn report(contents: &DirectoryReport, path: &Path, rules: Rules) -> Vec<String> {
-    let SavedTotals { superseded, obsolete, .. } = contents.totals;
-    let kept = quote(path.join(REPLACED).as_os_str().as_encoded_bytes());
-    if superseded + obsolete > 0 {
-        errln!("moved {} to {kept}", plural(superseded + obsolete, "earlier result"));
+pub(super) fn report(
+    contents: &DirectoryReport,
+    path: &Path,
+    side_directory: Option<&Path>,
+    rules: Rules,
+) -> Vec<String> {
+    let SavedTotals { replaced, superseded, obsolete, .. } = contents.totals;
+    let kept = match side_directory {
+        Some(_) => shown(&replaced_path(path, side_directory)),
+        None => quote(replaced_path(path, None).as_os_str().as_encoded_bytes()),
+    };
+
+    if side_directory.is_some() {
+        if superseded > 0 {
+            errln!("replaced {}", plural(superseded, "earlier result"));
+        }
+        if obsolete > 0 {
+            errln!("moved {} that this run does not have to {kept}", plural(obsolete, "earlier result"));
+        }
+    } else if replaced + obsolete > 0 {
+        if superseded + obsolete > 0 {
+            errln!("moved {} to {kept}", plural(superseded + obsolete, "earlier result"));
+        }
+        errln!(
+            "phalanx: note: recursive patterns such as **/* also find the old files in {kept}; `phalanx run` avoids that"
+        );
     }
 
     let describe = |kind: &FindingKind| match kind {

@@ -62,9 +62,6 @@ pub(super) struct ProgramArguments {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Reproducibility")]
 pub(super) struct DeclarationArguments {
-    /// With 2027, results and their names depend neither on where the batch runs nor on --cache
-    #[arg(long, value_name = "YEAR")]
-    edition: Option<u32>,
     /// Set an environment variable, whose value may have placeholders, or pass on one of yours; can be repeated
     #[arg(long, value_name = "NAME[=VALUE]")]
     env: Vec<String>,
@@ -87,7 +84,6 @@ impl DeclarationArguments {
     pub(super) fn form(&self) -> Result<BatchForm, Failure> {
         let absolute = |paths: &[LocalPath]| paths.iter().map(std::path::absolute).collect::<Result<_, _>>();
         let mut form = BatchForm {
-            edition: self.edition,
             refresh: self.refresh,
             untracked: absolute(&self.untracked)?,
             ..BatchForm::default()

@@ -53,6 +53,20 @@ pub(super) fn program_hint(command: &[OsString]) -> Option<String> {
     Some(format!("{name} was taken as the program; if it is {remedy}"))
 }
 
+/// Returns a hint if the items of a batch or step name local files that are not sent.
+pub(super) fn input_hint(parts: &[Part], has_edition_2028: bool) -> Option<String> {
+    let part = parts.iter().find(|part| part.unsent_input.is_some() && part.command.directory.is_none())?;
+    let name = quote(part.unsent_input.as_ref()?.as_os_str().as_encoded_bytes());
+    let remedy = if has_edition_2028 {
+        "write {in} in the command, or $in in a script"
+    } else {
+        "add --file-columns 1"
+    };
+    Some(format!(
+        "{name} is a local file, but items start in a fresh directory: to send each item's file, {remedy}"
+    ))
+}
+
 /// Returns a hint if the command of a batch names a local file that its items cannot read or start. If
 /// `shares_directory` is set, the items need no upload.
 pub(super) fn file_hint(parts: &[Part], shares_directory: bool) -> Option<String> {
@@ -68,7 +82,7 @@ pub(super) fn file_hint(parts: &[Part], shares_directory: bool) -> Option<String
             (position == 0 && file.permissions().mode() & 0o111 == 0)
                 .then(|| format!("run `chmod +x {name}`")),
             (!is_sent && !shares_directory)
-                .then(|| format!("if workers lack it, send it with `phalanx batch run --upload {name}`")),
+                .then(|| format!("if workers lack it, send it with --upload {name}")),
         ];
         let remedies = Vec::from_iter(remedies.into_iter().flatten()).join("; ");
         (!remedies.is_empty()).then(|| format!("{name} is a local file: {remedies}"))

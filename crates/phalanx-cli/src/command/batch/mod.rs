@@ -1,6 +1,7 @@
 //! `phalanx batch`: runs a command for each of many items, and collects the results.
 
 mod add;
+mod advice;
 mod bridge;
 mod cache;
 mod call_files;
@@ -45,6 +46,7 @@ use phalanx_operator::api::batches::{
 
 pub(crate) use self::flags::{ScheduleArguments, read_definition};
 use self::name_list::NameList;
+pub(crate) use self::run::Run;
 pub(crate) use self::single_command::Submit;
 pub(crate) use self::template::apply_schedule;
 pub(crate) use self::views::{command_line, dependencies, rounded, usage_cells};
@@ -55,8 +57,8 @@ use crate::output::{print, print_table};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Run a command once for each number, file, line or row, or a pipeline of such steps
-    Run(Box<run::Run>),
+    /// Like `phalanx run`, but with the defaults of earlier versions, unless an edition is given
+    Run(Box<run::BatchRun>),
     /// Show a batch's progress until it has finished; exit with 1 unless all items succeeded
     Wait(results::Wait),
     /// List batches, and pipelines with their steps
@@ -85,7 +87,7 @@ pub(crate) enum Command {
     Add(add::Add),
     /// Remove finished batches, with their results and files
     Rm(NameList),
-    /// Show or clear the results that `batch run --cache` reuses
+    /// Show or clear the results that `phalanx run --cache` reuses
     #[command(subcommand)]
     Cache(cache::Command),
     /// Serve the Python package, which starts this command
@@ -142,7 +144,7 @@ pub(crate) struct Selection {
 
 impl Command {
     pub(crate) fn has_hosts(&self) -> bool {
-        matches!(self, Self::Run(run) if run.has_hosts())
+        matches!(self, Self::Run(run) if run.run.has_hosts())
     }
 
     pub(crate) async fn run(self) -> Result<(), Failure> {

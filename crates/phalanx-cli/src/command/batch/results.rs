@@ -16,6 +16,7 @@ use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::advice::{Advice, Delivery};
 use super::connection::Connection;
 use super::earlier_files;
 use super::follow::Reader;
@@ -68,7 +69,13 @@ impl Wait {
         let batch = BatchView::from(&status);
         self.format.done(&batch)?;
         let doubts = report_published(&status, self.format.output, self.warnings.strict);
-        summarize(&connection, &status, self.format.output).await.and(self.warnings.results(&batch, &doubts))
+
+        let is_published = status.parts()[0].spec.route().results.is_published();
+        let delivery = if is_published { Delivery::Published } else { Delivery::Stored };
+        let advice = Advice::new(&self.target, &status.spec.name, delivery);
+        summarize(&connection, &status, &advice, self.format.output)
+            .await
+            .and(self.warnings.results(&batch, &doubts))
     }
 }
 
@@ -76,6 +83,7 @@ impl Wait {
 pub(super) async fn summarize(
     connection: &Connection,
     status: &Status,
+    advice: &Advice<'_>,
     format: Format,
 ) -> Result<(), Failure> {
     let (batch, name) = (BatchView::from(status), &status.spec.name);
@@ -118,21 +126,30 @@ pub(super) async fn summarize(
     }
     let is_unlisted = status.parts().iter().any(|part| listing_failure(part).is_some());
     if !connection.is_local && (is_unlisted || (!is_spent && !cannot_save)) {
-        lines.extend(
-            (batch.failed > 0).then(|| format!("see their output with `phalanx batch logs {name} --failed`")),
-        );
+        if batch.failed > 0 {
+            lines.push(format!(
+                "see their output with `{}`",
+                advice.command(&format!("logs {name} --failed"))
+            ));
+        }
+
         // A step that an earlier one has blocked continues only with that one.
         let blocked = batch.pipeline.as_ref().filter(|_| status.state == BatchState::UpstreamFailed);
-        let retry = format!("`phalanx batch retry {}`", blocked.unwrap_or(name));
-        lines.push(match (status.state.is_finished(), batch.remaining) {
-            (false, _) => {
-                format!("the {noun} has not finished; keep waiting with `phalanx batch wait {name}`")
+        let retry = format!("`{}`", advice.retry(blocked.unwrap_or(name)));
+        let unfinished = plural(batch.remaining, "item");
+        lines.push(match (status.state.is_finished(), batch.failed, batch.remaining) {
+            (false, ..) => format!("the {noun} has not finished; keep waiting with `{}`", advice.wait()),
+            (true, 0, 0) => format!("continue with {retry}"),
+            (true, _, 0) => format!("run them again with {retry}"),
+            (true, 0, _) => format!("{unfinished} did not finish; continue with {retry}"),
+            (true, failed, _) => {
+                format!(
+                    "{} failed, and {unfinished} did not finish; continue with {retry}",
+                    plural(failed, "item")
+                )
             }
-            (true, 0) if batch.failed > 0 => format!("run them again with {retry}"),
-            (true, 0) => format!("continue with {retry}"),
-            (true, count) => format!("{} did not finish; continue with {retry}", plural(count, "item")),
         });
-        lines.extend(status.steps.iter().chain([status]).filter_map(super::retry::hint));
+        lines.extend(status.steps.iter().chain([status]).filter_map(|part| super::retry::hint(part, advice)));
     }
     Err(Failure::failed(lines.join("\n")))
 }
@@ -188,7 +205,7 @@ pub(super) fn report_published(status: &Status, format: Format, is_strict: bool)
     let own = Rules::of(specs());
     let rules = Rules { is_strict: own.is_strict || is_strict, ..own };
     let warnings = if place.keeps_replaced_files() {
-        earlier_files::report(&report, &path, rules)
+        earlier_files::report(&report, &path, place.side_directory(), rules)
     } else {
         // A strict batch replaces only earlier results, but a control node of 0.1.15 does not count them as such.
         earlier_files::report_bucket(&report, Rules { allows_replacing: own.is_strict, ..rules })
@@ -305,7 +322,7 @@ impl Logs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A file appears only once it is complete and verified, and all files are synced to the disk before the command \
-succeeds. A different file of the same name moves to DIR/.replaced. \
+succeeds. A different file of the same name moves to .DIR.phalanx-kept, or before the edition 2028 to DIR/.replaced. \
 Repeat the command to resume: files that are already there are not downloaded again.
 For a pipeline, saves the files of each final step in DIR/STEP. Name PIPELINE:STEP for any other step. \
 With an edition, saves every step that is not temporary.
@@ -358,7 +375,8 @@ impl Get {
         if !self.failed {
             refuse_download(&status)?;
         }
-        let directory = open_directory(&self.directory)?.tracking_download(&status);
+        let directory = open_directory(&self.directory)?.tracking_download(&status)?;
+        earlier_files::report_conversion(&directory, &self.directory);
         let progress = Progress::new(self.format.output);
         let mut reader =
             Reader { filter, directory: Some(&directory), ..Reader::new(&connection, status.id, &progress) };
@@ -406,7 +424,8 @@ impl Get {
 
         let is_strict = self.warnings.strict || batch.strict;
         let rules = Rules { is_strict, is_tracked: directory.is_tracked(), ..Rules::default() };
-        let warned = self.warnings.results(&batch, &earlier_files::report(&report, &self.directory, rules));
+        let doubts = earlier_files::report(&report, &self.directory, directory.side_directory(), rules);
+        let warned = self.warnings.results(&batch, &doubts);
         if errors > 0 && status.spec.is_temporary() {
             errln!(
                 "phalanx: the files of a temporary step are deleted once the steps after it have succeeded"
@@ -414,7 +433,8 @@ impl Get {
         }
         check_downloads(&connection, errors)?;
         if reports_end {
-            summarize(&connection, &status, self.format.output).await.and(warned)
+            let advice = Advice::new(&self.target, name, Delivery::Download(&self.directory));
+            summarize(&connection, &status, &advice, self.format.output).await.and(warned)
         } else {
             warned
         }

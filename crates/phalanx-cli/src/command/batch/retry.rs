@@ -10,6 +10,7 @@ use phalanx_operator::api::batches::{FileTotals, SettingsForm, amend, find};
 use phalanx_operator::api::schedules::{ListSchedules, ScheduleView};
 use phalanx_operator::forms::TimeSpan;
 
+use super::advice::Advice;
 use super::connection::Connection;
 use super::flags::ResourceArguments;
 use super::progress::Progress;
@@ -143,7 +144,7 @@ async fn mention_schedule(connection: &Connection, run: &str, amends_settings: b
 }
 
 /// Suggests a retry with new settings, if the causes of a batch's or step's failures call for them.
-pub(super) fn hint(Status { spec, totals, .. }: &Status) -> Option<String> {
+pub(super) fn hint(Status { spec, totals, .. }: &Status, advice: &Advice<'_>) -> Option<String> {
     let has = |is_cause: fn(Cause) -> bool| totals.failures.iter().any(|group| is_cause(group.cause));
     let memory = match spec.retry_policy().max_memory {
         0 => spec.needs.get("memory").filter(|bytes| *bytes > 0.0).map(|bytes| ("memory", bytes as u64)),
@@ -157,15 +158,15 @@ pub(super) fn hint(Status { spec, totals, .. }: &Status) -> Option<String> {
     let timeout = spec.timeout.filter(|_| has(|cause| cause == Cause::Timeout));
     let timeout = timeout.map(|time| ("time", format!("--timeout {}", TimeSpan(time * 2))));
     let (nouns, flags): (Vec<_>, Vec<_>) = memory.into_iter().chain(timeout).unzip();
-    let command = format!("phalanx batch retry {}", spec.name);
+    let retry = |flags: &str| advice.retry(&format!("{} {flags}", spec.name));
     if !flags.is_empty() {
         return Some(format!(
-            "give them more {} with `{command} {}`{condition}",
+            "give them more {} with `{}`{condition}",
             nouns.join(" and "),
-            flags.join(" ")
+            retry(&flags.join(" "))
         ));
     }
     let has_uploads = spec.uploads().is_some() || FileTotals::of(spec)[0].is_some();
     (has_uploads && has(|cause| matches!(cause, Cause::Exit(_) | Cause::Signal(_))))
-        .then(|| format!("if you correct an uploaded file, send it with `{command} --upload PATH`"))
+        .then(|| format!("if you correct an uploaded file, send it with `{}`", retry("--upload PATH")))
 }

@@ -1,9 +1,8 @@
-//! `phalanx batch run`: submits a batch or a pipeline and, unless it detaches, collects the results.
+//! `phalanx run` and `phalanx batch run`: submits a batch or a pipeline and, unless it detaches, collects the results.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::mem::take;
-use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,13 +12,14 @@ use phalanx::{BatchErrorKind, BatchState, Entropy, SystemEntropy};
 use phalanx_batch::internal::{
     CLEANUP_TIMEOUT, Change, DirectoryReport, Filter, Outcome, Rules, Start, Status,
 };
-use phalanx_commands::form::{BatchForm, CacheSetting};
+use phalanx_commands::form::{BatchForm, CacheSetting, EDITION};
 use phalanx_commands::local_files::LocalFiles;
 use phalanx_commands::staging::definition::{Definition, LocalAccess};
 use phalanx_commands::staging::dependencies::Dependency;
 use phalanx_commands::staging::directory::{Directory, check_step_output, finish_directory, open_directory};
 use phalanx_commands::staging::last_run::KeyInputs;
 use phalanx_commands::staging::part::Part;
+use phalanx_commands::staging::refresh::PendingRefresh;
 use phalanx_commands::staging::source::SourceOptions;
 use phalanx_commands::staging::stream::ItemStream;
 use phalanx_jobs::items::BatchId;
@@ -28,6 +28,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tokio::time::timeout;
 
+use super::advice::{Advice, Delivery};
 use super::connection::Connection;
 use super::flags::{
     DeclarationArguments, ProgramArguments, ResourceArguments, ScheduleArguments, SchedulingArguments,
@@ -37,7 +38,7 @@ use super::follow::Reader;
 use super::live::LiveReader;
 use super::local::{HostArguments, Local, Options};
 use super::login_node::use_login_context;
-use super::mistakes::{file_hint, flag_warning, program_hint};
+use super::mistakes::{file_hint, flag_warning, input_hint, program_hint};
 use super::printer::Printer;
 use super::progress::Progress;
 use super::results::{check_downloads, report_files, report_published, summarize};
@@ -46,9 +47,8 @@ use super::stalls::stalled;
 use super::submit::submit;
 use super::template::{apply_schedule, set_trial_tick};
 use super::views::DEFAULT_RETENTION;
-use super::views::quote;
 use super::warnings::{self, Warnings};
-use super::{dry_run, earlier_files, earlier_steps};
+use super::{dry_run, earlier_batches, earlier_files, earlier_steps};
 use crate::command::interrupts::{Interrupts, signalled};
 use crate::exit::{Exit, Failure};
 use crate::local_path::{LocalPath, Location};
@@ -64,18 +64,17 @@ appended. No shell is involved.
 A batch file is TOML whose keys are these flags, and `command`. Its [steps.NAME] tables form a pipeline: \
 after = [\"STEP\"] waits for a step, whose files are then in {inputs}, and each = \"STEP\" takes its files as items. \
 each-item takes all files of an item together with its values, and each-line takes lines. \
-join = [\"A\", \"B\"] pairs the items of steps by name. With an edition, --out saves each step that is not temporary \
-in DIR/STEP. Otherwise it saves the final steps in \
-DIR/STEP. With --local, --ssh or --slurm, it keeps the others in DIR/.steps/STEP, unless they are temporary.
+join = [\"A\", \"B\"] pairs the items of steps by name. --out saves each step that is not temporary in DIR/STEP.
+Each item starts in a fresh directory: send scripts with --upload, and pass environment variables with --env.
 --cache does not notice changes of installed programs, of files that items read by absolute path, or of the \
-network: use --depends, --refresh or a new SALT. With --local, cached items start in a fresh directory, so upload their scripts.
-With --every, local files are captured once, and every run uses those copies.
+network: use --depends, --refresh or a new SALT.
+With --every, local files are captured once. With --in-place, each run lists the directory of --each again.
 Ctrl-C cancels the batch. If the terminal or the connection is lost, the batch continues.
-Examples: phalanx batch run --each photos --out thumbs -- convert {in} -resize 200 {out}
-          phalanx batch run --name sweep --range 1..1000 --upload sim.py --detach -- python3 sim.py {}
-          phalanx batch run -- train --rate {1} --depth {2} ::: 0.1 0.01 ::: 4 8
-          phalanx batch run -f pipeline.toml --out results
-          phalanx batch run --name backup --every '30 2 * * *' --tz Europe/Berlin -- backup.sh")]
+Examples: phalanx run --each photos --out thumbs -- convert {in} -resize 200 {out}
+          phalanx run --name sweep --range 1..1000 --upload sim.py --detach -- python3 sim.py {}
+          phalanx run -- train --rate {1} --depth {2} ::: 0.1 0.01 ::: 4 8
+          phalanx run -f pipeline.toml --out results
+          phalanx run --name backup --every '30 2 * * *' --tz Europe/Berlin -- backup.sh")]
 pub(crate) struct Run {
     /// Program and arguments, optionally followed by lists of values that each start with :::
     #[arg(trailing_var_arg = true, required_unless_present_any = ["image", "file", "script"])]
@@ -152,6 +151,33 @@ pub(crate) struct Run {
     scheduling: SchedulingArguments,
     #[command(flatten)]
     schedule: ScheduleArguments,
+    #[arg(skip)]
+    edition: EditionRule,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BatchRun {
+    #[command(flatten)]
+    pub(super) run: Run,
+    /// Set of defaults: 2027, or 2028 as in `phalanx run`. Without one, results depend on where the batch runs and on --cache
+    #[arg(long, value_name = "YEAR", help_heading = "Reproducibility")]
+    edition: Option<u32>,
+}
+
+impl BatchRun {
+    pub(super) async fn run(self) -> Result<(), Failure> {
+        Run { edition: EditionRule::Flag(self.edition), ..self.run }.run().await
+    }
+}
+
+/// The way in which a command gets its edition.
+#[derive(Debug, Clone, Copy, Default)]
+enum EditionRule {
+    /// Flags have the edition of `phalanx run`, and a batch file must state one.
+    #[default]
+    Required,
+    /// The value of `--edition`, which overrides that of a batch file.
+    Flag(Option<u32>),
 }
 
 /// The open directories in which a run saves files, and the paths that must not change meanwhile.
@@ -159,6 +185,7 @@ struct RunPaths {
     results: Option<Directory>,
     earlier_steps: Option<Directory>,
     dependencies: Vec<Dependency>,
+    refreshes: Vec<PendingRefresh>,
 }
 
 impl Run {
@@ -166,7 +193,7 @@ impl Run {
         self.hosts.is_given()
     }
 
-    pub(super) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
         if let Some(warning) = flag_warning::<Self>(&self.command) {
             errln!("phalanx: warning: {warning}");
         }
@@ -221,6 +248,8 @@ impl Run {
                 Definition::of_flags(form, take(&mut self.command), source)
             }
         };
+        definition.form.edition = self.edition(&definition)?;
+        definition.form.dry_run = self.dry_run;
         definition.has_hosts = self.has_hosts();
         definition.accepts_stream = (self.local || self.has_hosts()) && !self.dry_run;
         definition.warnings = warnings::sink();
@@ -271,9 +300,19 @@ impl Run {
         Ok(definition)
     }
 
+    fn edition(&self, definition: &Definition) -> Result<Option<u32>, Failure> {
+        match (self.edition, definition.form.edition) {
+            (EditionRule::Flag(flag), stated) => Ok(flag.or(stated)),
+            (EditionRule::Required, None) if self.file.is_some() => Err(Failure::usage(format!(
+                "the batch file states no edition: add the line `edition = {EDITION}` at its top"
+            ))),
+            (EditionRule::Required, stated) => Ok(stated.or(Some(EDITION))),
+        }
+    }
+
     async fn execute(self, definition: &Definition, local: Option<&Local>) -> Result<(), Failure> {
         if self.schedule.every.is_some() {
-            return apply_schedule(definition, &self.target, self.format, self.dry_run).await;
+            return apply_schedule(definition, &self.target, self.format).await;
         }
         let (form, id) = (&definition.form, BatchId(SystemEntropy::new().bits64()));
         let schedule = form.schedule().map_err(|error| definition.locate(&error))?;
@@ -306,26 +345,47 @@ impl Run {
         if let Some(local) = local {
             Box::pin(local.start_workers(&self.target, &parts)).await?;
         }
+        let refreshes = self.attach_refreshes(definition, &mut parts)?;
         if self.dry_run {
             return dry_run::run(&self.target, definition, parts, self.format.output).await;
         }
+
         let connection = Connection::open(&self.target).await?;
         use_login_context(&self.target, &connection, &mut parts).await?;
         let has_directory = parts.iter().any(|part| part.command.directory.is_some());
         let inherits_directory =
             parts[0].spec.inheritance().directory && (self.hosts.slurm || local_files.is_some());
-        let hint = file_hint(&parts, has_directory || inherits_directory);
-        let paths = self.open_paths(&parts, local_files.as_ref())?;
+        let hint = input_hint(&parts, form.has_edition_2028());
+        let hint = hint.or_else(|| file_hint(&parts, has_directory || inherits_directory));
+        let mut paths = RunPaths { refreshes, ..self.open_paths(&parts, local_files.as_ref())? };
         let key_inputs =
             Vec::from_iter(parts.iter().filter_map(|part| KeyInputs::of(definition, part, self.local)));
+
+        let is_repeatable = form.has_edition_2028() && form.name.as_ref() == Some(&name) && !self.local;
+        let running =
+            if is_repeatable { claim_name(&connection, definition, &name, &mut parts).await? } else { None };
         let stream = parts[0].stream.take();
         let objects = parts[0].source.objects.take();
 
         let mut interrupts = Interrupts::listen()?;
-        let start = Some(Start { is_open: form.open || stream.is_some() });
-        let items =
-            submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
-        key_inputs.iter().for_each(KeyInputs::save);
+        let (id, items) = if let Some(status) = &running {
+            errln!(
+                "phalanx: note: batch {name} is already submitted with this definition, and has not finished"
+            );
+            // That batch has begun with its own view of these.
+            paths.dependencies.clear();
+            paths.refreshes.clear();
+            (status.id, status.items)
+        } else {
+            if !self.detach {
+                paths.refreshes.iter().for_each(PendingRefresh::begin);
+            }
+            let start = Some(Start { is_open: form.open || stream.is_some() });
+            let items =
+                submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
+            key_inputs.iter().for_each(KeyInputs::save);
+            (id, items)
+        };
 
         if !self.detach {
             let hint = hint.as_deref();
@@ -344,7 +404,8 @@ impl Run {
                 (0, None) => (plural(items, "item"), "batch"),
                 (steps, _) => (plural(steps, "step"), "pipeline"),
             };
-            errln!("submitted {what}; follow the {noun} with `phalanx batch wait {name}`");
+            let submitted = if running.is_some() { String::new() } else { format!("submitted {what}; ") };
+            errln!("{submitted}follow the {noun} with `phalanx batch wait {name}`");
             if let Some(url) = &form.out {
                 errln!("the workers upload its results to {url}");
             } else if !form.local.in_place && !form.open {
@@ -353,6 +414,25 @@ impl Run {
             }
             print(&format!("{name}\n"))
         })
+    }
+
+    /// Makes each cached batch or step start its refresh, or continue one that an earlier run has left incomplete.
+    fn attach_refreshes(
+        &self,
+        definition: &Definition,
+        parts: &mut [Part],
+    ) -> Result<Vec<PendingRefresh>, Failure> {
+        let mut refreshes = Vec::new();
+        for part in parts {
+            if let Some(inputs) = KeyInputs::of(definition, part, self.local) {
+                refreshes.extend(PendingRefresh::attach(definition, part, &inputs)?);
+            }
+        }
+
+        if refreshes.iter().any(|refresh| refresh.is_continued) {
+            errln!("phalanx: note: an earlier --refresh may be incomplete, so only its results are reused");
+        }
+        Ok(refreshes)
     }
 
     /// Returns the directory below which the files of a batch or step are saved, if they are.
@@ -366,7 +446,7 @@ impl Run {
 
     fn open_paths(&self, parts: &[Part], files: Option<&Arc<LocalFiles>>) -> Result<RunPaths, Failure> {
         let dependencies = parts.iter().flat_map(|part| part.dependencies.clone()).collect();
-        let mut paths = RunPaths { results: None, earlier_steps: None, dependencies };
+        let mut paths = RunPaths { results: None, earlier_steps: None, dependencies, refreshes: Vec::new() };
         let Some(out) = self.out.as_deref() else { return Ok(paths) };
 
         let open = |path: &Path| {
@@ -374,7 +454,8 @@ impl Run {
         };
 
         let results =
-            open(out)?.tracking(&parts[0].spec).protecting(parts.iter().flat_map(|part| &part.inputs));
+            open(out)?.tracking(&parts[0].spec)?.protecting(parts.iter().flat_map(|part| &part.inputs));
+        earlier_files::report_conversion(&results, out);
         paths.results = Some(results);
         if self.local && earlier_steps::select(parts).next().is_some() {
             paths.earlier_steps = Some(open(&earlier_steps::create(out)?)?);
@@ -457,11 +538,19 @@ impl Run {
             doubts.iter().for_each(|text| warnings::print(text));
         }
 
-        let reattach = match &self.out {
-            Some(out) => format!("phalanx batch get {name} {} --follow", quote(out.as_os_str().as_bytes())),
-            None => format!("phalanx batch logs {name} --follow"),
+        let delivery = match self.out.as_deref() {
+            Some(out) => Delivery::Download(out),
+            None if form.local.in_place || form.out.is_some() => Delivery::Published,
+            None => Delivery::Stored,
         };
-        let continues = format!("batch {name} continues in the cluster; reattach with `{reattach}`");
+        if connection.is_local && saved != Outcome::Complete && !matches!(delivery, Delivery::Stored) {
+            let remedy =
+                if form.uses_cache() { "" } else { "; with --cache, a repetition skips the finished items" };
+            errln!("the saved results are incomplete: repeat the command to finish them{remedy}");
+        }
+
+        let advice = Advice::new(&self.target, name, delivery);
+        let continues = format!("batch {name} continues in the cluster; reattach with `{}`", advice.follow());
         let status = match outcome {
             Ok(Ok(status)) => status,
             Ok(Err(failure)) if failure.is_broken_pipe() => {
@@ -472,7 +561,7 @@ impl Run {
             }
             Ok(Err(failure)) => return Err(failure.with_hint(&continues)),
             Err(signal) if signal == Signal::INT.as_raw() && !connection.is_local => {
-                return Err(signalled(signal, &cancel(connection, id, name, interrupts).await));
+                return Err(signalled(signal, &cancel(connection, (id, name), &advice, interrupts).await));
             }
             Err(signal) => return Err(signalled(signal, &continues)),
         };
@@ -489,8 +578,10 @@ impl Run {
         // The items of a failed batch may still be retried.
         if status.state == BatchState::Succeeded {
             doubts.extend(BTreeSet::from_iter(paths.dependencies.iter().filter_map(Dependency::end_run)));
+            paths.refreshes.iter().for_each(PendingRefresh::end);
         }
-        let summary = summarize(connection, &status, format).await.and(check_downloads(connection, errors));
+        let summary =
+            summarize(connection, &status, &advice, format).await.and(check_downloads(connection, errors));
         let hint = hint.filter(|_| status.totals.succeeded == 0 && status.totals.failed > 0);
         let summary = summary.map_err(|failure| failure.with_optional_hint(hint));
         summary.and(self.warnings.results(&BatchView::from(&status), &doubts))
@@ -528,8 +619,21 @@ impl Run {
             is_cached: form.uses_cache(),
             allows_replacing: false,
         };
-        Ok(earlier_files::report(&report, out, rules))
+        Ok(earlier_files::report(&report, out, directory.side_directory(), rules))
     }
+}
+
+/// Marks `parts` so that a repeated command recognizes them, and takes over the name from an earlier run of this one. Returns that
+/// run's batch if it has not finished.
+async fn claim_name(
+    connection: &Connection,
+    definition: &Definition,
+    name: &str,
+    parts: &mut [Part],
+) -> Result<Option<Status>, Failure> {
+    let provenance = definition.provenance(parts).await?;
+    parts[0].spec.fields.set(&provenance).map_err(|error| Failure::usage(error.to_string()))?;
+    Ok(earlier_batches::take_over(connection, name, provenance, parts).await?)
 }
 
 /// Runs `following` while the rest of a pipe is added to the batch. After an invalid item, the earlier ones still finish.
@@ -584,8 +688,8 @@ pub(super) async fn follow_until_signal(
 /// Cancels a batch unless another signal arrives first, and returns the message for the user.
 pub(super) async fn cancel(
     connection: &Connection,
-    id: BatchId,
-    name: &str,
+    (id, name): (BatchId, &str),
+    advice: &Advice<'_>,
     interrupts: &mut Interrupts,
 ) -> String {
     let is_cancelled = tokio::select! {
@@ -595,8 +699,12 @@ pub(super) async fn cancel(
         }
         _ = interrupts.next() => false,
     };
-    match is_cancelled {
-        true => format!("batch {name} is cancelled; continue it with `phalanx batch retry {name}`"),
-        false => format!("batch {name} may still be running; stop it with `phalanx batch cancel {name}`"),
+    if is_cancelled {
+        format!("batch {name} is cancelled; continue it with `{}`", advice.retry(name))
+    } else {
+        format!(
+            "batch {name} may still be running; stop it with `{}`",
+            advice.command(&format!("cancel {name}"))
+        )
     }
 }

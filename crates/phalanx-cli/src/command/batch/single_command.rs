@@ -19,6 +19,7 @@ use phalanx_operator::forms::TimeSpan;
 use rustix::process::Signal;
 use serde_json::json;
 
+use super::advice::{Advice, Delivery};
 use super::connection::Connection;
 use super::flags::ResourceArguments;
 use super::follow::Reader;
@@ -202,7 +203,8 @@ impl Submit {
             Ok(Err(failure)) if failure.exit() == Exit::NotFound => return Err(failure),
             Ok(Err(failure)) => return Err(failure.with_hint(&continues)),
             Err(signal) if signal == Signal::INT.as_raw() => {
-                return Err(signalled(signal, &cancel(connection, id, name, interrupts).await));
+                let advice = Advice::new(&self.common.target, name, Delivery::Stored);
+                return Err(signalled(signal, &cancel(connection, (id, name), &advice, interrupts).await));
             }
             Err(signal) => return Err(signalled(signal, &continues)),
         };

@@ -27,7 +27,6 @@ pub(crate) async fn apply_schedule(
     definition: &Definition,
     target: &Target,
     format: FormatArguments,
-    is_dry_run: bool,
 ) -> Result<(), Failure> {
     let out = definition.out();
     let Template { schedule, id, name: template, mut parts } =
@@ -38,7 +37,8 @@ pub(crate) async fn apply_schedule(
 
     let saves_in_place = definition.form.local.in_place;
     let has_local_files = parts.iter().any(|part| part.is_local || !part.uploads.is_empty());
-    if is_dry_run {
+    let is_listed = parts.iter().any(|part| part.spec.listed_directory().is_some());
+    if definition.form.dry_run {
         print_ticks(&timetable, format.output)?;
         return dry_run::run(target, definition, parts, format.output).await;
     }
@@ -64,7 +64,10 @@ pub(crate) async fn apply_schedule(
             escape::line(&timetable)
         );
     }
-    if has_local_files && saves_in_place {
+    if is_listed {
+        let captured = if has_local_files { "; uploads and other items were captured now" } else { "" };
+        errln!("phalanx: each run lists its input directories again{captured}");
+    } else if has_local_files && saves_in_place {
         errln!(
             "phalanx: the list of items and any uploads were captured now, so no run sees new files; apply the \
              schedule again to update them"

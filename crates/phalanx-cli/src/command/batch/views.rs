@@ -111,8 +111,15 @@ pub(super) fn step_labels(pipeline: &BatchView) -> impl Iterator<Item = (String,
 
 /// Formats the dependencies of a step, such as `each convert; after fetch, clean`.
 pub(crate) fn dependencies(step: &BatchView) -> String {
-    let after = (!step.after.is_empty()).then(|| format!("after {}", step.after.join(", ")));
-    step.each.iter().map(|each| format!("each {each}")).chain(after).collect::<Vec<_>>().join("; ")
+    let items = match &step.join[..] {
+        [] => step.each.as_ref().map(|each| format!("each {each}")),
+        steps => Some(format!("join {}", steps.join(", "))),
+    };
+
+    let awaited =
+        Vec::from_iter(step.after.iter().filter(|name| !step.join.contains(name)).map(String::as_str));
+    let after = (!awaited.is_empty()).then(|| format!("after {}", awaited.join(", ")));
+    Vec::from_iter(items.into_iter().chain(after)).join("; ")
 }
 
 pub(super) fn file_totals(FileTotals { files, bytes }: FileTotals) -> String {

@@ -308,7 +308,7 @@ fn banner(nodes: &Nodes<'_>, data: &DataDirectory, is_resumed: bool, link: &str)
     if is_set("PHALANX_CLUSTER") || !other_clusters().is_empty() {
         lines.push(format!("  export PHALANX_CLUSTER={CLUSTER}    # you have other clusters too"));
     }
-    lines.push("  phalanx batch run --range 1..3 -- echo hello {}".to_owned());
+    lines.push("  phalanx run --range 1..3 -- echo hello {}".to_owned());
     lines.extend([String::new(), format!("Press Ctrl-C to stop. The state stays in {}.", data.0.display())]);
     Ok(escape::lines(lines))
 }

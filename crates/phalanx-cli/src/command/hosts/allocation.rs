@@ -15,7 +15,7 @@ pub(crate) fn allocated_nodes() -> Result<Vec<Host>, Failure> {
     })?;
     if var("SLURM_PROCID").is_ok_and(|task| task != "0") {
         return Err(Failure::usage(
-            "each task would run the whole batch: start `batch run --slurm` without `srun`",
+            "each task would run the whole batch: start `phalanx run --slurm` without `srun`",
         ));
     }
     let failed =

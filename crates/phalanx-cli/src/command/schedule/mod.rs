@@ -36,7 +36,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file is a batch file, as for `phalanx batch run -f`, with the keys name and every, and optionally tz, \
+The file is a batch file, as for `phalanx run -f`, with the keys name and every, and optionally tz, \
 missed, overlap and keep. Flags override these keys.
 Local input files and uploads are captured once, and every run uses those copies. Apply the file again to \
 update them. The schedule runs with the permissions of the operator who last applied it.
@@ -83,8 +83,9 @@ impl Apply {
         let mut definition = read_definition(&self.file, &self.params)?;
         definition.form.name = self.name.or(definition.form.name);
         definition.form.strict |= self.warnings.strict;
+        definition.form.dry_run = self.dry_run;
         self.schedule.fill(&mut definition.form);
-        apply_schedule(&definition, &self.common.target, self.common.format, self.dry_run).await
+        apply_schedule(&definition, &self.common.target, self.common.format).await
     }
 }
 

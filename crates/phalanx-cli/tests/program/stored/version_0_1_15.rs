@@ -197,6 +197,13 @@ fn later_runs_recognize_cached_and_saved_results() {
     let modified = UNIX_EPOCH + Duration::from_nanos(read(&env, "saved-modified").parse().unwrap());
     File::open(env.path("saved/old")).unwrap().set_modified(modified).unwrap();
 
+    let copy =
+        std::process::Command::new("cp").arg("-a").args([env.path("saved"), env.path("converted")]).status();
+    assert!(copy.unwrap().success());
+    submit("--edition 2028 --strict --out converted --upload saved.sh -- sh saved.sh {outdir} ::: 1");
+    assert_eq!(fs::read_dir(env.path("converted")).unwrap().count(), 1);
+    assert_eq!(read(&env, ".converted.phalanx-kept/files/old.~1~"), read(&env, "saved/old"));
+
     submit("--edition 2027 --out saved --upload saved.sh -- sh saved.sh {outdir} ::: 1");
     assert!(env.path("saved/new").exists());
     assert!(!env.path("saved/old").exists(), "the earlier run's result must move to .replaced");

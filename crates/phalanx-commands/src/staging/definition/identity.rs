@@ -1,16 +1,64 @@
 //! Decides which runs count as runs of the same batch.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{self, PathBuf};
 
 use blake3::Hasher;
+use phalanx_batch::BatchError;
+use phalanx_batch::internal::{Items, Provenance, Strict, TICK_VARIABLE};
+use phalanx_jobs::items::TreeEntry;
 use serde::Serialize;
 
 use super::{Definition, Origin};
 use crate::form::BatchForm;
-use crate::staging::source::SourceOptions;
+use crate::staging::part::Part;
+use crate::staging::source::{SourceOptions, input_path};
 
 fn add(digest: &mut Hasher, value: impl Serialize) {
     digest.update(&postcard::to_extend(&value, Vec::new()).unwrap_or_default());
+}
+
+fn shortened(digest: &Hasher) -> [u8; 16] {
+    let hash = digest.finalize();
+    std::array::from_fn(|at| hash.as_bytes()[at])
+}
+
+/// Adds everything that determines the results of a batch or step. An input file counts by its size and its times.
+async fn add_work(digest: &mut Hasher, part: &mut Part) -> Result<(), BatchError> {
+    let Part { spec, command, uploads, source, dependencies, .. } = part;
+    add(digest, (&*command, spec.layout(), &spec.columns, &spec.secrets, &spec.selector, &source.objects));
+    add(digest, spec.step.as_ref().map(|step| (&step.name, &step.each, &step.after)));
+    add(digest, (spec.has::<Strict>(), spec.is_temporary(), spec.route().results.path()));
+    add(digest, Vec::from_iter(dependencies.iter().map(|dependency| dependency.content)));
+    for entry in uploads.trees.iter().flatten() {
+        match entry {
+            TreeEntry::File(file, _) => add(digest, (&file.path, file.is_executable, file.content.token())),
+            other => add(digest, other),
+        }
+    }
+
+    let pages = source.read_ahead().await?;
+    let mut files = source.file_columns.as_ref().map(|columns| columns.paths(&pages)).unwrap_or_default();
+    for page in &pages {
+        let Items::List(items) = page else {
+            add(digest, page);
+            continue;
+        };
+        for item in items {
+            add(digest, &item.values);
+            files.extend(source.root.as_ref().map(|root| input_path(root, item)));
+        }
+    }
+
+    for path in files {
+        add(
+            digest,
+            path.metadata()
+                .ok()
+                .map(|it| (it.len(), it.mtime(), it.mtime_nsec(), it.ctime(), it.ctime_nsec())),
+        );
+    }
+    Ok(())
 }
 
 /// Returns the absolute path of the directory or the file that has the items.
@@ -31,10 +79,10 @@ impl Definition {
     /// with the same parameters, or else of one command over one source. Another selection of items makes another batch,
     /// so that a partial rerun leaves the other results alone.
     ///
-    /// The runs of a schedule, a queue or a pipe add to each other, and have no identity.
-    pub(super) fn identity(&self, has_access: bool) -> Option<[u8; 16]> {
+    /// The runs of a queue, a pipe and most schedules add to each other, and have no identity.
+    pub(in crate::staging) fn identity(&self, has_access: bool) -> Option<[u8; 16]> {
         let forms = || self.form.steps.values().chain([&self.form]);
-        if self.form.every.is_some()
+        if (self.form.every.is_some() && !self.has_complete_runs())
             || self.form.open
             || (has_access && forms().any(|form| self.reads_pipe(form)))
         {
@@ -68,8 +116,43 @@ impl Definition {
         if let Origin::Flags(words, _) = &self.origin {
             add(&mut digest, words);
         }
-        let hash = digest.finalize();
-        Some(std::array::from_fn(|at| hash.as_bytes()[at]))
+        Some(shortened(&digest))
+    }
+
+    /// Returns whether each run of the schedule has the results of all files in a directory, and none that are named after its
+    /// tick.
+    fn has_complete_runs(&self) -> bool {
+        let forms = || self.form.steps.values().chain([&self.form]);
+        let has_directory = |form: &BatchForm| {
+            let options = self.source_options(form);
+            options.each.is_some() && !options.no_copy
+        };
+        let words = match &self.origin {
+            Origin::Flags(words, _) => &words[..],
+            _ => &[],
+        };
+
+        let texts = forms().flat_map(|form| form.command.iter().chain(&form.script).chain(form.env.values()));
+        let mut texts = texts.map(String::as_str).chain(words.iter().filter_map(|word| word.to_str()));
+        self.lists_at_each_tick()
+            && forms().any(has_directory)
+            && !texts.any(|text| text.contains(TICK_VARIABLE))
+    }
+
+    /// Returns the hashes by which a repetition of the command recognizes this batch. Reads all items into memory.
+    pub async fn provenance(&self, parts: &mut [Part]) -> Result<Provenance, BatchError> {
+        let mut source = Hasher::new();
+        add(&mut source, self.lineage());
+        if self.file.is_none() {
+            add(&mut source, self.source_options(&self.form).range);
+        }
+
+        let mut work = Hasher::new();
+        add(&mut work, (&self.form.edition, &self.form.out, self.form.open));
+        for part in parts {
+            add_work(&mut work, part).await?;
+        }
+        Ok(Provenance { source: shortened(&source), work: shortened(&work) })
     }
 
     /// Returns a hash that stays equal while the author edits the batch: that of its file, or else of the current directory

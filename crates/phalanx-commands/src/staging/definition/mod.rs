@@ -4,6 +4,7 @@ mod cache_checks;
 mod identity;
 mod text;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
@@ -22,9 +23,9 @@ use super::directory::check_step_output;
 use super::part::{Part, resolve_directory};
 use super::source::{LIST, Source, SourceOptions, check_separators};
 use super::stream::ItemStream;
-use super::uploads::UploadPlan;
+use super::uploads::{UploadPlan, as_path};
 use super::warnings::WarningSink;
-use super::{dependencies, environment, in_place, missing_inputs, s3};
+use super::{dependencies, environment, in_place, missing_inputs, named_files, s3};
 use crate::error::{invalid, unreadable};
 use crate::form::placeholders::{Values, spelling_warning};
 use crate::form::{BATCH_FILE_BYTES_MAX, BatchFile, BatchForm, FormError, check_names, naming_step};
@@ -90,6 +91,23 @@ fn names_column<'a>(texts: impl Iterator<Item = &'a [u8]>, columns: &[String]) -
             .filter(is_name)
             .any(|name| ENDS.iter().any(|end| text.contains(&format!("{{{name}{end}}}"))))
     })
+}
+
+/// Returns whether `{in}` stands for the file that the first value of each item names.
+fn names_files(
+    form: &BatchForm,
+    words: &[&[u8]],
+    source: &Source,
+    options: &SourceOptions,
+) -> Result<bool, FormError> {
+    let has_own_rows = form.each.is_none() && options.each.is_none() && options.range.is_none() && !form.open;
+    if !form.has_edition_2028() || !has_own_rows || !form.local.file_columns.is_empty() || form.pool.is_some()
+    {
+        return Ok(false);
+    }
+
+    let command = form.template(words, form.values(source.width, &source.columns, false))?;
+    Ok(command.pieces().any(|piece| *piece == Piece::In))
 }
 
 /// Validates the graph of the pipeline `name`, and gives each part the ID and the spec of its step.
@@ -173,6 +191,11 @@ impl Definition {
     pub fn uses_s3(&self) -> bool {
         let mut forms = self.form.steps.values().chain([&self.form]);
         self.form.out.is_some() || forms.any(|form| self.source_options(form).has_objects())
+    }
+
+    /// Returns whether each run of a schedule lists the directories in `each` again.
+    pub fn lists_at_each_tick(&self) -> bool {
+        self.form.local.in_place && self.form.has_edition_2028()
     }
 
     /// Returns the canonical paths of the directories whose files are the items of steps.
@@ -302,8 +325,28 @@ impl Definition {
             && self.reads_pipe(form);
 
         let mut source = self.source(form, upstream.map(|(spec, _)| spec), &options, lists)?;
-        let values = form.values(source.width, &source.columns, source.has_files());
         let words: Vec<&[u8]> = words.iter().map(|word| word.as_bytes()).collect();
+
+        let mut form = Cow::Borrowed(form);
+        let mut named_files = Vec::new();
+        if names_files(&form, &words, &source, &options)? {
+            if access.is_none() {
+                return Err(FormError::new(
+                    "command",
+                    "{in} would send a file, which a request cannot name: use {}",
+                ));
+            } else if source.width == 1 {
+                let attached = named_files::attach(&mut source, &options, &self.directory).await;
+                named_files =
+                    attached.map_err(|error| FormError::new(form.source_key().unwrap_or(""), error))?;
+            } else {
+                form.to_mut().local.file_columns.push("1".to_owned());
+            }
+            options.is_streamed = false;
+        }
+
+        let form = &*form;
+        let values = form.values(source.width, &source.columns, source.has_files());
         let mut command = form.template(&words, values)?;
         self.warn_of_mistakes(form, &words, &command, &source, values)?;
         if options.has_header() && !options.header {
@@ -327,14 +370,17 @@ impl Definition {
             form.resolve_edition(&mut spec, names, output)
                 .map_err(|error| FormError::new("edition", error))?;
             form.check_numbering(&spec, &command)?;
-            if options.each.is_none() && (command.writes_files() || !self.form.steps.is_empty()) {
+            if options.each.is_none()
+                && source.root.is_none()
+                && (command.writes_files() || !self.form.steps.is_empty())
+            {
                 source.pages.mark_repetitions();
             }
         } else if self.runs_here(access) && self.form.uses_cache() {
             spec.fields.set(&environment::CACHED).map_err(|error| FormError::new("cache", error))?;
         }
 
-        let mut part = Part::new(id, spec, command, source);
+        let mut part = Part { inputs: named_files, ..Part::new(id, spec, command, source) };
         if options.is_streamed {
             let rest =
                 part.source.pages.split_off_stream().await.map_err(|error| FormError::new("", error))?;
@@ -369,7 +415,15 @@ impl Definition {
             inputs.extend(columns.paths(&pages));
             source.file_columns = Some(columns);
         }
-        part.is_local = options.is_local() || source.file_columns.is_some();
+        if form.has_edition() && !source.has_files() && source.file_columns.is_none() {
+            let first = source.pages.peek_first().await;
+            let value = first
+                .map_err(|error| FormError::new("", error))?
+                .and_then(|item| item.values.into_iter().next());
+            let path = value.map(|value| as_path(&value).to_owned());
+            part.unsent_input = path.filter(|path| path.is_relative() && self.directory.join(path).is_file());
+        }
+        part.is_local = options.is_local() || source.root.is_some() || source.file_columns.is_some();
         part.uploads =
             UploadPlan::new(&self.directory, options, form, (spec, command), access.local_files, warnings)
                 .await?;

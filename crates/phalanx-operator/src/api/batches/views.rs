@@ -26,6 +26,15 @@ pub(super) fn seconds(microseconds: u64) -> f64 {
     microseconds as f64 / 1e6
 }
 
+/// Returns all steps whose items a step joins.
+fn joined_steps(spec: &Spec) -> Vec<String> {
+    let mut steps = spec.joined_steps();
+    if !steps.is_empty() {
+        steps.splice(..0, spec.step.iter().filter_map(|step| step.each.clone()));
+    }
+    steps
+}
+
 /// A batch, a pipeline or one of its steps, and its progress. The counts of a pipeline are the sums over its steps.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct BatchView {
@@ -147,6 +156,9 @@ pub struct BatchView {
     pub after: Vec<String>,
     /// The step whose results are the items of this one.
     pub each: Option<String>,
+    /// The steps whose items this one joins. The first is also in `each`, and the others are in `after`.
+    #[serde(default)]
+    pub join: Vec<String>,
     /// The steps of a pipeline, without their commands. They have the settings, and the pipeline shows defaults.
     pub steps: Vec<BatchView>,
     /// The stored files. Only the description of a single batch or pipeline has them.
@@ -373,6 +385,7 @@ impl BatchView {
             step: step.map(|step| step.name.clone()),
             after: step.map(|step| step.after.clone()).unwrap_or_default(),
             each: step.and_then(|step| step.each.clone()),
+            join: joined_steps(spec),
             ..Self::default()
         }
     }

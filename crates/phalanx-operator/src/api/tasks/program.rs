@@ -128,7 +128,7 @@ impl RunTask {
                     return Ok((worker, program));
                 }
                 Err(refusal) if retries == CAPACITY_RETRIES_MAX => {
-                    let advice = "try again later, or queue the work with `phalanx batch run`";
+                    let advice = "try again later, or queue the work with `phalanx run`";
                     return Err(ApiError::failed(format!("no worker has capacity ({refusal}); {advice}")));
                 }
                 Err(refusal) if retries == 0 => cx.warn(format!("waiting for capacity: {refusal}")),

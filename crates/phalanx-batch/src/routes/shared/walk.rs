@@ -1,21 +1,25 @@
-//! Lists the files of `--each`.
+//! Lists the files of `--each`, for a client or for a worker.
 
 use std::fs::{self, FileType};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use phalanx_base::sorted::SharedSort;
-use phalanx_batch::internal::{Patterns, is_kept_aside};
 
-use super::directory::is_same_directory;
-use super::warnings::WarningSink;
-use crate::error::unreadable;
-use crate::text::plural;
+use crate::model::pattern::Patterns;
+use crate::output::{is_kept_aside, is_same_directory};
+
+fn unreadable(path: &Path, error: &io::Error) -> String {
+    format!("cannot read {path:?}: {error}")
+}
 
 /// The rules that select files.
 pub struct Selection {
-    /// No patterns include every file.
+    /// The patterns of the files to take. No patterns include every file.
     pub include: Patterns,
+    /// The patterns of the files and directories to skip.
     pub exclude: Patterns,
+    /// Whether symbolic links are followed.
     pub follows_links: bool,
     /// The real path of a directory that is not entered.
     pub output: Option<PathBuf>,
@@ -31,18 +35,31 @@ pub struct Walk {
     parents: Vec<PathBuf>,
     /// The first link or special file, and their number.
     special: Option<(PathBuf, u64)>,
-    warnings: WarningSink,
 }
 
+phalanx_base::opaque_debug!(Selection);
+phalanx_base::opaque_debug!(Walk);
+
 impl Walk {
-    pub fn new(root: PathBuf, selection: Selection, warnings: WarningSink) -> Result<Self, String> {
-        let mut walk =
-            Self { root, selection, stack: Vec::new(), parents: Vec::new(), special: None, warnings };
+    /// Opens the directory `root`, or returns why it cannot be listed.
+    pub fn new(root: PathBuf, selection: Selection) -> Result<Self, String> {
+        let mut walk = Self { root, selection, stack: Vec::new(), parents: Vec::new(), special: None };
         walk.enter(Path::new(""))?;
         if walk.parents.is_empty() {
             return Err("--out is the directory of --each, so results would replace their inputs".into());
         }
         Ok(walk)
+    }
+
+    /// Returns a warning if links or special files have been skipped since the last call.
+    pub fn take_warning(&mut self) -> Option<String> {
+        let (path, count) = self.special.take()?;
+        let kinds =
+            if count == 1 { "symbolic link or special file" } else { "symbolic link or special files" };
+        Some(format!(
+            "skipping {count} {kinds}, such as {}: only regular files are read, and links to them with --follow-links",
+            self.root.join(path).display()
+        ))
     }
 
     fn enter(&mut self, directory: &Path) -> Result<(), String> {
@@ -99,12 +116,6 @@ impl Iterator for Walk {
                 return Some(found);
             }
         }
-        let (path, count) = self.special.take()?;
-        let text = format!(
-            "skipping {}, such as {}: only regular files are read, and links to them with --follow-links",
-            plural(count, "symbolic link or special file"),
-            self.root.join(path).display()
-        );
-        self.warnings.input(&text).err().map(Err)
+        None
     }
 }
