@@ -107,7 +107,7 @@ def bucket_equals_a_directory(route: Route) -> None:
         )
         if out.startswith("s3://"):
             return run.stdout, bucket.get(out.removeprefix("s3://test/") + "/")
-        return run.stdout, {path: file[0].encode() for path, file in route.tree(out).items() if file}
+        return run.stdout, {path: file[0].encode() for path, file in route.tree(out, 2027).items() if file}
 
     expected = results("in", "plain", "")
     assert len(expected[1]) == len(names) - 1

@@ -61,7 +61,7 @@ pub mod internal {
     pub use crate::output::{
         Destination, Directory, Finding, FindingKind, Listed, LocalOutputs, Outcome, Output, REPLACED, Rules,
         STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking, create_side_directory,
-        has_unusable_name, is_kept_aside, is_same_directory, list_outputs, replaced_path,
+        has_unusable_name, is_kept_aside, is_same_directory, list_outputs, recorded_results, replaced_path,
     };
     pub use crate::reuse::{
         CacheSalt, DryRun, ItemKeys, Refresh, RefreshId, ResultKey, ResultScope, ResultStore, StoredResult,

@@ -413,8 +413,8 @@ mod tests {
     fn no_flag_takes_a_secret() {
         let command = Arguments::command();
         let all = command.get_subcommands().flat_map(clap::Command::get_arguments);
-        // `--secret VARIABLE=NAME` names a secret in the vault.
-        let all = all.filter(|flag| flag.get_value_names().is_none_or(|names| names[0] != "VARIABLE=NAME"));
+        // `--secret VARIABLE=NAME` and `--s3-secret NAME` name a secret in the vault.
+        let all = all.filter(|flag| flag.get_value_names().is_none_or(|names| !names[0].ends_with("NAME")));
         let secret = all.filter_map(clap::Arg::get_long).filter(|name| name.contains("secret"));
         assert!(secret.into_iter().all(|name| name == "secret-file"));
     }

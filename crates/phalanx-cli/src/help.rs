@@ -20,8 +20,8 @@ const GROUPS: [(&str, &str); 8] = [
 const COMMON_RUN_FLAGS: &str = "file local cache out keep-order range each csv upload stdout script";
 
 const RUN_SUMMARY: &str = "\
-Placeholders: {} the item, {1} one of its values, {in} its file, {out} a path for its result, and
-{out.} that path without its extension. Each item starts in a fresh directory, without a shell.
+Placeholders: {} the item, {1} one of its values, {in} the file that it names, {out} a result of that
+name, {out.} the same without its extension. Each item starts in a fresh directory, without a shell.
   phalanx run --local --out jpeg -- convert {in} {out.}.jpg ::: *.png
   phalanx run --local -k --upload sim.py -- python3 sim.py {1} {2} ::: 0.1 0.2 ::: 4 8 > sweep.csv
 `phalanx run --help` has all flags, including SSH, Slurm, GPUs, pipelines and schedules.";

@@ -75,7 +75,6 @@ def main() -> None:
     assert started == 0 and f"{len(FILES)} were already there" in messages, messages
 
     uncached = await_versions(f"{top}/in/")
-    print("uncached", uncached, flush=True)
     for out, expected_starts in [(Path(top, "first"), len(FILES)), (Path(top, "cached"), uncached)]:
         started, messages = copy(url, str(out))
         assert started == expected_starts, messages

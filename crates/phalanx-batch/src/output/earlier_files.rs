@@ -12,9 +12,11 @@ use rustix::io::Errno;
 
 use super::manifest::{Manifest, Version};
 use super::names::{FirstName, first_free, link_to_free, move_to_free};
-use super::side_directory::{FILES, create_side_directory, replaced_path};
+use super::side_directory::create_side_directory;
 use super::temporary::remove_if_abandoned;
-use super::{Delegation, Directory, REPLACED, as_path, file_type, open_directory, split_path, storage_error};
+use super::{
+    Delegation, Directory, as_path, check_path, file_type, open_directory, split_path, storage_error,
+};
 use crate::model::error::BatchError;
 use crate::model::in_place::{OtherFiles, SavedTotals};
 use crate::model::options::{SideDirectory, TrackedOutput};
@@ -34,14 +36,16 @@ impl Directory {
         Ok(self.with_layout_of(spec)?.with_manifest(spec.fields.get().ok().flatten()))
     }
 
-    /// Like [`tracking`](Self::tracking), for a download. A single step is not the whole result, and supersedes nothing.
+    /// Like [`tracking`](Self::tracking), for a download. That keeps every file which it replaces, because the file may be the
+    /// result of a later batch, or an input.
     pub fn tracking_download(self, status: &Status) -> Result<Self, BatchError> {
-        if status.spec.step.is_some() && status.spec.has::<TrackedOutput>() {
-            return Ok(self
-                .with_layout_of(&status.spec)?
-                .with_manifest(Some(TrackedOutput { identity: None })));
-        }
-        self.tracking(&status.parts()[0].spec)
+        // A single step is not the whole result, so it makes no other file obsolete.
+        let this = if status.spec.step.is_some() && status.spec.has::<TrackedOutput>() {
+            self.with_layout_of(&status.spec)?.with_manifest(Some(TrackedOutput { identity: None }))
+        } else {
+            self.tracking(&status.parts()[0].spec)?
+        };
+        Ok(Self { drops_superseded: false, ..this })
     }
 
     fn with_layout_of(self, spec: &Spec) -> Result<Self, BatchError> {
@@ -59,11 +63,6 @@ impl Directory {
         let manifest =
             output.map(|output| RefCell::new(Manifest::open(self.manifest_root(), output.identity)));
         Self { manifest, ..self }
-    }
-
-    /// Returns the directory to which files are moved aside.
-    pub(super) fn aside_path(&self) -> PathBuf {
-        replaced_path(&self.path, self.side_directory())
     }
 
     /// Returns whether the directory keeps a manifest.
@@ -136,6 +135,21 @@ impl Directory {
         move_to_free((&source, name), (&self.create_aside(directory)?, name), self.first_name()).map(drop)
     }
 
+    /// Moves a file aside, or removes a directory if it is empty. Does nothing if the path is gone.
+    pub fn remove(&self, path: &[u8]) -> io::Result<()> {
+        check_path(path)?;
+        let (directory, name) = split_path(path);
+        let Ok(parent) = self.descend(directory, open_directory) else { return Ok(()) };
+        self.note_device(parent.try_clone()?.into())?;
+
+        match file_type(&parent, name)? {
+            None => {}
+            Some(FileType::Directory) => _ = unlinkat(&parent, name, AtFlags::REMOVEDIR),
+            Some(_) => self.set_aside(path)?,
+        }
+        Ok(())
+    }
+
     /// Like [`set_aside`](Self::set_aside), for a file whose name a result is about to take.
     pub(super) fn displace(&self, path: &[u8]) -> io::Result<()> {
         let Some(Delegation { scratch, .. }) = &self.delegation else { return self.set_aside(path) };
@@ -161,10 +175,7 @@ impl Directory {
 
     /// Creates and opens a directory among the displaced files.
     pub(super) fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
-        let mut target = match &self.side {
-            Some(side) => self.enter(&side.root, FILES.as_bytes())?,
-            None => self.enter(&self.root, REPLACED.as_bytes())?,
-        };
+        let mut target = self.open_aside()?;
         for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
             let check = |name: &[u8]| match file_type(&target, name) {
                 Ok(Some(kind)) if kind != FileType::Directory => Err(Errno::EXIST),

@@ -72,6 +72,11 @@ fn read(root: &OwnedFd) -> Option<Records> {
     Some(records)
 }
 
+/// Returns the paths of all results that the manifest in `root` records.
+pub(super) fn paths(root: &OwnedFd) -> impl Iterator<Item = Vec<u8>> + use<> {
+    read(root).unwrap_or_default().into_keys()
+}
+
 fn encode(path: &[u8], record: Record) -> io::Result<Vec<u8>> {
     postcard::to_extend(&(FORMAT, path, record), Vec::new()).map_err(io::Error::other)
 }

@@ -32,10 +32,10 @@ use rustix::io::Errno;
 
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 use self::manifest::Manifest;
-use self::names::{move_to_free, numbered, rename_to_new};
+use self::names::{move_to_free, rename_to_new};
 pub(crate) use self::newer_files::{NewerFiles, overtaken_reason};
 use self::side_directory::{Side, is_side_directory};
-pub use self::side_directory::{create_side_directory, replaced_path};
+pub use self::side_directory::{create_side_directory, recorded_results, replaced_path};
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
@@ -147,6 +147,10 @@ pub struct Directory {
     path: PathBuf,
     root: OwnedFd,
     side: Option<Side>,
+    /// Whether displaced files go to a side directory that is not open, and that the first of them creates.
+    has_side_on_demand: bool,
+    /// Whether an earlier result is deleted when a new one takes its name, instead of being moved aside.
+    drops_superseded: bool,
     /// The number of files that were moved to the side directory when it was opened.
     converted: u64,
     /// When the directory was opened, by its file system's clock.
@@ -236,6 +240,8 @@ impl Directory {
             path: path.to_owned(),
             root,
             side: None,
+            has_side_on_demand: false,
+            drops_superseded: false,
             converted: 0,
             opened_at,
             file_system,
@@ -396,7 +402,7 @@ impl Directory {
         self.note_device(parent.try_clone()?.into())?;
 
         // A repeated download adds no further copy.
-        let mut kept = if self.side.is_some() { numbered(name, 1) } else { name.to_vec() };
+        let mut kept = self.first_name().of(name);
         let local = self.find_local(file);
         if !is_present(self.file_system, &parent, &kept, file, local.as_deref(), attributes)
             .await
@@ -488,7 +494,7 @@ impl Directory {
 
             // A further file comes from a concurrent writer.
             let was_result = written == Written::Created && self.is_unchanged_result(path);
-            if was_result && self.side.is_some() {
+            if was_result && self.drops_superseded {
                 renameat(temporary.parent, &temporary.name, parent, name)?;
                 return Ok(Written::Replaced { was_result });
             }

@@ -19,6 +19,15 @@ pub(super) enum FirstName {
     Numbered,
 }
 
+impl FirstName {
+    pub(super) fn of(self, name: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Plain => name.to_vec(),
+            Self::Numbered => numbered(name, 1),
+        }
+    }
+}
+
 /// Renames a private temporary file. Fails with [`Errno::EXIST`] if the new name is taken.
 pub(super) fn rename_to_new((source, from): Name<'_>, (target, to): Name<'_>) -> Result<(), Errno> {
     match renameat_with(source, from, target, to, RenameFlags::NOREPLACE) {
@@ -61,7 +70,7 @@ pub(super) fn link_to_free(
 }
 
 /// Returns a numbered version of a name.
-pub(super) fn numbered(name: &[u8], version: u64) -> Vec<u8> {
+fn numbered(name: &[u8], version: u64) -> Vec<u8> {
     // A name has at most 255 bytes.
     [&name[..name.len().min(240)], format!(".~{version}~").as_bytes()].concat()
 }
@@ -73,10 +82,7 @@ pub(super) fn first_free(
     take: impl Fn(&[u8]) -> Result<(), Errno>,
 ) -> io::Result<Vec<u8>> {
     let mut version = 1;
-    let mut free = match first {
-        FirstName::Plain => name.to_vec(),
-        FirstName::Numbered => numbered(name, version),
-    };
+    let mut free = first.of(name);
     loop {
         match take(&free) {
             Ok(()) => return Ok(free),

@@ -3,20 +3,22 @@
 //! It has the manifest, the displaced files, and the markers of in-place batches. Recursive readers see hidden files, so it is
 //! beside the output directory if possible. A reader of the parent sees it too, so displaced files always get a numbered suffix.
 
+use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs::{File, Metadata};
+use std::fs::{self, File, Metadata, Permissions};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{Access, AtFlags, CWD, Dir, FileType, Mode, OFlags, accessat, unlinkat};
+use rustix::process::geteuid;
 
 use super::names::{FirstName, move_to_free};
 use super::whole_file::copy_acl;
 use super::{
-    Directory, REPLACED, STEPS, STEPS_MARKER, create_private, file_type, manifest, open_directory,
+    Directory, REPLACED, STEPS, STEPS_MARKER, as_path, create_private, file_type, manifest, open_directory,
     storage_error,
 };
 use crate::model::error::BatchError;
@@ -25,7 +27,7 @@ use crate::model::error::BatchError;
 pub(super) const SUFFIX: &str = ".phalanx-kept";
 
 /// The subdirectory of the displaced files.
-pub(super) const FILES: &str = "files";
+const FILES: &str = "files";
 
 pub(super) struct Side {
     pub(super) path: PathBuf,
@@ -59,34 +61,63 @@ pub fn create_side_directory(out: &Path) -> io::Result<PathBuf> {
     Ok(inside)
 }
 
+/// Returns the paths of the results that earlier runs have saved in the canonical directory `out`. Changes nothing.
+#[must_use]
+pub fn recorded_results(out: &Path) -> BTreeSet<PathBuf> {
+    let beside = path_beside(out).filter(|side| is_trusted(side, out).unwrap_or(false));
+    let roots =
+        [out.to_owned(), out.join(SUFFIX)].into_iter().chain(beside).flat_map(|root| open_side(&root));
+    roots.flat_map(|root| manifest::paths(&root)).map(|path| out.join(as_path(&path))).collect()
+}
+
+fn path_beside(out: &Path) -> Option<PathBuf> {
+    let name = [b".", out.file_name()?.as_bytes(), SUFFIX.as_bytes()].concat();
+    Some(out.with_file_name(as_path(&name)))
+}
+
 /// Returns the side directory beside `out`, unless files cannot be moved there safely.
 fn create_beside(out: &Path, model: &File) -> Option<PathBuf> {
-    let name = [b".", out.file_name()?.as_bytes(), SUFFIX.as_bytes()].concat();
-    let path = out.with_file_name(OsStr::from_bytes(&name));
+    let path = path_beside(out)?;
     let parent = out.parent()?.metadata().ok()?;
     let metadata = model.metadata().ok()?;
+    if parent.dev() != metadata.dev() || is_mount_point(out) {
+        return None;
+    }
 
     // The current directory holds other files anyway, and its parent is no part of the user's work.
     let is_current = std::env::current_dir().is_ok_and(|current| current.starts_with(out));
-    if parent.dev() != metadata.dev() || is_mount_point(out) || (is_current && !path.exists()) {
+    // In a public directory, the other users would not trust one that this user owns.
+    let is_guest = is_public(&parent) && ![0, metadata.uid()].contains(&geteuid().as_raw());
+    if (is_current || is_guest) && !path.exists() {
         return None;
     }
 
     create_private(&path).ok()?;
-    if !is_trusted(&path.symlink_metadata().ok()?, &metadata, &parent) {
+    if !is_trusted(&path, out).ok()? {
         return None;
     }
 
-    copy_access(model, &path);
+    if path.join(FILES).exists() {
+        // The displaced files must not become accessible to more users.
+        let mode = path.metadata().ok()?.mode() & (metadata.mode() | !0o077);
+        let _ = fs::set_permissions(&path, Permissions::from_mode(mode));
+    } else {
+        copy_access(model, &path);
+    }
     accessat(CWD, &path, Access::WRITE_OK, AtFlags::EACCESS).ok()?;
     Some(path)
 }
 
+fn is_public(directory: &Metadata) -> bool {
+    directory.mode() & 0o002 != 0
+}
+
 /// Returns whether `side` is a directory that no unrelated user can have created, as one could in `/tmp`.
-fn is_trusted(side: &Metadata, out: &Metadata, parent: &Metadata) -> bool {
-    let is_public = parent.mode() & 0o002 != 0;
-    let owners = [out.uid(), rustix::process::geteuid().as_raw()];
-    side.is_dir() && (!is_public || owners.contains(&side.uid()))
+fn is_trusted(side: &Path, out: &Path) -> io::Result<bool> {
+    let parent = side.with_file_name(".").metadata()?;
+    let side = side.symlink_metadata()?;
+    let owners = [out.metadata()?.uid(), geteuid().as_raw()];
+    Ok(side.is_dir() && (!is_public(&parent) || owners.contains(&side.uid())))
 }
 
 /// Recognizes a bind mount, which has the device of its parent, but which a rename cannot leave.
@@ -112,7 +143,34 @@ fn copy_access(model: &File, path: &Path) {
     let _ = fchown(&directory, Some(metadata.uid()), None);
 }
 
+fn open_side(path: &Path) -> io::Result<OwnedFd> {
+    Ok(rustix::fs::open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty())?)
+}
+
 impl Directory {
+    /// Keeps every displaced file in the side directory, without a manifest.
+    #[must_use]
+    pub fn with_side_directory_on_demand(self) -> Self {
+        Self { has_side_on_demand: true, ..self }
+    }
+
+    /// Creates and opens the top directory of the displaced files.
+    pub(super) fn open_aside(&self) -> io::Result<OwnedFd> {
+        match &self.side {
+            Some(side) => self.enter(&side.root, FILES.as_bytes()),
+            None if self.has_side_on_demand => {
+                self.enter(&open_side(&create_side_directory(&self.path)?)?, FILES.as_bytes())
+            }
+            None => self.enter(&self.root, REPLACED.as_bytes()),
+        }
+    }
+
+    /// Returns the path of the directory that [`open_aside`](Self::open_aside) has opened.
+    pub(super) fn aside_path(&self) -> PathBuf {
+        let on_demand = self.has_side_on_demand.then(|| create_side_directory(&self.path).ok()).flatten();
+        replaced_path(&self.path, self.side_directory().or(on_demand.as_deref()))
+    }
+
     /// Uses the side directory at `path`, and moves there what earlier runs have kept inside the output directory.
     pub(crate) fn with_side_directory(self, path: &Path) -> Result<Self, BatchError> {
         let failure = |error: io::Error| {
@@ -121,12 +179,18 @@ impl Directory {
                 path.display()
             ))
         };
-        let root =
-            rustix::fs::open(path, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty());
-        let root = root.map_err(|error| failure(error.into()))?;
+        let root = open_side(path).map_err(failure)?;
 
-        let mut this = Self { side: Some(Side { path: path.to_owned(), root }), ..self };
-        this.converted = this.convert().map_err(failure)?;
+        let mut this =
+            Self { side: Some(Side { path: path.to_owned(), root }), drops_superseded: true, ..self };
+        this.converted = this.convert().map_err(|error| {
+            storage_error(format!(
+                "cannot move the files that earlier runs have kept in {}, such as {REPLACED}, to {}: {error}; let their owner \
+                 run the batch once, or move them away",
+                this.path.display(),
+                path.display()
+            ))
+        })?;
         Ok(this)
     }
 
@@ -146,12 +210,10 @@ impl Directory {
     }
 
     pub(super) fn first_name(&self) -> FirstName {
-        if self.side.is_some() { FirstName::Numbered } else { FirstName::Plain }
+        if self.side.is_some() || self.has_side_on_demand { FirstName::Numbered } else { FirstName::Plain }
     }
 
     fn convert(&self) -> io::Result<u64> {
-        manifest::transfer(&self.root, self.manifest_root())?;
-
         let mut moved = 0;
         if file_type(&self.root, REPLACED.as_bytes())? == Some(FileType::Directory) {
             moved += self.move_tree(&self.root, REPLACED.as_bytes(), b"")?;
@@ -159,6 +221,8 @@ impl Directory {
         if self.descend(format!("{STEPS}/{STEPS_MARKER}").as_bytes(), open_directory).is_ok() {
             moved += self.move_tree(&self.root, STEPS.as_bytes(), b"steps")?;
         }
+
+        manifest::transfer(&self.root, self.manifest_root())?;
         Ok(moved)
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Stdio;
 
@@ -117,6 +118,64 @@ fn values_name_files_if_the_command_reads_one() {
 }
 
 #[test]
+fn only_recorded_results_are_skipped_as_inputs() {
+    let project = Project::new(&[("out/raw", "1")]);
+    run(&project, "--out out --out-name {1/}-{2} cp {in} {out} ::: out/raw ::: x").exits_with(0);
+    run(&project, "--out out --out-name {1/}-{2} cp {in} {out} ::: out/raw out/raw-x ::: x").exits_with(0);
+    run(&project, "--out out --out-name {/}-y cp {in} {out} ::: out/raw out/raw-x").exits_with(0);
+    assert_eq!(tree(&project, "out"), "raw-x=1 raw-y=1 raw=1");
+}
+
+#[test]
+fn displaced_files_never_become_accessible_to_more_users() {
+    let project = Project::new(&[("in/a", "1"), ("out/a", "private")]);
+    fs::set_permissions(project.0.path("out"), fs::Permissions::from_mode(0o700)).unwrap();
+    run(&project, &format!("--each in {COPY}")).exits_with(0);
+
+    fs::set_permissions(project.0.path("out"), fs::Permissions::from_mode(0o755)).unwrap();
+    run(&project, &format!("--each in {COPY}")).exits_with(0);
+    assert_eq!(project.0.path(".out.phalanx-kept").metadata().unwrap().permissions().mode() & 0o777, 0o700);
+}
+
+#[test]
+fn download_of_an_old_batch_keeps_the_newer_results() {
+    let project = Project::new(&[("in/a", "old")]);
+    let cluster = Cluster::start_with_bash(&project.0);
+    let cli = |line: &str| cluster.cli(&words(line)).exits_with(0);
+    cli("run --name old --each in --out out --stdout {} --script cat<$in");
+    project.write("in/a", "newer");
+    cli("run --each in --out out --stdout {} --script cat<$in");
+
+    assert!(cli("batch get old out").err.contains(".out.phalanx-kept/files"));
+    assert_eq!(tree(&project, "out"), "a=old");
+    assert_eq!(tree(&project, ".out.phalanx-kept/files"), "a.~1~=newer");
+}
+
+#[test]
+fn command_removes_no_batch_that_it_cannot_recreate() {
+    let project = Project::new(&[]);
+    let cluster = Cluster::start_with_bash(&project.0);
+    let cli = |line: &str| cluster.cli(&words(line));
+    cli("run --name queue --open --detach --script :$item").exits_with(0);
+    cli("batch cancel queue").exits_with(0);
+    assert!(
+        cli("run --name queue --open --detach --script :$item")
+            .exits_with(1)
+            .err
+            .contains("batch retry queue")
+    );
+
+    cli("run --name job --range 1..1 --script true||$item").exits_with(0);
+    assert!(
+        cli("run --name job --range 1..1 --script true||$item")
+            .exits_with(0)
+            .err
+            .contains("removed the earlier")
+    );
+    cli("run --name job --open --detach --script true||$item").exits_with(1);
+}
+
+#[test]
 fn batch_file_must_state_its_edition() {
     let project = Project::new(&[("p.toml", "items = [0.1]\ncommand = 'echo'")]);
     assert!(run(&project, "-f p.toml").exits_with(2).err.contains("put it in quotes"));
@@ -159,6 +218,10 @@ fn repeated_command_takes_over_or_follows_only_its_own_batch() {
 
     let first = id("--each in --detach -o json");
     assert_eq!(id("--each in --detach -o json"), first);
+
+    for edit in ["--each in --detach --timeout 1h", "--each in --detach --cache=salt"] {
+        assert!(submit(edit).exits_with(1).err.contains("batch cancel copy"));
+    }
 
     // The running batch has the earlier input.
     project.write("in/a", "22");

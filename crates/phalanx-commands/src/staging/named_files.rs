@@ -4,9 +4,10 @@
 
 use std::os::unix::ffi::OsStringExt;
 use std::path::{self, Component, Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use phalanx_batch::internal::{Items, is_kept_aside};
+use phalanx_batch::internal::{Items, is_kept_aside, recorded_results};
 use phalanx_jobs::items::{Content, Item};
 
 use super::file_columns::find_file;
@@ -25,7 +26,43 @@ fn name_of(value: &Path, current: &Path) -> PathBuf {
     Vec::from_iter(names).into_iter().rev().collect()
 }
 
-/// Turns items with one value each into the files that they name, and returns the paths of those.
+/// Removes the items that name a result of an earlier run, which `find` lists too.
+async fn skip_results(
+    source: &mut Source,
+    options: &SourceOptions,
+    directories: &[PathBuf; 2],
+    current: &Path,
+) -> Result<Vec<Items>, String> {
+    let output = options.output.as_ref().and_then(|output| output.canonicalize().ok());
+    let output = output.filter(|output| !current.starts_with(output));
+    let results = output.as_deref().map(recorded_results).unwrap_or_default();
+    let is_result = |item: &Item| {
+        let Some(Ok((path, _))) = item.values.first().map(|value| find_file(directories, value)) else {
+            return false;
+        };
+        path.ancestors().any(is_kept_aside) || path.canonicalize().is_ok_and(|real| results.contains(&real))
+    };
+
+    let mut pages = Vec::new();
+    let mut skipped = 0;
+    for page in source.read_ahead().await.map_err(|error| error.to_string())? {
+        let items = Vec::from_iter((0..).map_while(|at| page.get(at)).filter(|item| !is_result(item)));
+        skipped += page.count() - items.len() as u64;
+        if !items.is_empty() {
+            pages.push(Items::List(items));
+        }
+    }
+
+    if skipped > 0 {
+        let files = plural(skipped, "file");
+        options.warnings.note(&format!("skipping {files} that earlier runs have saved or kept"));
+        // The remaining items no longer match the lines.
+        source.origins = Arc::default();
+    }
+    Ok(pages)
+}
+
+/// Skips the items that name results. Turns items with one value each into the files that they name, and returns the paths of those.
 pub(super) async fn attach(
     source: &mut Source,
     options: &SourceOptions,
@@ -33,33 +70,25 @@ pub(super) async fn attach(
 ) -> Result<Vec<PathBuf>, String> {
     let directories = options.file_directories(directory);
     let current = directory.join(".").canonicalize().map_err(|error| error.to_string())?;
-    let output = options.output.as_ref().and_then(|output| output.canonicalize().ok());
-    let output = output.filter(|output| !current.starts_with(output));
-
-    // On a second run, `find` also lists the results of the first.
-    let is_result = |path: &Path| {
-        let is_in_output = |output| path.canonicalize().is_ok_and(|real| real.starts_with(output));
-        path.ancestors().any(is_kept_aside) || output.as_ref().is_some_and(is_in_output)
-    };
+    let named = skip_results(source, options, &directories, &current).await?;
+    if source.width != 1 {
+        source.pages = Pages::in_memory(named);
+        return Ok(Vec::new());
+    }
 
     let mut pages = Vec::new();
     let mut paths = Vec::new();
     let mut total_bytes = 0;
-    let mut skipped = 0;
-    for page in source.read_ahead().await.map_err(|error| error.to_string())? {
+    for page in named {
         let mut items = Vec::new();
         for Item { values, .. } in (0..).map_while(|at| page.get(at)) {
             let value = values.concat();
             let (path, metadata) = find_file(&directories, &value).map_err(|problem| {
-                let item = source.label(paths.len() as u64 + skipped);
+                let item = source.label(paths.len() as u64);
                 format!(
                     "{item}: {problem}; {{in}} sends the file that an item names, and {{}} passes its text"
                 )
             })?;
-            if is_result(&path) {
-                skipped += 1;
-                continue;
-            }
 
             let path = path::absolute(path).map_err(|error| error.to_string())?;
             let name = name_of(super::uploads::as_path(&value), &current);
@@ -72,17 +101,9 @@ pub(super) async fn attach(
             paths.push(path);
             total_bytes += metadata.len();
         }
-        if !items.is_empty() {
-            pages.push(Items::List(items));
-        }
+        pages.push(Items::List(items));
     }
 
-    if skipped > 0 {
-        let files = plural(skipped, "file");
-        options
-            .warnings
-            .note(&format!("skipping {files} in the output directory, or kept from earlier runs"));
-    }
     source.pages = Pages::in_memory(pages);
     source.root = Some("/".into());
     source.bytes = Some(total_bytes);
@@ -98,11 +119,11 @@ mod tests {
         for (value, name) in [
             ("a b.png", "a b.png"),
             ("./x//a", "x/a"),
-            ("/home/me/x/a", "x/a"),
+            ("/project/x/a", "x/a"),
             ("/data/a", "data/a"),
             ("x/../../y/a", "y/a"),
         ] {
-            assert_eq!(name_of(value.as_ref(), "/home/me".as_ref()), Path::new(name));
+            assert_eq!(name_of(value.as_ref(), "/project".as_ref()), Path::new(name));
         }
     }
 }

@@ -48,7 +48,10 @@ impl PendingRefresh {
         };
 
         part.spec.fields.set(&record.id).map_err(invalid)?;
-        Ok(Some(Self { record_name, is_completed_by_success: record.batch == batch, record, is_continued }))
+
+        // A pipe has no identity, so it may deliver fewer items than it did for the refresh.
+        let is_completed_by_success = record.batch == batch && (batch.is_some() || !is_continued);
+        Ok(Some(Self { record_name, is_completed_by_success, record, is_continued }))
     }
 
     /// Records the refresh. Call this before any item runs.

@@ -9,6 +9,7 @@ use phalanx_batch::internal::{
     Activity, Amendment, CacheSalt, Change, Filter, Patch, Provenance, Refresh, ResultReader, Spec, Status,
     WorkIdentity,
 };
+use phalanx_commands::staging::definition::Definition;
 use phalanx_commands::staging::part::Part;
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::access::GetIdentity;
@@ -44,6 +45,7 @@ pub(super) async fn attach(
 pub(super) async fn take_over(
     connection: &Connection,
     name: &str,
+    definition: &Definition,
     provenance: Provenance,
     parts: &[Part],
 ) -> Result<Option<Status>, BatchError> {
@@ -55,12 +57,23 @@ pub(super) async fn take_over(
     }
 
     if !status.state.is_finished() {
-        if earlier == Some(provenance) && !parts.iter().any(|part| part.spec.has::<Refresh>()) {
+        // The provenance covers neither the objects in a bucket nor the reason for a refresh.
+        let may_differ = |part: &Part| part.spec.has::<Refresh>() || part.source.objects.is_some();
+        if earlier == Some(provenance) && !parts.iter().any(may_differ) {
             return Ok(Some(status));
         }
         let problem = format!(
-            "still runs with an earlier definition or earlier inputs; wait for it, or stop it with `phalanx batch cancel \
+            "still runs, with a definition or inputs that may differ; wait for it, or stop it with `phalanx batch cancel \
              {name}`, and then repeat this command"
+        );
+        return Err(name_conflict(name, &problem));
+    }
+
+    // The command cannot recreate the items that were added to a queue.
+    if definition.form.open {
+        let problem = format!(
+            "is a queue that has ended; run its unfinished items with `phalanx batch retry {name}`, or remove it with \
+             `phalanx batch rm {name}`"
         );
         return Err(name_conflict(name, &problem));
     }
@@ -69,6 +82,7 @@ pub(super) async fn take_over(
         connection.batches.check(renamed(&part.spec, &format!("check-{}", parts[0].id))).await?;
     }
     connection.batches.persistent().change(status.id, Change::Remove).await?;
+    errln!("removed the earlier batch {name} and its stored results");
     Ok(None)
 }
 

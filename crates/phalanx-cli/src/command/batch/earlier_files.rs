@@ -57,6 +57,13 @@ pub(super) fn report(
     report_findings(contents.verdict(rules), describe, |kind| advice(kind, rules))
 }
 
+/// Reports where a download has kept the earlier results that it has replaced, if that is a side directory.
+pub(super) fn report_kept_results(directory: &Directory, path: &Path) {
+    if directory.side_directory().is_some() && directory.totals.get().superseded > 0 {
+        errln!("the replaced results are in {}", shown(&replaced_path(path, directory.side_directory())));
+    }
+}
+
 /// Like [`report`], for a bucket, which does not keep the objects that results replace.
 pub(super) fn report_bucket(contents: &DirectoryReport, rules: Rules) -> Vec<String> {
     if contents.totals.replaced > 0 {

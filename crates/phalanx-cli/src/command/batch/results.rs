@@ -425,6 +425,7 @@ impl Get {
         let is_strict = self.warnings.strict || batch.strict;
         let rules = Rules { is_strict, is_tracked: directory.is_tracked(), ..Rules::default() };
         let doubts = earlier_files::report(&report, &self.directory, directory.side_directory(), rules);
+        earlier_files::report_kept_results(&directory, &self.directory);
         let warned = self.warnings.results(&batch, &doubts);
         if errors > 0 && status.spec.is_temporary() {
             errln!(

@@ -377,9 +377,7 @@ impl Run {
             paths.refreshes.clear();
             (status.id, status.items)
         } else {
-            if !self.detach {
-                paths.refreshes.iter().for_each(PendingRefresh::begin);
-            }
+            paths.refreshes.iter().for_each(PendingRefresh::begin);
             let start = Some(Start { is_open: form.open || stream.is_some() });
             let items =
                 submit(&connection, (id, &name), (parts, start), self.format.output, &mut interrupts).await?;
@@ -543,7 +541,9 @@ impl Run {
             None if form.local.in_place || form.out.is_some() => Delivery::Published,
             None => Delivery::Stored,
         };
-        if connection.is_local && saved != Outcome::Complete && !matches!(delivery, Delivery::Stored) {
+        // A file that could not be saved has its own message.
+        let is_unfinished = saved != Outcome::Complete && errors == 0;
+        if connection.is_local && is_unfinished && !matches!(delivery, Delivery::Stored) {
             let remedy =
                 if form.uses_cache() { "" } else { "; with --cache, a repetition skips the finished items" };
             errln!("the saved results are incomplete: repeat the command to finish them{remedy}");
@@ -633,7 +633,7 @@ async fn claim_name(
 ) -> Result<Option<Status>, Failure> {
     let provenance = definition.provenance(parts).await?;
     parts[0].spec.fields.set(&provenance).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(earlier_batches::take_over(connection, name, provenance, parts).await?)
+    Ok(earlier_batches::take_over(connection, name, definition, provenance, parts).await?)
 }
 
 /// Runs `following` while the rest of a pipe is added to the batch. After an invalid item, the earlier ones still finish.

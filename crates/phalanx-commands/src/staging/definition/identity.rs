@@ -5,7 +5,7 @@ use std::path::{self, PathBuf};
 
 use blake3::Hasher;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{Items, Provenance, Strict, TICK_VARIABLE};
+use phalanx_batch::internal::{CacheSalt, InputRoot, Items, Provenance, Strict, TICK_VARIABLE};
 use phalanx_jobs::items::TreeEntry;
 use serde::Serialize;
 
@@ -28,7 +28,18 @@ async fn add_work(digest: &mut Hasher, part: &mut Part) -> Result<(), BatchError
     let Part { spec, command, uploads, source, dependencies, .. } = part;
     add(digest, (&*command, spec.layout(), &spec.columns, &spec.secrets, &spec.selector, &source.objects));
     add(digest, spec.step.as_ref().map(|step| (&step.name, &step.each, &step.after)));
-    add(digest, (spec.has::<Strict>(), spec.is_temporary(), spec.route().results.path()));
+    add(digest, (spec.has::<Strict>(), spec.is_temporary(), spec.fields.get::<CacheSalt>().ok()));
+    add(
+        digest,
+        (&spec.needs, spec.retries, spec.timeout, spec.max_running, spec.max_failures, spec.priority),
+    );
+
+    // A batch cannot save in a directory that has been deleted and created again.
+    let out = spec.route().results.path();
+    add(
+        digest,
+        (&out, out.as_ref().and_then(|out| out.metadata().ok()).map(|it| (it.ino(), it.created().ok()))),
+    );
     add(digest, Vec::from_iter(dependencies.iter().map(|dependency| dependency.content)));
     for entry in uploads.trees.iter().flatten() {
         match entry {
@@ -39,6 +50,7 @@ async fn add_work(digest: &mut Hasher, part: &mut Part) -> Result<(), BatchError
 
     let pages = source.read_ahead().await?;
     let mut files = source.file_columns.as_ref().map(|columns| columns.paths(&pages)).unwrap_or_default();
+    let root = source.root.clone().or(spec.has::<InputRoot>().then(PathBuf::new));
     for page in &pages {
         let Items::List(items) = page else {
             add(digest, page);
@@ -46,7 +58,7 @@ async fn add_work(digest: &mut Hasher, part: &mut Part) -> Result<(), BatchError
         };
         for item in items {
             add(digest, &item.values);
-            files.extend(source.root.as_ref().map(|root| input_path(root, item)));
+            files.extend(root.as_ref().map(|root| input_path(root, item)));
         }
     }
 
@@ -142,13 +154,16 @@ impl Definition {
     /// Returns the hashes by which a repetition of the command recognizes this batch. Reads all items into memory.
     pub async fn provenance(&self, parts: &mut [Part]) -> Result<Provenance, BatchError> {
         let mut source = Hasher::new();
-        add(&mut source, self.lineage());
+        add(&mut source, (self.lineage(), self.form.open));
         if self.file.is_none() {
-            add(&mut source, self.source_options(&self.form).range);
+            add(&mut source, (self.source_options(&self.form).range, self.reads_pipe(&self.form)));
         }
 
         let mut work = Hasher::new();
-        add(&mut work, (&self.form.edition, &self.form.out, self.form.open));
+        add(&mut work, (&self.form.edition, &self.form.out));
+        for form in self.form.steps.values().chain([&self.form]) {
+            add(&mut work, (&form.retry_delay, form.max_memory));
+        }
         for part in parts {
             add_work(&mut work, part).await?;
         }

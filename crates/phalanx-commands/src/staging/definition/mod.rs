@@ -335,11 +335,12 @@ impl Definition {
                     "command",
                     "{in} would send a file, which a request cannot name: use {}",
                 ));
-            } else if source.width == 1 {
-                let attached = named_files::attach(&mut source, &options, &self.directory).await;
-                named_files =
-                    attached.map_err(|error| FormError::new(form.source_key().unwrap_or(""), error))?;
-            } else {
+            }
+
+            let key = form.source_key().unwrap_or("");
+            let attached = named_files::attach(&mut source, &options, &self.directory).await;
+            named_files = attached.map_err(|error| FormError::new(key, error))?;
+            if !source.has_files() {
                 form.to_mut().local.file_columns.push("1".to_owned());
             }
             options.is_streamed = false;
