@@ -40,6 +40,7 @@ pub mod items;
 mod json;
 mod ledger;
 mod lifecycle;
+mod mask;
 mod named;
 mod observer;
 mod operations;
@@ -111,6 +112,7 @@ pub mod internal {
     };
     pub use crate::extensions::{EXTENSIONS_BYTES_MAX, Extension, ExtensionError, Extensions};
     pub use crate::ledger::{Ledger, Reservation};
+    pub use crate::mask::Mask;
     pub use crate::named::{Progress, RecordedStart};
     pub use crate::observer::TaskObservation;
     pub use crate::ownership::WorkerHistory;

@@ -11,6 +11,7 @@ use futures_util::future::{AbortHandle, AbortRegistration, Abortable, BoxFuture,
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Boot, NodeId, NodeStatus, Resources, Spawn, fields};
 use phalanx_jobs::internal::Ledger;
+use phalanx_jobs::internal::Mask;
 use phalanx_jobs::items::{
     BatchId, Cause, ChunkStore, EventSink, ItemEnd, ItemFailure, ItemRun, ItemWarning, Launcher, OnExit,
     Probe, Remainder, STOP_GRACE, StopSignal, StopTerms,
@@ -509,12 +510,14 @@ impl Driver {
         let start = self.launchers.routes.starter(launcher.clone());
         let takes_value = spec.is_fed() && spec.command().is_none_or(|command| command.pool.is_some());
         let controls = self.controls.clone();
+        let mask = Mask::new(&input.secrets);
         let launch = move |input| -> Work {
             Box::pin(async move {
                 let mut end = match load_value(input, takes_value).await {
                     Ok(input) => start(input).await,
                     Err(failure) => ItemEnd::from(failure),
                 };
+                mask.apply_to_end(&mut end);
 
                 // A node that ignores the field would lose its chunk, and the result could then not be read at all.
                 if end.has_attribute_chunks()

@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use phalanx_jobs::items::{Cause, ItemEnd, ItemFailure, ItemRun};
+use phalanx_jobs::items::{Cause, ItemFailure, ItemRun};
 
 use crate::fault::Fault;
 pub(crate) use cache::Cache;
@@ -150,19 +150,6 @@ pub(crate) fn unused_name(directory: &Path, prefix: &str) -> String {
             return name;
         }
     }
-}
-
-/// Returns the end of an attempt, without the item's secrets in its failure or warning.
-pub(crate) fn masked_end(run: &ItemRun, attempt: Result<ItemEnd, ItemFailure>) -> ItemEnd {
-    let mut end = attempt.unwrap_or_else(ItemEnd::from);
-    if let Some(failure) = &mut end.failure {
-        crate::output::Mask::new(&run.secrets).apply(&mut failure.message);
-    }
-    if let Some(mut warning) = end.warning() {
-        crate::output::Mask::new(&run.secrets).apply(&mut warning.detail);
-        end.set_warning(&warning);
-    }
-    end
 }
 
 /// Returns the last line of `text` that is not blank. The sequence that resets a terminal's colors counts as blank.

@@ -1,14 +1,13 @@
 //! Output handling shared by programs and containers: streams, rate limiting, and the last lines.
 
 mod budget;
-mod mask;
 mod tail;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use budget::{Budget, TICKS_PER_SECOND};
-pub(crate) use mask::Mask;
+pub(crate) use phalanx_jobs::internal::Mask;
 pub(crate) use tail::Tail;
 
 /// The number of trailing output lines included in a task's result.

@@ -318,7 +318,7 @@ impl Launcher for ContainerLauncher {
     }
 
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
-        Box::pin(async move { crate::items::masked_end(&run, Box::pin(self.attempt(&run)).await) })
+        Box::pin(async move { Box::pin(self.attempt(&run)).await.unwrap_or_else(ItemEnd::from) })
     }
 
     fn release(&self, batch: BatchId) {

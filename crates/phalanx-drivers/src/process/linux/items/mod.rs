@@ -623,7 +623,7 @@ impl Launcher for ProcessLauncher {
     }
 
     fn run(self: Arc<Self>, run: ItemRun) -> BoxFuture<'static, ItemEnd> {
-        Box::pin(async move { crate::items::masked_end(&run, self.attempt(&run).await) })
+        Box::pin(async move { self.attempt(&run).await.unwrap_or_else(ItemEnd::from) })
     }
 
     fn check_pool(&self, batch: BatchId) -> BoxFuture<'static, Option<ItemWarning>> {

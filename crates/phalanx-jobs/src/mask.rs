@@ -3,17 +3,20 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use phalanx_jobs::internal::SecretValues;
 use serde::{Deserialize, Serialize};
 
-use super::LAST_LINE_BYTES_MAX;
+use crate::items::ItemEnd;
+use crate::secrets::SecretValues;
+
+/// The length at which a line is cut, if there are secrets to look for.
+const LINE_BYTES_MAX: usize = 1 << 10;
 
 /// Shorter text is not masked, because it also occurs by chance.
 const BYTES_MIN: usize = 4;
 
 /// The lines of a task's secret values. `Debug` omits them.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Mask(BTreeSet<String>);
+pub struct Mask(BTreeSet<String>);
 
 impl fmt::Debug for Mask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -22,18 +25,35 @@ impl fmt::Debug for Mask {
 }
 
 impl Mask {
-    pub(crate) fn new(secrets: &SecretValues) -> Self {
+    /// Creates the mask for these values.
+    #[must_use]
+    pub fn new(secrets: &SecretValues) -> Self {
         let values: Vec<_> = secrets.0.iter().map(|(_, value)| String::from_utf8_lossy(value)).collect();
         let lines = values.iter().flat_map(|value| value.lines()).map(str::trim);
-        Self(lines.filter(|line| line.len() >= BYTES_MIN).map(str::to_owned).collect())
+
+        // A message that was folded into one line has single spaces.
+        let spellings =
+            lines.flat_map(|line| [line.to_owned(), Vec::from_iter(line.split_whitespace()).join(" ")]);
+        Self(spellings.filter(|line| line.len() >= BYTES_MIN).collect())
+    }
+
+    /// Masks the failure and the warning of an item.
+    pub fn apply_to_end(&self, end: &mut ItemEnd) {
+        if let Some(failure) = &mut end.failure {
+            self.apply(&mut failure.message);
+        }
+        if let Some(mut warning) = end.warning() {
+            self.apply(&mut warning.detail);
+            end.set_warning(&warning);
+        }
     }
 
     /// Replaces each secret in `line` with `***`, including one that is cut off by the end of the line.
-    pub(crate) fn apply(&self, line: &mut String) {
+    pub fn apply(&self, line: &mut String) {
         if self.0.is_empty() {
             return;
         }
-        line.truncate(line.floor_char_boundary(LAST_LINE_BYTES_MAX));
+        line.truncate(line.floor_char_boundary(LINE_BYTES_MAX));
         let (mut masked, mut hidden_until) = (String::new(), 0);
         // A cut inside a character leaves a replacement character.
         let end = line.trim_end_matches(char::REPLACEMENT_CHARACTER).len();
@@ -62,13 +82,14 @@ mod tests {
 
     #[test]
     fn whole_overlapping_multiline_and_cut_secrets_are_masked() {
-        let values = ["hunter2", "ter2-mörder", "{\r\n  first\r\n  second\r\n}"];
+        let values = ["hunter2", "two \t words", "ter2-mörder", "{\r\n  first\r\n  second\r\n}"];
         let mask = Mask::new(&SecretValues(values.map(|it| ("A=a".parse().unwrap(), it.into())).into()));
         for (line, expected) in [
             ("ä hunter2, hunter2.", "ä ***, ***."),
             ("hunter2-mörder!", "***!"),
             ("{ first second }", "{ *** *** }"),
             ("cut ter2-m\u{fffd}", "cut ***"),
+            ("two words!", "***!"),
             ("hunt on", "hunt on"),
         ] {
             let mut line = line.to_owned();
