@@ -38,6 +38,11 @@ impl DevSockets {
         self.0.join("lock")
     }
 
+    /// Returns the file that exists while Python trusts the cluster's workers.
+    pub(crate) fn trust_file(&self) -> PathBuf {
+        self.0.join("trusted-workers")
+    }
+
     /// Returns the path of the link to a running control node's socket.
     pub(crate) fn link(&self) -> PathBuf {
         self.socket("cluster")

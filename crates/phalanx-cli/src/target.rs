@@ -118,8 +118,11 @@ impl Target {
         self.embedded.clone()
     }
 
-    /// Returns the [`Logins::trust_file`] of the login with which this target has connected.
+    /// Returns the [`Logins::trust_file`] of the login with which this target has connected, or that of `phalanx dev`.
     pub(crate) fn trust_file(&self) -> Option<PathBuf> {
+        if self.is_dev.get() == Some(&true) {
+            return Some(DevSockets::for_current_user().trust_file());
+        }
         Some(Logins::for_current_user().ok()?.trust_file(self.login.get()?))
     }
 

@@ -74,13 +74,13 @@ def private_environment(root: Path) -> dict[str, str]:
 
 
 @contextmanager
-def run_cluster(controls: int, workers: int) -> Iterator[DevCluster]:
+def run_cluster(controls: int, workers: int, *flags: str) -> Iterator[DevCluster]:
     # Pytest's own temporary paths can be too long for a Unix socket.
     with tempfile.TemporaryDirectory(prefix="phalanx-", ignore_cleanup_errors=True) as name:
         root = Path(name)
         cluster = DevCluster(root / "work", private_environment(root), {})
         cluster.directory.mkdir()
-        command = [find_program(), "dev", f"--controls={controls}", f"--workers={workers}"]
+        command = [find_program(), "dev", f"--controls={controls}", f"--workers={workers}", *flags]
         with subprocess.Popen(
             command, cwd=cluster.directory, env=cluster.environment, stdout=subprocess.PIPE, text=True
         ) as process:

@@ -19,8 +19,9 @@ EXECUTORS = ["Executor", "Executor.local"]
 
 @pytest.mark.parametrize("cache", ["", "cached"])
 @pytest.mark.parametrize("executor", EXECUTORS)
-def test_results_follow_random_edits(tmp_path: Path, executor: str, cache: str) -> None:
-    script = Path(__file__).with_name("scripts").joinpath("edits.py").read_text()
+@pytest.mark.parametrize("name", ["edits.py", "file_edits.py"])
+def test_results_follow_random_edits(tmp_path: Path, name: str, executor: str, cache: str) -> None:
+    script = Path(__file__).with_name("scripts").joinpath(name).read_text()
     # The second process meets the results that the first one has cached.
     for seed in (1, 2):
         done = run(tmp_path, f"import sys; sys.argv[1:] = {[executor, cache, str(seed)]!r}\n{script}")

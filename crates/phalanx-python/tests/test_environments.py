@@ -78,6 +78,17 @@ def test_imported_packages_and_own_modules_follow(cluster: DevCluster, tmp_path:
     assert run(tmp_path, script).stdout.startswith("1.0 2.0\n1.0 edited\nthe worker worker-")
 
 
+def test_many_small_wheels_are_sent(cluster: DevCluster, tmp_path: Path, uv: str) -> None:
+    names = [f"part{number}" for number in range(6)]
+    for name in names:
+        install(tmp_path, name, "1.0", f"\n{os.urandom(50_000).hex()}")
+    script = f"""
+        import phalanx, {", ".join(names)}
+        print(phalanx.Executor(wheels=True).submit(lambda: part5.version).result())
+    """
+    assert run(tmp_path, script).stdout == "1.0\n"
+
+
 def test_calls_run_the_modules_that_the_process_had_at_submit(cluster: DevCluster, tmp_path: Path) -> None:
     (tmp_path / "own").mkdir()
     for name in ("own/__init__", "lazy", "file"):

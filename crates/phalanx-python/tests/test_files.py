@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import concurrent.futures
 import functools
+import gzip
+import multiprocessing.pool
 import os
 import shutil
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest  # type: ignore[import-not-found, unused-ignore]
@@ -169,8 +173,119 @@ def test_lost_writes_are_reported(single: phalanx.Executor, caplog: pytest.LogCa
     with pytest.raises(phalanx.InvalidRequestError, match="two calls of the map wrote"):
         list(single.map(lambda path, text: path.write_text(text), [OutputPath("same")] * 2, "ab"))
 
-    single.options(cache=True).submit(os.path.getsize, Path("in/40")).result()
-    assert "does not notice changes to the file in/40" in caplog.text
+
+def test_concurrent_calls_extend_one_file(pool: phalanx.Executor) -> None:
+    def append(path: Path, text: str) -> None:
+        with path.open("a") as file:
+            file.write(text)
+
+    for future in [pool.submit(append, OutputPath("log"), it) for it in "abcde"]:
+        future.result()
+    assert sorted(Path("log").read_text()) == [*"abcde"]
+
+
+def test_programs_and_threads_get_the_earlier_content(single: phalanx.Executor) -> None:
+    def append(path: Path) -> None:
+        with path.open("a") as file:
+            file.write("+")
+
+    def append_in_thread(path: Path) -> None:
+        with multiprocessing.pool.ThreadPool(1) as threads:
+            threads.map(append, [path])
+
+    def read_and_overwrite(path: Path) -> None:
+        path.write_bytes(subprocess.check_output(["cat", path]) + b"!")
+
+    Path("out").mkdir()
+    Path("out/log").touch(0o600)
+    Path("out/log").write_text("earlier lines")
+    single.submit(append_in_thread, OutputPath("out/log")).result()
+    single.submit(read_and_overwrite, OutputPath("out/log")).result()
+    assert Path("out/log").stat().st_mode & 0o777 == 0o600
+
+    single.submit(lambda out: subprocess.check_call(["gzip", out / "log"]), OutputPath("out")).result()
+    assert os.listdir("out") == ["log.gz"]
+    assert gzip.decompress(Path("out/log.gz").read_bytes()) == b"earlier lines+!"
+
+
+def test_call_finds_its_file_in_a_large_shared_directory(single: phalanx.Executor) -> None:
+    def count(out: Path, name: str) -> None:
+        path = out / name
+        path.write_text("again" if path.exists() else "first")
+
+    def extend(out: Path, name: str) -> None:
+        subprocess.check_call(["sh", "-c", 'printf + >> "$0"', out / name])
+
+    Path("out").mkdir()
+    for number in range(250):
+        Path("out", str(number)).write_text("earlier")
+
+    list(single.map(functools.partial(count, OutputPath("out")), ["0", "new"]))
+    list(single.map(functools.partial(extend, OutputPath("out")), ["1"]))
+    assert [Path("out", it).read_text() for it in ("0", "new", "1")] == ["again", "first", "earlier+"]
+
+
+def test_cached_call_is_skipped_only_while_its_file_is_as_it_left_it(single: phalanx.Executor) -> None:
+    def extend(path: Path) -> None:
+        subprocess.check_call(["sh", "-c", 'printf + >> "$0"', path])
+
+    def run() -> str:
+        list(single.options(cache=True).map(extend, [OutputPath("log")]))
+        return Path("log").read_text()
+
+    assert run() == run() == "+"
+    Path("log").write_text("mine")
+    assert run() == "mine+"
+
+
+def test_cache_notices_every_way_to_name_an_input(single: phalanx.Executor) -> None:
+    def read(pattern: object) -> str:
+        return subprocess.getoutput(f"cat {pattern} 2>/dev/null")
+
+    path = Path("user-info/a.txt").absolute()
+    load_once = functools.cache(lambda name: Path(name).read_text())
+    calls: list[tuple[Any, object]] = [
+        (lambda _: read(path), None),
+        (lambda config: read(config.path), SimpleNamespace(path=path)),
+        (lambda name: read(f"{name}/*"), str(path.parent)),
+        (read, f"{path.parent}/[ab]*"),
+        (lambda name: (Path(name, "other").read_text(), read(f"{name}/*.txt"))[1], str(path.parent)),
+        (lambda name: load_once(name), str(path)),
+    ]
+
+    cached = single.options(cache=True)
+    path.parent.mkdir()
+    path.with_name("other").touch()
+    assert next(cached.map(read, [str(path)])) == ""
+    for text in ("first", "second"):
+        path.write_text(text)
+        for function, argument in [*calls, (read, str(path))]:
+            assert next(cached.map(function, [argument])) == text, argument
+
+
+def test_input_that_is_edited_during_a_cached_call_is_read_again(single: phalanx.Executor) -> None:
+    def read(path: str) -> str:
+        text = Path(path).read_text()
+        if text == "first":
+            subprocess.check_call(["sh", "-c", 'printf second > "$0"', path])
+        return text
+
+    Path("input").write_text("first")
+    results = [next(single.options(cache=True).map(read, [os.path.abspath("input")])) for _ in range(2)]
+    assert results == ["first", "second"]
+
+
+def test_named_call_overwrites_short_files(cluster: DevCluster) -> None:
+    def finish(out: Path) -> None:
+        (out / "_SUCCESS").touch()
+        subprocess.check_call(["sh", "-c", 'echo 42 > "$0"', out / "count"])
+
+    Path("out").mkdir()
+    Path("out/_SUCCESS").touch()
+    Path("out/count").write_text("1")
+    with phalanx.Executor() as pool:
+        pool.options(name="short").submit(finish, OutputPath("out")).result()
+    assert Path("out/count").read_text() == "42\n"
 
 
 def test_file_that_changes_while_its_call_waits_is_an_error(single: phalanx.Executor) -> None:

@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest  # type: ignore[import-not-found, unused-ignore]
-from conftest import DevCluster
+from conftest import DevCluster, run_cluster, select
 
 import phalanx
 
@@ -72,17 +72,61 @@ def test_another_process_reuses_results_until_an_input_changes(tmp_path: Path) -
 
 
 def test_only_settings_that_can_affect_a_result_run_it_again(cluster: DevCluster, tmp_path: Path) -> None:
-    def draw(pool: phalanx.Executor, **options: Any) -> bytes:
-        return pool.options(**options).submit(os.urandom, 8).result()
+    def draw(**options: Any) -> bytes:
+        with phalanx.Executor().options(cache=True, env={"PYTHONPATH": str(tmp_path)}) as pool:
+            return pool.options(**options).submit(os.urandom, 8).result()
 
-    options: dict[str, Any] = {"cache": True, "env": {"PYTHONPATH": str(tmp_path)}}
-    with phalanx.Executor().options(**options) as pool:
-        first = draw(pool)
-        assert draw(pool, retries=1, timeout=99) == first
-        assert first not in (draw(pool, cache="salt"), draw(pool, cache=False), draw(pool, env={"A": "1"}))
+    first = draw()
+    assert draw(retries=1, timeout=99) == first
+    assert first not in (draw(cache="salt"), draw(cache=False), draw(env={"A": "1"}))
+
+    refreshed = draw(refresh=True)
+    assert first != refreshed == draw()
+
     (tmp_path / "only_on_workers-1.0.dist-info").mkdir()
-    with phalanx.Executor().options(**options) as pool:
-        assert draw(pool) != first
+    assert draw() != refreshed
+
+
+def test_named_work_of_0_1_15_is_continued(cluster: DevCluster, tmp_path: Path) -> None:
+    source = """
+        with phalanx.Executor() as pool:
+            print(next(pool.map(os.urandom, [8], name="upgraded")).hex())
+    """
+    # That version hashed the code that it sent to the workers.
+    as_released = """
+        import io, zipfile
+        from phalanx import _identity
+        def read_runtime(archive):
+            files = zipfile.ZipFile(io.BytesIO(archive))
+            code = {it: files.read(it) for it in files.namelist() if it.startswith(("_phal", "cloudpickle/"))}
+            return _identity._hash_runtime({**code, **archive.base})
+        _identity._read_runtime = read_runtime
+    """
+    assert run(tmp_path, as_released + source) == run(tmp_path, source)
+
+
+def test_successful_script_leaves_no_cancelled_batch(own_cluster: DevCluster, tmp_path: Path) -> None:
+    (tmp_path / "large").write_bytes(bytes(1 << 20))
+    with phalanx.Executor().options(cache=True) as pool:
+        assert pool.submit(os.path.getsize, phalanx.InputPath(tmp_path / "large")).result() == 1 << 20
+    assert b"cancelled" not in cli("batch", "ls")[0]
+
+
+def test_development_cluster_can_trust_its_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    with run_cluster(1, 1, "--trust-workers") as trusted:
+        select(trusted.environment, monkeypatch)
+        with phalanx.Executor() as pool:
+            assert pool.submit(urlsplit, "path").result().path == "path"
+
+
+def test_failure_message_has_no_secret(cluster: DevCluster) -> None:
+    def connect(_: int) -> None:
+        raise ValueError(f"cannot log in with {os.environ['DB']}")
+
+    subprocess.run([os.environ["PHALANX_PROGRAM"], "vault", "put", "db"], input=b"hunter2  pw", check=True)
+    with phalanx.Executor().options(secrets={"DB": "db"}, notify=True) as pool:
+        list(pool.map(connect, [1], name="login", return_exceptions=True))
+    assert b"cannot log in with ***" in cli("batch", "describe", "login", "--output=json")[0]
 
 
 def test_restarted_script_waits_for_the_call_of_the_killed_one(cluster: DevCluster, tmp_path: Path) -> None:

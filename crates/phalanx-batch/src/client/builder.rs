@@ -206,6 +206,12 @@ impl<'a, C: JobClass> BatchBuilder<'a, C> {
         self
     }
 
+    /// Sends a notice however the batch ends. By default, only a failure gives one.
+    pub fn notify(mut self) -> Self {
+        let _ = self.spec.fields.set(&crate::model::options::Notify(true));
+        self
+    }
+
     /// Stores large outputs in this data set, instead of on the control nodes.
     pub fn data_set(mut self, name: impl Into<String>) -> Self {
         self.spec.data_set = Some(name.into());

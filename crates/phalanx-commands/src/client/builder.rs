@@ -189,6 +189,12 @@ impl CommandBatchBuilder {
         self
     }
 
+    /// Sends a notice however the batch ends. By default, only a failure gives one.
+    pub fn notify(mut self) -> Self {
+        self.0.form.notify = true;
+        self
+    }
+
     /// Turns warnings into failures. A warning about the input fails the submission, and one about a result fails the item.
     pub fn strict(mut self) -> Self {
         self.0.form.strict = true;

@@ -24,6 +24,7 @@ from ._holders import Holder
 from ._identity import Identity, installed_packages
 from ._live import LiveOutput, Printed, print_rest
 from ._paths import NO_PATHS, CallPaths, DeclaredPath, Written
+from ._report import Report
 from ._runtime import PYTHON_VERSION, Archive
 from ._serialization import decode_result
 from ._sharing import Blob
@@ -70,6 +71,8 @@ class Options:
     data_set: str | None = None
     name: str | None = None
     cache: bool | str = False
+    refresh: bool = False
+    notify: bool = False
     env: tuple[tuple[str, str], ...] = ()
     secrets: tuple[tuple[str, str], ...] = ()
 
@@ -101,7 +104,9 @@ class Template:
         """Returns the salt for the result cache, which also covers the packages that only workers have."""
         # The query takes no slot, but runs on the same kind of worker as the calls.
         needs = tuple((name, "0" if name in ("cores", "memory") else it) for name, it in self.options.needs)
-        options = dataclasses.replace(self.options, needs=needs, timeout=None, name=None, cache=False)
+        options = dataclasses.replace(
+            self.options, needs=needs, timeout=None, name=None, cache=False, notify=False
+        )
         query = dataclasses.replace(self, options=options, function=None)
         modules = sorted(self.runtime.own_modules & _imports.pickled)
 
@@ -202,18 +207,38 @@ class Result:
     files: bytearray | Reply
     """The bridge's list of the files that the call has written, if any, or the request that saves them."""
     file_bytes: int
+    is_hit: bool
+    """Whether the result comes from the cache."""
+    is_accepted: bool | None = None
+    """Whether the result has passed the check of its files, once that is known."""
+    _report: Report | None = None
 
     @property
     def is_cancelled(self) -> bool:
         return self.cause == "cancelled"
 
     def download(self, bridge: Bridge, batch: int, paths: CallPaths = NO_PATHS) -> None:
-        """Starts the downloads that `decode` waits for."""
+        """Starts the downloads that `decode` waits for. If there are outputs, waits for the report."""
         for position, content in enumerate(self.contents):
             if isinstance(content, dict):
                 self.contents[position] = bridge.send({"Get": [batch, content]})
-        if isinstance(self.files, bytearray) and self.files and (targets := paths.targets()):
-            self.files = bridge.send({"SaveOutputs": [batch, targets]}, [self.files])
+
+        if isinstance(self.files, bytearray) and (targets := paths.targets()):
+            deleted = [] if self.cause else [[*os.fsencode(it)] for it in self.report().deleted]
+            if self.files or deleted:
+                self.files = bridge.send({"SaveOutputs": [batch, targets, deleted]}, [self.files])
+
+    def report(self) -> Report:
+        """Waits for the download of the output.
+
+        If that fails, the report is empty, and `decode` raises the error.
+        """
+        if self._report is None:
+            output: Any = self.contents[0]
+            if not isinstance(output, bytearray):
+                output = b"" if output.exception() else output.result()[1]
+            self._report = Report.of(output)
+        return self._report
 
     def _await_files(self, paths: CallPaths) -> Written:
         if isinstance(self.files, bytearray):
@@ -338,10 +363,10 @@ class ResultReader:
 
 def _parse(rows: list[list[Any]], payload: bytearray, live: LiveOutput) -> Iterator[Result]:
     offset = 0
-    for index, cause, message, worker, file_bytes, *contents in rows:
+    for index, cause, message, worker, is_hit, file_bytes, *contents in rows:
         for position, content in enumerate(contents):
             if isinstance(content, int):
                 contents[position] = payload[offset : offset + content]
                 offset += content
         files = contents.pop()
-        yield Result(index, cause, message, worker, contents, live.end(index), files, file_bytes)
+        yield Result(index, cause, message, worker, contents, live.end(index), files, file_bytes, is_hit)

@@ -146,9 +146,10 @@ class Bridge:
             self.send({"Keep": batch}).exception()
         return batch in self._kept
 
-    def end_batch(self, batch: int) -> Reply:
+    def end_batch(self, batch: int, is_complete: bool = False) -> Reply:
         """Kills the items of an unnamed batch, and removes it unless it is kept."""
-        return self.send({"Call": {"Change": [batch, "Cancel" if batch in self._kept else "Remove"]}})
+        change = "Remove" if batch not in self._kept else "Close" if is_complete else "Cancel"
+        return self.send({"Call": {"Change": [batch, change]}})
 
     def check(self) -> None:
         """Raises an error unless this process can use the bridge."""

@@ -223,6 +223,7 @@ class Batches(_Commands):
         retries: int | None = None,
         timeout: float | None = None,
         max_running: int | None = None,
+        notify: bool = False,
     ) -> str:
         """Submits a batch that runs `command` for each item, and returns its name once it is accepted.
 
@@ -251,6 +252,7 @@ class Batches(_Commands):
             retries=retries,
             timeout=_duration(timeout),
             max_running=max_running,
+            notify=notify,
         )
         return cast(str, accepted[0]["name"])
 

@@ -29,6 +29,7 @@ from ._progress import Progress
 from ._queue import Future
 from ._session import Lane, Owner, Session, cancel_all
 from ._sharing import Capture, Message, SharedValue, Sharing
+from ._tracked_call import Occurrences
 from ._unpickler import SHIPPED_PACKAGE, check_trust
 from ._wire import Entry
 
@@ -86,6 +87,7 @@ class Executor(concurrent.futures.Executor):
     def _attach(self, bridge: Bridge, flags: list[str] | None, trust_workers: bool | None) -> None:
         self._flags = flags
         self._options = Options()
+        self._occurrences = Occurrences()
         self._session = Session(bridge, trust_workers)
         self._owner = Owner(self._session)
 
@@ -142,6 +144,8 @@ class Executor(concurrent.futures.Executor):
         secrets: Mapping[str, str] | None = None,
         cache: bool | str | None = None,
         name: str | None = None,
+        refresh: bool | None = None,
+        notify: bool | None = None,
     ) -> Executor:
         """Returns a view of this executor with other settings. Shutting down either shuts down both.
 
@@ -160,6 +164,8 @@ class Executor(concurrent.futures.Executor):
             secrets: Environment variables from the vault, as in `{"TOKEN": "NAME", "KEY": "file:NAME"}`.
             cache: Reuses the result of an equal call, also of an earlier process. A string is a salt.
             name: The name of one `submit` or `map`. See the argument of `map`.
+            refresh: Runs cached calls although they have a result, and replaces that.
+            notify: Sends a notice however named work ends. By default, only a failure gives one.
         """
         if not isinstance(cache, bool | str | None):
             raise TypeError(f"cache must be True, False or a string, not {cache!r}")
@@ -191,6 +197,8 @@ class Executor(concurrent.futures.Executor):
             "secrets": _add_variables("secrets", self._options.secrets, secrets),
             "cache": cache,
             "name": name,
+            "refresh": refresh,
+            "notify": notify,
         }
         view = object.__new__(type(self))
         vars(view).update(vars(self))
@@ -240,7 +248,7 @@ class Executor(concurrent.futures.Executor):
         future: Future[T] = Future()
 
         def send() -> None:
-            session.add(session.lane(template), future, pack_call(call))
+            session.add(session.lane(template), future, pack_call(call), self._occurrences)
 
         try:
             call = session.encoder(options).call(fn, args, kwargs)
@@ -266,7 +274,9 @@ class Executor(concurrent.futures.Executor):
             session.check()
             future: Future[T] = Future()
             message = encoder.chunk([*encoder.calls([args])])
-            session.add(session.lane(session.template(self._options, function)), future, message)
+            session.add(
+                session.lane(session.template(self._options, function)), future, message, self._occurrences
+            )
             return future
 
         return submit
@@ -333,7 +343,7 @@ class Executor(concurrent.futures.Executor):
         if name is not None and self._flags is not None:
             paths: dict[int, tuple[DeclaredPath, ...]] = {}
             items = _encode_named(encoder, chunks, paths)
-            batch, shape, classes = submit_named(session.bridge, template, name, items, size)
+            batch, shape, classes = submit_named(session.bridge, session.inputs, template, name, items, size)
 
             named = NamedMap(name, batch, shape, self._flags, session.trust_workers, classes)
             common = template.paths
@@ -379,6 +389,7 @@ class _Map:
         # The session must stay open while there is input.
         self._owner: Owner | None = executor._owner
         self._lane = lane
+        self._occurrences = Occurrences()
         lane.saved_files = {}
         self._encoder = executor._session.encoder(lane.template.options)
         self._chunks = itertools.chain.from_iterable(map(_split_if_needed, chunks))
@@ -399,7 +410,7 @@ class _Map:
                 future.add_done_callback(partial(_advance, self._progress, len(chunk)))
 
     def _send(self, future: Future[list[Outcome]], chunk: list[Entry]) -> None:
-        self._session.add(self._lane, future, self._encoder.chunk(chunk))
+        self._session.add(self._lane, future, self._encoder.chunk(chunk), self._occurrences)
 
     def results(self, deadline: float | None, return_exceptions: bool) -> Iterator[Any]:
         try:

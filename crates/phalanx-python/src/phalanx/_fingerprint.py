@@ -12,7 +12,6 @@ import functools
 import hashlib
 import io
 import marshal
-import os
 import pickle
 import re
 import sys
@@ -159,8 +158,6 @@ class _Loader(pickle._Unpickler):
         if function.name == ("_phalanx._staging", "load_output"):
             # Whether the client has the directory depends on whether the call has run before.
             args = args[:1]
-        if name == "PosixPath" and all(type(it) is str for it in args):
-            self.fingerprint.paths.add(os.path.join("", *args))
         if module == _CLOUDPICKLE and name == "subimport":
             self.fingerprint.references.modules.add(args[0])
         elif function.name in _STATE_SETTERS:
@@ -232,8 +229,6 @@ class Fingerprint:
         self.references = References()
         self.classes: dict[str, type] = {}
         """The classes that the messages contain by value, by their IDs."""
-        self.paths: set[str] = set()
-        """The plain paths in the messages, whose files the hash does not cover."""
         self._blobs: dict[bytes, MemoryBlob] = {}
         self.add(values)
 
@@ -255,7 +250,6 @@ class Fingerprint:
             _shared_values.update({blob: inner} if blob else {})
         self.references.update(inner.references)
         self.classes |= inner.classes
-        self.paths |= inner.paths
         return inner.hex()
 
     def add_message(self, message: _wire.Buffer, blobs: Iterable[Blob] = ()) -> None:

@@ -92,7 +92,7 @@ class _Anchor:
                     _bare(template).create(bridge, self._holder.batch, is_anchor=True)
                 self._holder.store(bridge, blobs)
                 if template.options.is_cached and any(isinstance(it, FileBlob) for it in blobs):
-                    bridge.send({"Keep": self._holder.batch}).result()
+                    bridge.send({"KeepAnchor": self._holder.batch}).result()
             except ClusterError:
                 # The anchor only saves uploads. The calls' own batch reports a lasting error.
                 _remove(bridge, self._holder)

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import functools
-import logging
-import os
-from collections.abc import Sequence
+import io
+import zipfile
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from ._fingerprint import Fingerprint
-from ._unpickler import Classes
+from ._unpickler import SHIPPED_PACKAGE, Classes
 from ._wire import Buffer
 
 if TYPE_CHECKING:
@@ -18,7 +18,13 @@ if TYPE_CHECKING:
     from ._runtime import Archive
 
 # Every other option counts, so a new one cannot cause a stale result.
-_HARMLESS_OPTIONS = {"needs", "retries", "timeout", "priority", "max_running", "name"}
+_HARMLESS_OPTIONS = {"needs", "retries", "timeout", "priority", "max_running", "name", "notify", "refresh"}
+
+# The number in `format` stands for the code that runs calls on a worker. Raise it only if a change of that
+# code can change a result, because no earlier cached result or named work is recognized afterwards.
+_FORMAT = {"format": b"1"}
+
+_RUNTIME_PART = "the installed packages, the initializer or the version of phalanx"
 
 
 def installed_packages(modules: Sequence[str] = (), omitted: Sequence[str] = ()) -> list[str]:
@@ -54,14 +60,18 @@ def installed_packages(modules: Sequence[str] = (), omitted: Sequence[str] = ())
     return sorted(found)
 
 
-@functools.lru_cache(maxsize=16)
-def _read_runtime(archive: Archive) -> Fingerprint:
-    """Returns the hash of the parts of a runtime that affect every call."""
+def _hash_runtime(files: Mapping[str, bytes]) -> Fingerprint:
     fingerprint = Fingerprint(installed_packages())
-    for name, content in sorted(archive.base.items()):
+    for name, content in sorted(files.items()):
         fingerprint.add(name)
         fingerprint.add_message(content) if name.endswith(".pickle") else fingerprint.add(content)
     return fingerprint
+
+
+@functools.lru_cache(maxsize=16)
+def _read_runtime(archive: Archive) -> Fingerprint:
+    """Returns the hash of the parts of a runtime that affect every call."""
+    return _hash_runtime({**_FORMAT, **archive.base})
 
 
 class Identity:
@@ -77,7 +87,7 @@ class Identity:
         if template.function is not None:
             function.add_message(template.function, template.blobs)
         self._parts = {
-            "the installed packages, the initializer or the version of phalanx": runtime.hex(),
+            _RUNTIME_PART: runtime.hex(),
             "the options": Fingerprint(options, others).hex(),
             "the function or a global that it uses": function.hex(),
         }
@@ -85,8 +95,6 @@ class Identity:
         function.references.update(runtime.references)
         self._parts |= self._reached(function)
         self.classes = runtime.classes | function.classes
-        self._unchecked_paths = runtime.paths | function.paths
-        self._has_warned = False
         self.hex = Fingerprint(self._parts).hex()
 
     def begin(self) -> Fingerprint:
@@ -99,23 +107,12 @@ class Identity:
         """Returns an item's key in the result cache, and the classes that its result may have."""
         fingerprint = self.begin()
         fingerprint.add_message(b"".join(item), getattr(item, "blobs", ()))
-        self._warn_of_plain_paths(fingerprint.paths)
 
         classes = fingerprint.classes
         if len({(it.__module__, it.__qualname__) for it in classes.values()}) < len(classes):
             # Another process could not distinguish these classes in the result.
             fingerprint.add(sorted(classes))
         return self.finish(fingerprint), Classes(classes)
-
-    def _warn_of_plain_paths(self, paths: set[str]) -> None:
-        paths, self._unchecked_paths = paths | self._unchecked_paths, set()
-        if not self._has_warned and (files := sorted(filter(os.path.isfile, paths))):
-            self._has_warned = True
-            logging.getLogger("phalanx").warning(
-                "phalanx: the cache does not notice changes to the file %s: pass it as a phalanx.InputPath, "
-                "or as an OutputPath if the call writes it",
-                files[0],
-            )
 
     def _reached(self, fingerprint: Fingerprint) -> dict[str, str]:
         """Returns the hashes of the caller's modules and of the packages that some messages can import."""
@@ -127,6 +124,18 @@ class Identity:
     def parts(self, calls: Fingerprint) -> dict[str, str]:
         """Returns what `finish` would hash, with a description of each part."""
         return self._parts | self._reached(calls) | {"the calls' arguments or code": calls.hex()}
+
+    def parts_of_0_1_15(self, calls: Fingerprint, runtime: Buffer) -> dict[str, str]:
+        """Like `parts`, as version 0.1.15 has computed them.
+
+        It hashed its own code, which is in a batch's `runtime`.
+        """
+        with zipfile.ZipFile(io.BytesIO(runtime)) as archive:
+            names = (
+                it for it in archive.namelist() if it.startswith((f"{SHIPPED_PACKAGE}/", "cloudpickle/"))
+            )
+            code = {name: archive.read(name) for name in names}
+        return self.parts(calls) | {_RUNTIME_PART: _hash_runtime({**code, **self._archive.base}).hex()}
 
     def finish(self, calls: Fingerprint) -> str:
         return Fingerprint(self.parts(calls)).hex()

@@ -78,6 +78,11 @@ class Inputs:
                 del self._recent[next(iter(self._recent))]
         return value
 
+    def content(self, real_path: str) -> tuple[str, bytes]:
+        """Hashes a file, and returns its kind with its bytes or its reference."""
+        (kind, _, _, data), _ = next(self._list(InputPath(real_path), real_path))
+        return kind, data
+
     def _list(self, path: InputPath, real_path: str) -> Iterator[tuple[_Entry, str | None]]:
         """Yields each entry, with the hash of a file."""
         try:

@@ -13,6 +13,7 @@ import joblib  # type: ignore[import-not-found, import-untyped, unused-ignore]
 from ._executor import Executor
 from ._queue import Future
 from ._session import cancel_all
+from ._tracked_call import Occurrences
 
 # The size from which an argument is sent once for a whole loop.
 _SHARED_BYTES_MIN = 1 << 20
@@ -56,7 +57,9 @@ class _Loop:
     """The tasks of one call of a `joblib.Parallel`."""
 
     def __init__(self, executor: Executor) -> None:
-        self.executor = executor
+        # As in a map, equal tasks are counted within their loop, so that a repeated loop finds its results.
+        self.executor = executor.options()
+        self.executor._occurrences = Occurrences()
         # The large arguments of the first task that has any, which later tasks usually repeat.
         self._shared: list[Any] = []
         self._submit_shared: Callable[..., Future[list[Any]]] | None = None

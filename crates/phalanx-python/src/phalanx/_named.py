@@ -27,15 +27,17 @@ from ._batches import (
     page_bytes,
     unwrap,
 )
-from ._bridge import Bridge, duration
+from ._bridge import Bridge, duration, logger
 from ._cluster_errors import ClusterError, InvalidRequestError
+from ._fingerprint import Fingerprint
 from ._holders import Holder
-from ._paths import NO_PATHS, CallPaths, DeclaredPath
+from ._inputs import Inputs
+from ._paths import NO_PATHS, CallPaths, DeclaredPath, has_outputs
 from ._program import StrPath, connection_flags
 from ._progress import Progress
-from ._sharing import Blob
+from ._sharing import Blob, Message
+from ._tracked_call import Occurrences, TrackedCall, changed_reads
 from ._unpickler import Classes, check_trust
-from ._wire import Buffer
 
 # A named map has one column, whose name records the number of calls and the chunk size.
 _COLUMN = re.compile(r"(\d+)_calls_in_chunks_of_([1-9]\d*)")
@@ -53,27 +55,40 @@ Shape = tuple[int, int]
 
 
 def submit_named(
-    bridge: Bridge, template: Template, name: str, chunks: Iterable[tuple[int, Sequence[Buffer]]], size: int
+    bridge: Bridge,
+    inputs: Inputs,
+    template: Template,
+    name: str,
+    chunks: Iterable[tuple[int, Message]],
+    size: int,
 ) -> tuple[int, Shape, Classes]:
     """Starts a batch, or continues an equal one, and returns its ID. Each chunk has its number of calls."""
     fingerprint, blobs = template.identity.begin(), set[Blob]()
     # The batch cannot be created before all calls are known.
     with tempfile.SpooledTemporaryFile(_SPOOL_MEMORY_MAX) as spool:
         total, sizes, keys = 0, [], []
+        occurrences = Occurrences()
+        shared = {it.real_path for it in template.paths if it.is_output}
         for count, chunk in chunks:
             total += count
-            sizes.append(spool.write(message := b"".join(chunk)))
-            fingerprint.add_message(message, getattr(chunk, "blobs", ()))
-            blobs.update(getattr(chunk, "blobs", ()))
+            fingerprint.add_message(chunk.joined, chunk.blobs)
+            blobs.update(chunk.blobs)
             if template.options.is_cached:
-                keys.append(template.identity.key(chunk)[0])
+                keys.append(occurrences.next_key(template.identity.key(chunk)[0]))
+
+            paths = chunk.paths + template.paths
+            if template.options.is_cached or has_outputs(paths):
+                call = TrackedCall(chunk, CallPaths(paths), template.options.is_cached, shared)
+                call.is_named = True
+                chunk, _ = call.attempt(inputs, "")
+                shared = {it.real_path for it in paths if it.is_output}
+            sizes.append(spool.write(chunk.joined))
+
         identity, classes = template.identity.finish(fingerprint), Classes(fingerprint.classes)
         parts = template.identity.parts(fingerprint)
-        try:
-            if found := _attach(bridge, template, name, identity):
-                return *found, classes
-        except ClusterError as error:
-            raise _explain(bridge, name, parts, error) from None
+        if found := _continue(bridge, template, name, fingerprint):
+            return *found, classes
+
         spool.seek(0)
         batch, column = secrets.randbits(64), f"{total}_calls_in_chunks_of_{size}"
         try:
@@ -96,18 +111,50 @@ def _attach(bridge: Bridge, template: Template, name: str, identity: str) -> tup
     return (found[0], shape) if found and (shape := _shape(found[1])) else None
 
 
-def _explain(bridge: Bridge, name: str, parts: dict[str, str], error: ClusterError) -> ClusterError:
-    """Adds to a refusal how the stored work differs, if it does."""
-    # Only a conflict has the base class. The others would fail these requests too.
-    if type(error) is not ClusterError:
-        return error
+def _continue(bridge: Bridge, template: Template, name: str, calls: Fingerprint) -> tuple[int, Shape] | None:
+    """Continues the stored work of this name. Returns `None` if there is none, and fails if it differs."""
+    try:
+        return _attach(bridge, template, name, template.identity.finish(calls))
+    except ClusterError as error:
+        # Only a conflict has the base class. The others would fail the further requests too.
+        if type(error) is not ClusterError:
+            raise
+        conflict = error
+
     try:
         status = bridge.call({"Find": name})
-        upload = bridge.send({"GetUpload": [status["id"], _PARTS]}).result()[1]
-        stored = json.loads(upload or b"{}")
+        stored = json.loads(bridge.send({"GetUpload": [status["id"], _PARTS]}).result()[1] or b"{}")
+        runtime = bridge.send({"GetUpload": [status["id"], "runtime.zip"]}).result()[1] if stored else b""
     except (ClusterError, ValueError):
-        return error
+        raise conflict from None
 
+    candidates = [template.identity.parts(calls)]
+    if stored:
+        candidates.append(template.identity.parts_of_0_1_15(calls, runtime))
+        if candidates[-1] == stored:
+            return _attach(bridge, template, name, Fingerprint(candidates[-1]).hex())
+
+    parts = max(candidates, key=lambda it: len(it.items() & stored.items()))
+    raise _explain(name, status, stored, parts, conflict)
+
+
+def warn_if_outdated(result: Result, shares_disk: bool) -> None:
+    """Warns if named work has taken a result from the cache whose files have changed.
+
+    A result of such work is final.
+    """
+    if result.is_hit and (changed := changed_reads(result.report(), shares_disk)):
+        logger.warning(
+            "phalanx: a result comes from the cache, although %s has changed since: remove the named work, "
+            "and submit it with options(refresh=True)",
+            changed[0],
+        )
+
+
+def _explain(
+    name: str, status: dict[str, Any], stored: dict[str, str], parts: dict[str, str], error: ClusterError
+) -> ClusterError:
+    """Adds to a refusal how the stored work differs, if it does."""
     hint = f"To read the stored work as it is, call phalanx.batch({name!r})"
     if not stored:
         if status["spec"]["class"]["name"] != "python":
@@ -241,6 +288,7 @@ class NamedMap:
                         if ahead in early:
                             early[ahead].download(bridge, self._batch, paths_of(ahead))
                     if index in early:
+                        warn_if_outdated(early[index], shares_disk=False)
                         count = self._count(index) if self._has_counts else None
                         is_trusted = bridge.trusts(self._trust_workers)
                         outcomes = early.pop(index).decode(count, is_trusted, classes, paths_of(index))

@@ -35,7 +35,7 @@ class InputPath(_ClientPath):
 class OutputPath(_ClientPath):
     """A file or directory that a call writes. The call gets a `Path` on its worker in its place.
 
-    If the call succeeds, what it has written there is saved here before its result is returned.
+    If the call succeeds, its changes there are repeated here before its result is returned.
     """
 
 
@@ -51,6 +51,9 @@ class DeclaredPath:
     @classmethod
     def of(cls, path: Path) -> DeclaredPath:
         return cls(worker_name(path), os.path.realpath(path), isinstance(path, OutputPath))
+
+    def contains(self, name: str) -> bool:
+        return not self.name or name == self.name or name.startswith(f"{self.name}/")
 
 
 def worker_name(path: Path) -> str:
@@ -76,6 +79,12 @@ class CallPaths:
         """Returns the outputs in the bridge's format. A nested one precedes its directory."""
         outputs = sorted({it for it in self.declared if it.is_output}, key=lambda it: -len(it.name))
         return [{"name": [*os.fsencode(it.name)], "path": [*os.fsencode(it.real_path)]} for it in outputs]
+
+    def real_path(self, name: str) -> str | None:
+        """Returns the path on this machine of a name at or below an output."""
+        outputs = [it for it in self.declared if it.is_output and it.contains(name)]
+        output = max(outputs, key=lambda it: len(it.name), default=None)
+        return os.path.normpath(f"{output.real_path}/{name[len(output.name) :]}") if output else None
 
     def find(self, written: Written, text: str) -> Path:
         """Returns a path in the result of a call that has `written` some files."""

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from ._batches import (
     INLINE_BYTES_MAX,
@@ -28,10 +28,10 @@ from ._duplicates import POLL_INTERVAL, Duplicates
 from ._errors import UntrustedResultError
 from ._event_loops import Backlog, is_in_event_loop
 from ._holders import Holder
-from ._named import submit_named
 from ._paths import NO_PATHS
 from ._serialization import Buffer
 from ._sharing import Blob, Message, SharedValue
+from ._tracked_call import TrackedCall
 from ._unpickler import Classes
 
 T = TypeVar("T")
@@ -73,6 +73,7 @@ class Future(concurrent.futures.Future[T]):
         self._uses: Sequence[type] = ()
         self._classes: Classes | None = None
         self._paths = NO_PATHS
+        self._tracked: TrackedCall | None = None
         # The copies of the result that calls have taken. They are current until the caller gets the object.
         self._copies: dict[object, SharedValue] | None = {}
 
@@ -139,13 +140,24 @@ class Future(concurrent.futures.Future[T]):
                 if not self._has_notified:
                     self._has_notified = True
                     self.set_running_or_notify_cancel()
-        self._queue = None
+        self._queue = self._tracked = None
 
     def _settle(self, is_success: bool, value: Any) -> None:
         # A cancellation may have won the race.
         with suppress(concurrent.futures.InvalidStateError):
             self.set_result(value) if is_success else self.set_exception(value)
-        self._queue = None
+        self._queue = self._tracked = None
+
+
+class Reviewer(Protocol):
+    """Checks the results of the tracked calls of one queue."""
+
+    def accepts(self, call: TrackedCall, result: Result) -> bool: ...
+
+    def release(self, call: TrackedCall) -> None: ...
+
+    def repeat(self, futures: list[Future[Any]]) -> None:
+        """Sends the calls of the rejected results again."""
 
 
 class Queue:
@@ -158,6 +170,7 @@ class Queue:
         trust_workers: bool | None,
         poll_time: Callable[[], float],
         on_end: Callable[[Queue], None],
+        reviewer: Reviewer,
     ) -> None:
         self.bridge = bridge
         self.removal: Reply | None = None
@@ -168,6 +181,7 @@ class Queue:
         self._trust_workers = trust_workers
         self._poll_time = poll_time
         self._on_end = on_end
+        self._reviewer = reviewer
         self._created = threading.Event()
         self._changed = threading.Condition()
         self._unsent: deque[tuple[Future[Any], Item]] = deque()
@@ -193,9 +207,9 @@ class Queue:
         self._is_ending = False
         self._error: BaseException | None = None
 
-    def submit_named(self, name: str, future: Future[Any], buffers: Sequence[Buffer]) -> None:
+    def follow_named(self, batch: int, future: Future[Any]) -> None:
         """Makes a new queue read the result of one named call, whose batch outlives it."""
-        self._id, _, future._classes = submit_named(self.bridge, self._template, name, [(1, buffers)], 1)
+        self._id = batch
         future._queue, future._index, self._pending[0], self._acknowledged = self, 0, future, 1
         self._is_named = self._is_closed = True
         self._created.set()
@@ -217,8 +231,6 @@ class Queue:
     def add(self, future: Future[Any], buffers: Message) -> bool:
         """Adds an item and copies its buffers. Returns false if the queue is closed."""
         size, blobs = size_of(buffers), self._holder.missing(buffers.blobs)
-        if self._template.options.is_cached and not future._key:
-            future._key, future._classes = self._template.identity.key(buffers)
         with self._changed:
             if self._is_closed:
                 return False
@@ -328,7 +340,9 @@ class Queue:
             self._changed.notify_all()
         try:
             self._created.set()
-            self.removal = None if self._is_named else self.bridge.end_batch(self._id)
+            self.removal = (
+                None if self._is_named else self.bridge.end_batch(self._id, is_complete=not futures)
+            )
             self._fail(futures)
         finally:
             self._pass_turn()
@@ -478,13 +492,49 @@ class Queue:
             self.close()
 
         has_downloads = stored or any(result.files for result in results)
+        rejected = []
         for position, result in enumerate(results):
-            for ahead in results[position : position + _DOWNLOADS_MAX] if has_downloads else ():
-                if (future := self._pending.get(ahead.index)) is not None:
-                    ahead.download(self.bridge, self._id, future._paths)
-            if (future := self._pending.get(result.index)) is not None:
-                self._resolve(future, result)
-                self._forget(result.index)
+            if has_downloads:
+                self._download_ahead(results[position : position + _DOWNLOADS_MAX])
+            if (future := self._pending.get(result.index)) is None:
+                continue
+
+            tracked = future._tracked
+            if not self._check_and_save(future, result):
+                rejected.append((result.index, future))
+                continue
+            self._resolve(future, result)
+            self._forget(result.index)
+            if tracked is not None:
+                self._reviewer.release(tracked)
+
+        if rejected:
+            self._repeat(rejected)
+
+    def _download_ahead(self, results: list[Result]) -> None:
+        for result in results:
+            result.download(self.bridge, self._id)
+        for result in results:
+            if result.files and (future := self._pending.get(result.index)) is not None:
+                self._check_and_save(future, result)
+
+    def _check_and_save(self, future: Future[Any], result: Result) -> bool:
+        """Returns whether the result is accepted, and then starts to save its files."""
+        if result.is_accepted is None:
+            tracked = future._tracked
+            result.is_accepted = (
+                tracked is None or result.is_cancelled or self._reviewer.accepts(tracked, result)
+            )
+            if result.is_accepted and future._paths.declared:
+                result.download(self.bridge, self._id, future._paths)
+        return result.is_accepted
+
+    def _repeat(self, rejected: list[tuple[int, Future[Any]]]) -> None:
+        with self._changed:
+            futures = [future for index, future in rejected if self._pending.pop(index, None) is not None]
+            for future in futures:
+                future._index = _UNSENT
+        self._reviewer.repeat(futures)
 
     def _resolve(self, future: Future[Any], result: Result) -> None:
         if result.is_cancelled:

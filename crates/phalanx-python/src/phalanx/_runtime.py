@@ -31,7 +31,8 @@ from ._wire import Buffer
 PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 """The version that a worker must have, because pickled functions contain bytecode."""
 
-_SHIPPED = "globals import_check import_hook initializer packages script staging values wire worker"
+_SHIPPED = """earlier_outputs file_access globals import_check import_hook initializer packages script staging
+    values versions wire worker"""
 
 _UPLOAD_BYTES_MAX = 256 << 20
 # The limits on a package that is uploaded automatically.
@@ -70,7 +71,7 @@ class Archive(bytes):
     own_modules: frozenset[str] = frozenset()
     modules = OwnModules({}, (), {})
     base: Mapping[str, bytes] = {}
-    """The files that affect every call."""
+    """The caller's files that affect every call."""
     packages = ImportedPackages()
 
 
@@ -338,7 +339,8 @@ class Runtime:
         self._archive.own_modules = frozenset(it.snapshot.spec.name for it in self._globals)
         self._archive.modules = OwnModules(dict(self._modules), self._explicit, extensions)
         self._archive.packages = packages = self.environment.imported_packages()
-        self._archive.base = base | {"environment": b"" if packages.pins else self.environment.declared()}
+        declared = b"" if packages.pins else self.environment.declared()
+        self._archive.base = self._entries | {"environment": declared}
         if len(uploads) > 1:
             self._keep_wheels(self._archive)
 

@@ -125,6 +125,11 @@ class _Response:
             )
         if kind == "outdated":
             return WorkerError(f"{worker} is too old for an OutputPath: upgrade it to 0.1.15 or later")
+        if kind == "earlier":
+            return WorkerError(
+                f"{message}, which named work cannot get: pass that file as an InputPath, and write "
+                "to a new one"
+            )
         if kind == "input":
             return WorkerError(f"the input {message} on {worker}: copy it first, or write to an OutputPath")
         if kind == "initializer":

@@ -12,20 +12,26 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from ._batches import Options, Template
+from ._batches import Options, Result, Template
 from ._bridge import Bridge
+from ._cluster_errors import InvalidRequestError
 from ._dependencies import WaitingCalls
 from ._encoder import Encoder, InitializerState
 from ._inputs import Inputs
-from ._paths import CallPaths, Written
+from ._named import submit_named, warn_if_outdated
+from ._paths import CallPaths, Written, has_outputs
 from ._queue import Future, Queue
 from ._runtime import Runtime
 from ._sharing import Capture, Message, Sharing
+from ._tracked_call import Claims, Occurrences, TrackedCall
 from ._wheelhouse import keep_wheels
 
 # A bridge has 16 connections for requests that wait. Further queues take turns.
 _LONG_POLLS_MAX = 14
 _TERMINATE_TIMEOUT = 10.0
+
+# Each round of attempts finishes at least one of the calls that extend the same file.
+_ATTEMPTS_MAX = 1000
 
 _sessions: set[Session] = set()
 
@@ -57,10 +63,33 @@ class Lane:
         self.queue: Queue | None = None
         self.saved_files: Written | None = None
         """The files that the calls have written, if they belong to one map."""
+        self.shared_outputs = {it.real_path for it in template.paths if it.is_output}
+        """The outputs of the function, and those of the latest call."""
 
     def close(self) -> None:
         if self.queue is not None:
             self.queue.close()
+
+
+class _Reviewer:
+    """Checks the results of a lane's queues."""
+
+    def __init__(self, session: Session, lane: Lane) -> None:
+        self._session = session
+        self._lane = lane
+
+    def accepts(self, call: TrackedCall, result: Result) -> bool:
+        shares_disk = self._session.runtime.shares_disk
+        if self._lane.template.options.name is not None:
+            warn_if_outdated(result, shares_disk)
+            return True
+        return call.accepts(result.report(), result.is_hit, shares_disk, self._session.claims)
+
+    def release(self, call: TrackedCall) -> None:
+        call.release(self._session.claims)
+
+    def repeat(self, futures: list[Future[Any]]) -> None:
+        self._session.repeat(self._lane, futures)
 
 
 class Session:
@@ -71,6 +100,7 @@ class Session:
         self._sharing = Sharing(bridge)
         self.initializer = InitializerState()
         self.inputs = Inputs(bridge)
+        self.claims = Claims()
         self._encoder = Encoder(self._sharing, self.inputs, False, self.initializer)
         self.eager_encoder = Encoder(self._sharing, self.inputs, True, self.initializer)
         self._initializer_call = Message([], [])
@@ -129,20 +159,52 @@ class Session:
             self.check()
             self._waiting.add(future, call, send)
 
-    def add(self, lane: Lane, future: Future[Any], buffers: Message) -> None:
-        if paths := buffers.paths + lane.template.paths:
+    def add(self, lane: Lane, future: Future[Any], message: Message, occurrences: Occurrences) -> None:
+        template = lane.template
+        if paths := message.paths + template.paths:
             future._paths = CallPaths(paths, lane.saved_files)
-        if (name := lane.template.options.name) is not None:
-            return self._add_named(lane, name, future, buffers)
+        if template.options.is_cached or (paths and has_outputs(paths)):
+            future._tracked = TrackedCall(
+                message, future._paths, template.options.is_cached, lane.shared_outputs
+            )
+            lane.shared_outputs = {it.real_path for it in paths if it.is_output}
+
+        if (name := template.options.name) is not None:
+            return self._add_named(lane, name, future, message)
+        if template.options.is_cached:
+            key, future._classes = template.identity.key(message)
+            future._key = occurrences.next_key(key)
+        if future._tracked is not None:
+            message, future._key = future._tracked.attempt(self.inputs, future._key)
+
+        # A call that has waited for futures was accepted before any shutdown.
+        self._enqueue(lane, future, message, is_accepted=future is self._waiting.sending)
+
+    def repeat(self, lane: Lane, futures: list[Future[Any]]) -> None:
+        """Sends tracked calls again, even during a shutdown."""
+        for future in futures:
+            if (call := future._tracked) is None:
+                continue
+            try:
+                if call.attempts == _ATTEMPTS_MAX:
+                    raise InvalidRequestError("the call's files keep changing while it runs: give it its own")
+                message, future._key = call.attempt(self.inputs, future._key)
+                self._enqueue(lane, future, message, is_accepted=True)
+            except Exception as error:  # noqa: BLE001
+                future._settle(False, error)
+        self._close_if_shut_down()
+
+    def _create_queue(self, lane: Lane) -> Queue:
+        reviewer = _Reviewer(self, lane)
+        return Queue(self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end, reviewer)
+
+    def _enqueue(self, lane: Lane, future: Future[Any], buffers: Message, is_accepted: bool) -> None:
         queue = lane.queue
         while queue is None or not queue.add(future, buffers):
             with self._lock:
-                # A call that has waited for futures was accepted before any shutdown.
-                self.bridge.check() if future is self._waiting.sending else self.check()
+                self.bridge.check() if is_accepted else self.check()
                 if lane.queue is queue:
-                    fresh = Queue(
-                        self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end
-                    )
+                    fresh = self._create_queue(lane)
                     self._queues[fresh] = None
                     lane.queue = fresh
                     fresh.start(after=self._predecessor(fresh, lane.template) or queue)
@@ -160,8 +222,11 @@ class Session:
         return earlier
 
     def _add_named(self, lane: Lane, name: str, future: Future[Any], buffers: Message) -> None:
-        queue = Queue(self.bridge, lane.template, self.trust_workers, self._poll_time, self._on_end)
-        queue.submit_named(name, future, buffers)
+        batch, _, future._classes = submit_named(
+            self.bridge, self.inputs, lane.template, name, [(1, buffers)], 1
+        )
+        queue = self._create_queue(lane)
+        queue.follow_named(batch, future)
         with self._lock:
             self._queues[queue], lane.queue = None, queue
             queue.start(after=None)

@@ -2,7 +2,8 @@
 
 An input consists of hard links to the agent's cache, in a directory that is named after its content. The
 directory stays for as long as consecutive items use it. A call gets its single files through further links in
-one *view*, so that an index is still beside its data.
+one *view*, so that an index is still beside its data. A name in a view always has the same content, because a
+function may remember what it has loaded from a path. Another version of a file therefore needs another view.
 """
 
 from __future__ import annotations
@@ -17,6 +18,11 @@ from . import _values
 
 _State = dict[str, tuple[int, int]]
 """The size and the modification time of each file below a directory."""
+
+
+# The limits on the views that an interpreter remembers, and on the names in each.
+_VIEWS_MAX = 16
+_VIEW_NAMES_MAX = 100_000
 
 
 class OldWorkerError(Exception):
@@ -81,8 +87,11 @@ class Staging:
 
     def __init__(self, directory: str) -> None:
         self._inputs_directory = f"{directory}/in/paths"
-        self._outputs_directory = f"{directory}/out/files"
-        self._view_directory = f"{directory}/in/view"
+        self.outputs_directory = f"{directory}/out/files"
+        self._views_directory = f"{directory}/in/views"
+        # The staged file that each name stands for, by the directory of its view.
+        self._views: dict[str, dict[str, str]] = {}
+        self._view_directory = self._create_view()
         self._is_supported = os.environ.pop("PHALANX_OUTPUT_FILES", None) is not None
         self._inputs: dict[str, _State] = {}
         # The inputs of the initializer, and of the current item.
@@ -91,7 +100,8 @@ class Staging:
         self._has_outputs = False
         self._has_warned = False
         self.view: dict[str, str] = {}
-        """The staged file behind each link in the current call's view."""
+        """The staged file behind each name that the current call has in its view."""
+        self._has_conflict = False
         self.is_initializing = False
         self.client_paths: dict[str, str] = {}
         """The client's spelling of each staged path."""
@@ -114,26 +124,61 @@ class Staging:
             self.client_paths[path] = text
         return path
 
+    def _create_view(self) -> str:
+        if len(self._views) == _VIEWS_MAX:
+            del self._views[next(iter(self._views))]
+
+        directory = f"{self._views_directory}/{os.urandom(6).hex()}"
+        self._views[directory] = {}
+        return directory
+
     def _add_to_view(self, path: str, name: str) -> str:
         link = f"{self._view_directory}/{name}"
-        if link not in self.view:
-            os.makedirs(os.path.dirname(link), exist_ok=True)
-            os.link(path, link)
-            self.view[link] = path
-        # A value of `put` may have an earlier version of the same file.
-        return link if self.view[link] == path else path
+        if name in self.view:
+            # A value of `put` may have an earlier version of the same file.
+            return link if self.view[name] == path and os.path.exists(link) else path
+
+        self.view[name] = path
+        if self._views[self._view_directory].setdefault(name, path) != path:
+            self._has_conflict = True
+            return path
+
+        os.makedirs(os.path.dirname(link), exist_ok=True)
+        os.link(path, link)
+        return link
+
+    def switch_view(self) -> bool:
+        """Selects a view that can have all files of the current call.
+
+        Returns whether the call must be loaded again.
+        """
+        if not self._has_conflict:
+            return False
+
+        def fits(known: dict[str, str]) -> bool:
+            return all(known.get(name, path) == path for name, path in self.view.items())
+
+        directory = next((it for it, known in self._views.items() if fits(known)), None)
+        self.clear_view()
+        self._view_directory = directory or self._create_view()
+        return True
 
     def clear_view(self) -> None:
-        if _state(self._view_directory).keys() - self.view.keys():
+        if _state(self._view_directory).keys() - {f"{self._view_directory}/{it}" for it in self.view}:
             self._warn_of_added_files()
         self.view.clear()
+        self._has_conflict = False
         _remove(self._view_directory)
+
+        if len(self._views[self._view_directory]) > _VIEW_NAMES_MAX:
+            del self._views[self._view_directory]
+            self._view_directory = self._create_view()
 
     def add_output(self, text: str, name: str, is_directory: bool) -> str:
         if not self._is_supported:
             raise OldWorkerError
 
-        path = os.path.normpath(f"{self._outputs_directory}/{name}")
+        path = os.path.normpath(f"{self.outputs_directory}/{name}")
         self._has_outputs = True
         self.client_paths[path] = text
         os.makedirs(path if is_directory else os.path.dirname(path), exist_ok=True)
@@ -190,8 +235,8 @@ class Staging:
 
         has_outputs, self._has_outputs = self._has_outputs, False
         if has_outputs and has_failed:
-            _remove(self._outputs_directory)
-        return has_outputs and not has_failed and os.path.isdir(self._outputs_directory)
+            _remove(self.outputs_directory)
+        return has_outputs and not has_failed and os.path.isdir(self.outputs_directory)
 
 
 current = cast(Staging, None)

@@ -1,7 +1,7 @@
 """The format of items and results. This module runs on both ends, so it imports no other part of the package.
 
 A message is a header, a table of segment lengths, and the segments. Each pickle is one segment, which is
-followed by its out-of-band buffers. Bytes after the last segment are ignored.
+followed by its out-of-band buffers. A *trailer* may come after the last segment, and other bytes are ignored.
 """
 
 # Pickling runs the code of arbitrary classes, which can raise anything.
@@ -42,6 +42,7 @@ CLASS_IDS = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_CLASS
 CLASSES = cloudpickle.cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID
 
 _HEADER = struct.Struct("<BxxxI")
+_TRAILER = struct.Struct("<cI")
 _IS_BUFFER = 1 << 63
 _ALIGNMENT = 64
 # Smaller buffers stay in the pickle, and smaller messages are joined.
@@ -176,6 +177,24 @@ def unpack(message: Buffer) -> tuple[int, list[Segments]]:
     if offset > len(view):
         raise ValueError("the message is truncated")
     return kind, pickles
+
+
+def pack_trailer(data: bytes) -> bytes:
+    """Returns the bytes to append to a message. A reader of an earlier version ignores them."""
+    return _TRAILER.pack(b"\0", len(data)) + data
+
+
+def trailer(message: Buffer) -> bytes:
+    """Returns a message's trailer, which is empty if there is none."""
+    count = _HEADER.unpack_from(message)[1]
+    end = _HEADER.size + 8 * count
+    for entry in struct.unpack_from(f"<{count}Q", message, _HEADER.size):
+        end += (-end % _ALIGNMENT if entry & _IS_BUFFER else 0) + (entry & ~_IS_BUFFER)
+
+    if message[end : end + 1] != b"\0":
+        return b""
+    start = end + _TRAILER.size
+    return bytes(message[start : start + _TRAILER.unpack_from(message, end)[1]])
 
 
 def builtin_base(cls: type[BaseException]) -> type[BaseException]:

@@ -34,6 +34,8 @@ from typing import Any, NoReturn
 import cloudpickle  # type: ignore[import-not-found, import-untyped, unused-ignore]
 
 from . import _packages, _script, _staging, _values, _wire
+from ._earlier_outputs import EarlierOutputs, MissingContentError
+from ._file_access import FileAccess
 from ._values import load as _load
 
 _OUTPUT_BYTES_MAX = 1 << 20
@@ -177,6 +179,10 @@ class _ResultPickler(_script.Pickler):
         return _wire.make_exception, (_lineage(error), _shorten(_wire.message_of(error)), args, state)
 
 
+def _missing_content(name: str) -> _Failure:
+    return "earlier", f"the call needs the earlier content of {name}", "", None
+
+
 def _describe(error: BaseException, kind: str, subject: str = "") -> _Failure:
     """Describes an exception from the function, or from pickling or unpickling `subject`."""
     frames = error.__traceback__
@@ -189,6 +195,8 @@ def _describe(error: BaseException, kind: str, subject: str = "") -> _Failure:
         return "unfit" if is_elsewhere else "module", message, text, (error.name, sys.executable)
     if isinstance(error, _staging.OldWorkerError):
         return "outdated", "the worker is too old for an OutputPath", "", None
+    if isinstance(error, MissingContentError):
+        return _missing_content(str(error))
     limit = resource.getrlimit(resource.RLIMIT_AS)[0]
     if isinstance(error, MemoryError) and limit != resource.RLIM_INFINITY:
         return "memory", message, text, limit
@@ -264,6 +272,7 @@ class _Worker:
         self.item: _wire.Buffer = b""
         _values.blobs = _values.BlobFiles(directory, self.request_blob)
         _staging.current = self.staging = _staging.Staging(directory)
+        self.access = FileAccess(directory)
         # Every call starts in this directory.
         self.start = os.open(".", os.O_PATH)
         self.scratch = _Scratch(f"{directory}/work")
@@ -296,6 +305,7 @@ class _Worker:
         try:
             self.staging.is_initializing = True
             call, lasting = map(_load, _wire.unpack(message)[1])
+            self.access.note_arguments(call[:2], is_lasting=True)
             initialize(call[0], call[1], functools.partial(_await, keeps_tasks=True))
             _script.lasting.update(lasting)
         except (Exception, SystemExit) as error:
@@ -336,7 +346,9 @@ class _Worker:
         vars(_script.main).update(assigned)
         return function
 
-    def run_calls(self, item: _wire.Buffer, failures: dict[int, _Failure]) -> list[_wire.Entry]:
+    def run_calls(
+        self, item: _wire.Buffer, failures: dict[int, _Failure], is_observed: bool
+    ) -> list[_wire.Entry]:
         """Runs the calls that are not in `failures`, and returns a value or an exception for each."""
         kind, pickles = _wire.unpack(item)
         large = iter(pickles)
@@ -349,8 +361,8 @@ class _Worker:
         view = self.staging.view
         kwargs: dict[str, Any] = {}
         progress[1] = len(calls)
-        for position, args in enumerate(calls):
-            segments = next(large) if args is None else (args, [])
+        for position, entry in enumerate(calls):
+            segments = next(large) if entry is None else (entry, [])
             if position in failures:
                 continue
             progress[0] = position
@@ -358,15 +370,22 @@ class _Worker:
                 self.staging.clear_view()
             stage = "load"
             try:
-                if self.function_message:
-                    function = self.reload_function(self.function_message)
-                if kind == _wire.CALL:
-                    _script.begin_call()
-                    function, args, kwargs = _load(segments)
-                    _script.drop_leftovers()
-                elif type(args) is not tuple and isinstance(args := _load(segments), str):
+                while True:
+                    if self.function_message:
+                        function = self.reload_function(self.function_message)
+                    if kind == _wire.CALL:
+                        _script.begin_call()
+                        function, args, kwargs = _load(segments)
+                        _script.drop_leftovers()
+                    else:
+                        args = entry if type(entry) is tuple else _load(segments)
+                    if not (view and self.staging.switch_view()):
+                        break
+                if type(args) is str:
                     failures[position] = ("argument", args, "", None)
                     continue
+                if is_observed:
+                    self.access.note_arguments((args, kwargs, function))
                 stage = "raised"
                 value = function(*args, **kwargs)
                 value = _await(value) if type(value) is types.CoroutineType else value
@@ -408,17 +427,24 @@ class _Worker:
             position, cause, message = crash.decode().split("\n", 2)
             failures[int(position)] = ("crash", message, "", cause)
         initializer_crash = failures.pop(_INITIALIZER, None)
-        if is_new_batch:
-            self.load_function(initializer_crash)
         self.item = _map_file(f"{self.directory}/in/item") if is_in_file else item
 
+        # The client asks for a report on the files of a call that is cached or has outputs.
+        request = _wire.trailer(self.item)
+        outputs = self.begin_report(request) if request else None
+        if is_new_batch:
+            self.load_function(initializer_crash)
+
         start = time.monotonic()
-        values = self.run_calls(self.item, failures)
+        values = self.run_calls(self.item, failures, bool(request))
         is_cheap = time.monotonic() - start < _CHEAP_ITEM_TIME
+        report = self.finish_report(outputs, len(values), failures) if request else b""
         if has_paths := bool(self.staging.client_paths):
             self.check_inputs(len(values), failures)
 
         parts = _encode(values, failures)
+        if report:
+            parts.append(_wire.pack_trailer(report))
         if sum(map(len, parts)) > _FRAME_BYTES_MAX:
             parts = self.write_result(parts, len(values), failures)
         for stream in self.streams:
@@ -436,6 +462,33 @@ class _Worker:
             line = " ".join((details if kind == "crash" else message)[:500].split())
             parts.append(b"\n" + line.encode(errors="replace"))
         return bool(failures), b"".join(parts)
+
+    def begin_report(self, request: bytes) -> EarlierOutputs | None:
+        is_cached, entries = marshal.loads(request)
+        outputs = None if entries is None else EarlierOutputs(self.staging.outputs_directory, entries)
+        self.access.begin(is_cached, outputs)
+        return outputs
+
+    def finish_report(
+        self, outputs: EarlierOutputs | None, count: int, failures: dict[int, _Failure]
+    ) -> bytes:
+        """Returns the client's `Report`.
+
+        Fails a call that has used a placeholder, so that nothing of it is kept.
+        """
+        report: dict[str, Any] = {"reads": self.access.finish()}
+        if outputs is not None:
+            report |= outputs.finish(bool(failures), self.access.is_cached)
+            if report["needed"] and not failures:
+                failures.update(dict.fromkeys(range(count), _missing_content(report["needed"][0])))
+
+        report = {name: it for name, it in report.items() if it}
+        if not report:
+            return b""
+
+        import json  # Most interpreters never need it.
+
+        return json.dumps(report).encode()
 
     def check_inputs(self, count: int, failures: dict[int, _Failure]) -> None:
         """Fails the calls if an input was modified, which a read-only mode does not prevent for root."""
@@ -481,7 +534,7 @@ class _Worker:
     def serve(self) -> None:
         while values := self.receive():
             self.respond(*self.run_item(*values))
-            if self.staging.is_damaged:
+            if self.staging.is_damaged or self.access.is_outdated:
                 os._exit(0)
             # Freeing a large item's pages would have delayed its result.
             self.item = b""

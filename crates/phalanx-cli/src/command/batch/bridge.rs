@@ -19,8 +19,8 @@ use phalanx::{BatchError, BatchErrorKind, Batches, JobClass, NodeStatus};
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Resources, fields};
 use phalanx_batch::internal::{
-    ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Filter, ItemKeys, Items, Patch, ResultReader,
-    SHARED_VALUES, Spec, Start, Status, WorkIdentity, Writer,
+    ALL_ITEMS, CLEANUP_TIMEOUT, CacheSalt, Change, Filter, ItemKeys, Items, Notify, Patch, Refresh,
+    ResultReader, SHARED_VALUES, Spec, Start, Status, WorkIdentity, Writer,
 };
 use phalanx_commands::staging::content::Discard;
 use phalanx_jobs::internal::{SecretRef, infer_release};
@@ -36,7 +36,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::call_files::{InputHashes, OutputTarget, save_outputs, store_inputs};
+use super::call_files::{InputHashes, OutputTarget, retire_outputs, save_outputs, store_inputs};
 use super::call_output;
 use super::connection::Connection;
 use super::earlier_batches::{Unfinished, attach};
@@ -54,8 +54,10 @@ const CLASS: &str = Python::NAME;
 const LEASE: Duration = Duration::from_secs(24 * 3_600);
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The size up to which an upload is part of the spec, which saves the round trips of storing it.
+/// The size up to which an upload is part of the spec, which saves the round trips of storing it, and the total size of such
+/// uploads.
 const INLINE_UPLOAD_MAX: usize = 64 << 10;
+const INLINE_TOTAL_MAX: usize = 128 << 10;
 
 /// The size up to which the pieces of a reply are joined into one write.
 const JOINED_BYTES_MAX: usize = 64 << 10;
@@ -116,8 +118,9 @@ enum Operation {
     ListInput,
     /// Stores the files at these paths, which must still have these contents.
     StoreInputs(BatchId, Vec<(Bytes, Content)>),
-    /// Saves the files of the result that is the payload, each for the first target that covers it.
-    SaveOutputs(BatchId, Vec<OutputTarget>),
+    /// Moves aside the named paths, and saves the files of the result that is the payload. Each belongs to the first target that
+    /// covers it.
+    SaveOutputs(BatchId, Vec<OutputTarget>, Vec<Bytes>),
     /// Returns whether all workers that run Python can provide shared values.
     CanShare,
     /// Returns the content as the payload.
@@ -136,10 +139,12 @@ enum Operation {
     GetUpload(BatchId, String),
     /// Has a batch cancelled instead of removed, so that its results stay until its lease expires.
     Keep(BatchId),
+    /// Like `Keep`, for a batch without items, which is closed instead.
+    KeepAnchor(BatchId),
     /// Announces a deliberate exit, which also ends cached work.
     Exit,
-    /// Waits for results. Each is a row of index, cause, message, worker, size of the files, output, log, and
-    /// the payload for `SaveOutputs`.
+    /// Waits for results. Each is a row of index, cause, message, worker, whether it is cached, size of the files,
+    /// output, log, and the payload for `SaveOutputs`.
     Results { id: BatchId, cursor: u64, wait: Duration },
     /// Returns how many items with these needs the matching workers can run at once.
     Capacity { needs: String, selector: String },
@@ -186,6 +191,8 @@ struct Settings {
     secrets: Vec<(String, String)>,
     /// Turns the result cache on. Each item must then be added with a key.
     salt: Option<String>,
+    refresh: bool,
+    notify: bool,
     identity: Option<WorkIdentity>,
     /// Whether the batch only keeps chunks for others to link.
     is_anchor: bool,
@@ -202,13 +209,30 @@ struct Limits {
 
 type Reply = Result<(Value, Vec<Bytes>), BatchError>;
 
+/// What happens to a batch when this process ends.
+#[derive(Clone, Copy)]
+enum Ending {
+    Always(Change),
+    /// Cached calls go on if their client was killed, and are removed after a deliberate exit.
+    CloseIfKilled,
+}
+
+impl Ending {
+    fn change(self) -> Change {
+        match self {
+            Self::Always(change) => change,
+            Self::CloseIfKilled => Change::Close,
+        }
+    }
+}
+
 struct Bridge {
     connection: Connection,
     /// The handle for all requests, because each one continues the work of a running script.
     batches: Batches,
     embedded: Option<Arc<Embedded>>,
-    /// The leased batches and those that have not been started, each with what happens to it when this process ends.
-    owned: Mutex<SortedMap<BatchId, Change>>,
+    /// The leased batches and those that have not been started.
+    owned: Mutex<SortedMap<BatchId, Ending>>,
     held: Arc<HeldItems>,
     interpreters: Interpreters,
     input_hashes: InputHashes,
@@ -342,13 +366,20 @@ fn take(payload: &mut Bytes, len: usize) -> Result<Bytes, BatchError> {
 }
 
 impl Bridge {
-    fn owned(&self) -> MutexGuard<'_, SortedMap<BatchId, Change>> {
+    fn owned(&self) -> MutexGuard<'_, SortedMap<BatchId, Ending>> {
         self.owned.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn set_ending(&self, id: BatchId, change: Change) -> Value {
+        if let Some(end) = self.owned().get_mut(&id) {
+            *end = Ending::Always(change);
+        }
+        Value::Null
     }
 
     /// Sends a request for each owned batch. Readers of the batch report its errors.
     async fn for_each_owned<F: Future>(&self, request: impl Fn(BatchId, Change) -> F) {
-        let requests: Vec<_> = self.owned().iter().map(|(id, end)| request(*id, *end)).collect();
+        let requests: Vec<_> = self.owned().iter().map(|(id, end)| request(*id, end.change())).collect();
         let _ = timeout(CLEANUP_TIMEOUT, join_all(requests)).await;
     }
 
@@ -397,8 +428,13 @@ impl Bridge {
             Operation::Hash => json!(Content::write(&Discard, &payload).await.map_err(storage)?),
             Operation::ListInput => return Box::pin(self.input_hashes.list(&payload)).await,
             Operation::StoreInputs(id, files) => json!(Box::pin(store_inputs(connection, id, &files)).await?),
-            Operation::SaveOutputs(id, targets) => {
-                let end = fields::decode(&payload).map_err(invalid)?;
+            Operation::SaveOutputs(id, targets, deleted) => {
+                retire_outputs(&deleted, &targets).await?;
+                let end = if payload.is_empty() {
+                    ItemEnd::default()
+                } else {
+                    fields::decode(&payload).map_err(invalid)?
+                };
                 Box::pin(save_outputs(connection, id, &end, &targets)).await?
             }
             Operation::CanShare => json!(self.can_share().await),
@@ -432,12 +468,12 @@ impl Bridge {
             Operation::GetUpload(id, path) => {
                 return Ok((Value::Null, self.upload(connection, id, &path).await?));
             }
-            Operation::Keep(id) => json!(self.owned().get_mut(&id).map(|end| *end = Change::Cancel)),
+            Operation::Keep(id) => self.set_ending(id, Change::Cancel),
+            Operation::KeepAnchor(id) => self.set_ending(id, Change::Close),
             Operation::Exit => {
-                self.owned()
-                    .values_mut()
-                    .filter(|end| **end == Change::Close)
-                    .for_each(|end| *end = Change::Remove);
+                for end in self.owned().values_mut().filter(|end| matches!(end, Ending::CloseIfKilled)) {
+                    *end = Ending::Always(Change::Remove);
+                }
                 Value::Null
             }
             Operation::Results { id, cursor, wait } => return self.results(id, cursor, wait).await,
@@ -500,7 +536,7 @@ impl Bridge {
     }
 
     async fn change(&self, id: BatchId, change: Change) -> Result<(), BatchError> {
-        let is_end = matches!(change, Change::Remove | Change::Cancel);
+        let is_end = matches!(change, Change::Remove | Change::Cancel | Change::Close);
         if is_end {
             self.held.close(id);
             self.interpreters.forget_batch(id);
@@ -523,12 +559,15 @@ impl Bridge {
         let Settings { id, is_leased, columns, selector, retries, timeout, priority, .. } = settings;
         let words = vec![Word(vec![Piece::Text(settings.python.into())])];
         let (mut command, mut large) = (Command { words, ..Command::default() }, Vec::new());
+        let mut inline_bytes = 0;
         for (path, len) in settings.uploads {
             let bytes = take(&mut payload, len)?;
             let mut content = Content::Inline(bytes.clone());
-            if len > INLINE_UPLOAD_MAX {
+            if len > INLINE_UPLOAD_MAX || inline_bytes + len > INLINE_TOTAL_MAX {
                 content = Content::write(&Discard, &bytes).await.map_err(storage)?;
                 large.push(bytes);
+            } else {
+                inline_bytes += len;
             }
             command.uploads.push(NamedFile { path: path.into(), is_executable: false, content });
         }
@@ -561,11 +600,18 @@ impl Bridge {
         settings.identity.iter().try_for_each(|identity| spec.fields.set(identity)).map_err(invalid)?;
         if let Some(salt) = &settings.salt {
             self.use_cache(&mut spec, salt).await?;
+            if settings.refresh {
+                spec.fields.set(&Refresh).map_err(invalid)?;
+            }
+        }
+        if settings.notify && !is_leased {
+            spec.fields.set(&Notify(true)).map_err(invalid)?;
         }
 
         // An open batch accepts chunks, and gets no items until its uploads are stored.
         let mut writer = Writer::new(&self.batches, id, is_leased.then_some(Start { is_open: true }));
-        self.owned().insert(id, if outlasts { Change::Close } else { Change::Remove });
+        self.owned()
+            .insert(id, if outlasts { Ending::CloseIfKilled } else { Ending::Always(Change::Remove) });
         let warnings = writer.create(id, *spec, &mut stream::empty()).await?;
         for bytes in large {
             store(to, id, &bytes).await?;
@@ -592,6 +638,7 @@ impl Bridge {
             self.held.release(id, result.index);
             self.interpreters.note_result(id, &result.worker);
 
+            let is_cached = result.is_cached();
             let mut end = result.end;
             let (cause, message) = end.failure.take().map(|it| (it.cause.to_string(), it.message)).unzip();
             let output = part(std::mem::take(&mut end.output));
@@ -603,6 +650,7 @@ impl Bridge {
                 cause,
                 message,
                 result.worker.as_str(),
+                is_cached,
                 file_bytes,
                 output,
                 log,

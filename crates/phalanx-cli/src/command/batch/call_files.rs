@@ -13,11 +13,12 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind};
 use phalanx::{SystemWallClock, WallClock};
 use phalanx_base::sorted::{Entry, SortedMap};
-use phalanx_batch::internal::{Destination, Output, SaveError, SaveTime, list_outputs};
+use phalanx_batch::internal::{Destination, Directory, Output, SaveError, SaveTime, list_outputs};
 use phalanx_commands::staging::content::{Discard, send_file};
 use phalanx_commands::staging::directory::open_directory;
 use phalanx_commands::staging::upload_paths::{Kind, Root, find};
 use phalanx_jobs::items::{BatchId, Content, ItemEnd, transfer_files};
+use rustix::fs::Access;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -160,13 +161,67 @@ impl OutputTarget {
     fn place(&self, output: &[u8]) -> Option<(&Path, Bytes)> {
         let below = as_path(output).strip_prefix(as_path(&self.name)).ok()?;
         let path = as_path(&self.path);
-        if path.is_dir() {
-            return Some((path, as_bytes(below)));
-        }
+        let root = outermost_directory(if path.is_dir() { path } else { path.parent()? });
 
-        let name = Path::new(path.file_name()?);
-        Some((path.parent()?, as_bytes(&PathBuf::from_iter(name.iter().chain(below)))))
+        let names = path.strip_prefix(root).ok()?.iter().chain(below);
+        Some((root, as_bytes(&PathBuf::from_iter(names))))
     }
+}
+
+/// Returns the outermost parent of `directory` that is below the current one, and to which its files can be moved. Displaced
+/// files are kept beside that one, so that a reader of a tree of outputs finds none.
+fn outermost_directory(directory: &Path) -> &Path {
+    let current = std::env::current_dir().unwrap_or_default();
+    let is_below =
+        |path: &&Path| current.parent().is_some() && path.parent().is_some_and(|it| it.starts_with(&current));
+
+    let mut outermost = directory;
+    let mut device = None;
+    for path in directory.ancestors().take_while(is_below) {
+        if let Ok(metadata) = path.metadata() {
+            let is_writable = rustix::fs::access(path, Access::WRITE_OK).is_ok();
+            if !is_writable || *device.get_or_insert(metadata.dev()) != metadata.dev() {
+                break;
+            }
+        }
+        outermost = path;
+    }
+    outermost
+}
+
+/// The directories that one result changes.
+#[derive(Default)]
+struct Directories<'a>(SortedMap<&'a Path, Directory>);
+
+impl<'a> Directories<'a> {
+    fn open(&mut self, root: &'a Path) -> Result<&Directory, BatchError> {
+        Ok(match self.0.entry(root) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(open_directory(root)?.with_side_directory_on_demand()),
+        })
+    }
+
+    async fn sync(&self) -> Result<(), BatchError> {
+        for directory in self.0.values() {
+            directory.sync().await?;
+        }
+        Ok(())
+    }
+}
+
+/// Moves aside the files that a call has deleted, and removes its deleted directories if they are empty.
+pub(super) async fn retire_outputs(names: &[Bytes], targets: &[OutputTarget]) -> Result<(), BatchError> {
+    let mut directories = Directories::default();
+    for (root, path) in names.iter().filter_map(|name| targets.iter().find_map(|target| target.place(name))) {
+        if path.is_empty() {
+            let _ = fs::remove_dir(root);
+        } else if root.exists()
+            && let Err(cause) = directories.open(root)?.remove(&path)
+        {
+            return Err(storage(format!("cannot remove {}: {cause}", root.join(as_path(&path)).display())));
+        }
+    }
+    directories.sync().await
 }
 
 /// Saves the files of a result. Returns the path and the token of each, and the name of one that has no target. An
@@ -179,7 +234,7 @@ pub(super) async fn save_outputs(
 ) -> Result<Value, BatchError> {
     let chunks = from.chunks(id);
     let time = SaveTime::default();
-    let mut directories = SortedMap::new();
+    let mut directories = Directories::default();
     let mut saved = Vec::new();
     let mut discarded = None;
 
@@ -204,10 +259,7 @@ pub(super) async fn save_outputs(
         }
         *name = path;
 
-        let directory = match directories.entry(root) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(open_directory(root)?),
-        };
+        let directory = directories.open(root)?;
         let saving = directory.save_output(&Destination::Top, (index, Ok(output)), &time, &chunks);
         if let Err(SaveError { path, cause, .. }) = saving.await {
             let path = root.join(as_path(&path));
@@ -215,8 +267,6 @@ pub(super) async fn save_outputs(
         }
     }
 
-    for directory in directories.values() {
-        directory.sync().await?;
-    }
+    directories.sync().await?;
     Ok(json!([saved, discarded]))
 }

@@ -59,6 +59,9 @@ pub(crate) struct Arguments {
     /// Local port of the dashboard [default: any free port]
     #[arg(long, value_name = "PORT", default_value = "0", hide_default_value = true)]
     port: u16,
+    /// Let Python read results of any type, which lets workers run code in your scripts
+    #[arg(long)]
+    trust_workers: bool,
     #[command(flatten)]
     ssh: SshArguments,
     /// Stop the running development cluster, and wait until it has exited
@@ -103,6 +106,9 @@ impl Arguments {
         crate::features::require_programs()
             .map_err(|why| Failure::usage(format!("cannot start a development cluster: {why}")))?;
         let _claim = Claim::take(&sockets)?;
+        if self.trust_workers {
+            File::create(sockets.trust_file())?;
+        }
         self.serve(&data?, &sockets).await
     }
 
@@ -224,7 +230,7 @@ impl<'a> Claim<'a> {
     }
 
     fn remove_links(&self) {
-        for path in [self.sockets.link(), self.sockets.0.join(LINK_FILE)] {
+        for path in [self.sockets.link(), self.sockets.0.join(LINK_FILE), self.sockets.trust_file()] {
             let _ = fs::remove_file(path);
         }
     }
