@@ -77,9 +77,11 @@ impl CacheHolders {
         all.filter(|holder| owner.is_none_or(|owner| holder.owner == owner)).collect()
     }
 
-    /// Returns a user's holder for this week, and creates it if necessary.
+    /// Returns the holder to which a user's results are written, and creates it if necessary. That is the one of this week,
+    /// unless a wrong clock has created a later one, whose entries would hide the new ones.
     pub(super) async fn current(&self, owner: &str) -> Option<BatchId> {
-        let week = self.week();
+        let latest = self.list(Some(owner)).first().map_or(0, |holder| holder.week);
+        let week = self.week().max(latest);
         let name = record_name(owner, week);
         if self.records.get(TABLE, &name).is_none() {
             let holder = CacheHolder { id: BatchId(self.entropy.bits64()), owner: owner.to_owned(), week };

@@ -38,6 +38,10 @@ impl Network for ControlNodes {
         absent(&self.view.borrow())
     }
 
+    fn voters(&self) -> usize {
+        self.state.status_changes().borrow().members.iter().filter(|member| member.is_voter).count()
+    }
+
     fn group(&self) -> Option<u64> {
         self.state.group()
     }

@@ -138,8 +138,11 @@ pub(super) fn worker_score(hash: &ChunkHash, node: &NodeId) -> [u8; 32] {
 }
 
 /// Returns whether the control nodes that `has_chunk` selects are enough to acknowledge a write.
+///
+/// The `members` omit the nodes that have stopped, so only the number of the state's `voters` shows whether two of them are a pair.
 pub(super) fn is_control_quorum(
     members: &[Member],
+    voters: usize,
     volatile: &BTreeSet<NodeId>,
     has_chunk: impl Fn(&NodeId) -> bool,
 ) -> bool {
@@ -147,8 +150,8 @@ pub(super) fn is_control_quorum(
     let counted = || members.iter().filter(|member| !has_durable || !volatile.contains(&member.node));
 
     // Like the cluster state, a pair continues with one node.
-    let needed =
-        if counted().count() > 2 { QUORUM } else { counted().filter(|it| it.is_alive).count().max(1) };
+    let is_pair = counted().count() <= 2 && voters <= 1;
+    let needed = if is_pair { counted().filter(|it| it.is_alive).count().max(1) } else { QUORUM };
     counted().filter(|member| has_chunk(&member.node)).count() >= needed
 }
 

@@ -156,7 +156,7 @@ impl Replicas {
 
     /// Returns whether enough nodes have synced a chunk to acknowledge its put. `has_chunk` selects those nodes.
     pub(super) fn is_quorum(&self, members: &[Member], has_chunk: impl Fn(&NodeId) -> bool) -> bool {
-        is_control_quorum(members, &self.volatile.borrow(), has_chunk)
+        is_control_quorum(members, self.network.voters(), &self.volatile.borrow(), has_chunk)
     }
 
     /// Like [`is_quorum`](Self::is_quorum), but a quorum of the storage `workers` suffices too.

@@ -140,6 +140,8 @@ pub(super) trait Network: Send + Sync {
     fn members(&self) -> Vec<Member>;
     /// Returns the control nodes that have left or were evicted, but were not removed. They may return with chunks.
     fn absent(&self) -> Vec<NodeId>;
+    /// Returns the number of voters of the cluster state, including those that are down.
+    fn voters(&self) -> usize;
     /// Returns the Raft group of this node's replica of the cluster state.
     fn group(&self) -> Option<u64>;
     /// Returns the storage workers in this node's replica of the cluster state.

@@ -18,25 +18,29 @@ use crate::store::repair::{Page, Repair, STEP_CHUNKS};
 /// The minimum interval between two rounds of counting.
 const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The state of a holder's copies, from the best to the worst.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Outcome {
-    Complete,
-    /// No needed chunk is known to be short, but work remains.
-    Unfinished,
-    Short,
+/// The state of a holder's copies.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::store) struct Outcome {
+    /// Whether a needed chunk has too few copies.
+    pub(in crate::store) is_short: bool,
+    /// Whether another repair could change something before the topology changes.
+    pub(in crate::store) has_work: bool,
 }
 
 impl Outcome {
-    fn of(repair: &Repair<'_>, chunks: &[Copies]) -> Self {
-        if chunks.iter().any(|chunk| !chunk.nodes.is_empty() && chunk.is_short(&repair.sites)) {
-            Self::Short
-        } else if !repair.failures.0.is_empty() || chunks.iter().any(|it| repair.plan(it) != Plan::default())
-        {
-            Self::Unfinished
-        } else {
-            Self::Complete
+    const COMPLETE: Self = Self { is_short: false, has_work: false };
+
+    pub(in crate::store) fn of(repair: &Repair<'_>, chunks: &[Copies]) -> Self {
+        Self {
+            is_short: chunks.iter().any(|chunk| !chunk.nodes.is_empty() && chunk.is_short(&repair.sites)),
+            has_work: !repair.failures.0.is_empty()
+                || chunks.iter().any(|it| repair.plan(it) != Plan::default()),
         }
+    }
+
+    fn add(&mut self, other: Self) {
+        self.is_short |= other.is_short;
+        self.has_work |= other.has_work;
     }
 }
 
@@ -57,8 +61,8 @@ impl Auditor {
                 let outcome = count(&mut repair).await;
                 repair.mark_unresponsive(&mut sites);
 
-                self.signals().set_short(holder, outcome == Outcome::Short);
-                if outcome != Outcome::Complete || sites != topology.sites {
+                self.signals().set_short(holder, outcome.is_short);
+                if outcome != Outcome::COMPLETE || sites != topology.sites {
                     self.agenda.send_if_modified(|agenda| agenda.repairs.waiting.insert(holder));
                 }
             }
@@ -93,8 +97,8 @@ impl Auditor {
                 let outcome = self.repair(cx, topology, holder, &mut repair).await;
                 repair.mark_unresponsive(&mut sites);
 
-                self.signals().set_short(holder, outcome == Outcome::Short);
-                if outcome != Outcome::Complete || sites != topology.sites {
+                self.signals().set_short(holder, outcome.is_short);
+                if outcome.has_work || sites != topology.sites {
                     unfinished.insert(holder);
                 }
             }
@@ -113,7 +117,7 @@ impl Auditor {
         holder: BatchId,
         repair: &mut Repair<'_>,
     ) -> Outcome {
-        let mut outcome = Outcome::Complete;
+        let mut outcome = Outcome::COMPLETE;
         let mut after = None;
 
         // A node that was down must not spread the chunks that have expired or were removed meanwhile.
@@ -128,30 +132,30 @@ impl Auditor {
             let confirm =
                 async { cx.catch_up().await && self.replicas.network.workers() == topology.workers };
             repair.trim(&mut chunks, self.entropy.bits64(), confirm).await;
-            chunks.retain(|chunk| Outcome::of(repair, std::slice::from_ref(chunk)) != Outcome::Complete);
+            chunks.retain(|chunk| Outcome::of(repair, std::slice::from_ref(chunk)) != Outcome::COMPLETE);
             for step in chunks.chunks_mut(STEP_CHUNKS) {
                 repair.restore(step).await;
             }
 
             // An unreferenced chunk may belong to a result that is about to be recorded.
-            outcome = outcome.max(Outcome::of(repair, &unreferenced).min(Outcome::Unfinished));
-            outcome = outcome.max(Outcome::of(repair, &chunks));
+            outcome.has_work |= Outcome::of(repair, &unreferenced) != Outcome::COMPLETE;
+            outcome.add(Outcome::of(repair, &chunks));
             if end.is_none() {
                 return outcome;
             }
             after = end;
         }
-        Outcome::Complete
+        Outcome::COMPLETE
     }
 }
 
 async fn count(repair: &mut Repair<'_>) -> Outcome {
-    let mut outcome = Outcome::Complete;
+    let mut outcome = Outcome::COMPLETE;
     let mut after = None;
     loop {
         let Page { chunks, end } = repair.list(after).await;
-        outcome = outcome.max(Outcome::of(repair, &chunks));
-        if end.is_none() || outcome == Outcome::Short {
+        outcome.add(Outcome::of(repair, &chunks));
+        if end.is_none() || outcome.is_short {
             return outcome;
         }
         after = end;

@@ -12,7 +12,7 @@
 //! The losses and the position of the scrub are in the [`Ledger`]. A new coordinator derives everything else again.
 
 mod budget;
-mod copies;
+pub(super) mod copies;
 mod ledger;
 mod references;
 mod scrub;

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use super::{Agenda, Auditor};
 use crate::store::NodeState;
 use crate::store::director::Survey;
-use crate::store::disk::{Concern, Concerns};
+use crate::store::disk::{Concern, Concerns, Inventory};
 use crate::store::maintenance::Context;
 use crate::store::placement::Listed;
 use crate::store::policy::{Site, Status, Tier};
@@ -22,6 +22,9 @@ const TICK: Duration = Duration::from_secs(1);
 /// How long repair waits for an unreachable node to return. Also the longest time that counting a holder's copies is
 /// postponed while chunks are still being written to the holder.
 const REPAIR_DELAY: Duration = Duration::from_secs(300);
+
+/// The number of chunks that one worker gains before another, which has gained none, is suspected of missing its writes.
+const DIVERGENCE_CHUNKS: u64 = 16;
 
 /// The state of the nodes that store files. A change of this state may affect the files of every holder.
 #[derive(Clone, PartialEq)]
@@ -43,6 +46,23 @@ struct Tracked {
     chunks: Vec<u64>,
     /// When `chunks` first changed after the last count of the holder's copies was scheduled.
     changed_at: Option<Instant>,
+    /// The value of `chunks` when that count was scheduled.
+    counted: Vec<u64>,
+}
+
+impl Tracked {
+    /// Returns whether a worker that should accept chunks has gained none since the last count, although another has gained many.
+    fn has_diverged(&self, survey: &Survey) -> bool {
+        let accepts = |inventory: &Inventory| inventory.has_space && !inventory.is_sealed;
+        let mut gains = Vec::new();
+        for (position, (_, inventory)) in survey.iter().enumerate() {
+            if inventory.as_ref().is_some_and(accepts) {
+                let before = self.counted.get(position).copied().unwrap_or(0);
+                gains.push(self.chunks[position].saturating_sub(before));
+            }
+        }
+        gains.contains(&0) && gains.iter().any(|gain| *gain >= DIVERGENCE_CHUNKS)
+    }
 }
 
 impl Auditor {
@@ -117,7 +137,7 @@ impl Auditor {
 /// Compares each holder's chunk counts on the storage workers with those of the previous survey.
 ///
 /// If a worker has fewer chunks than before, schedules a check of the holder's references. After any change, schedules a
-/// count of the holder's copies once the writes have paused, or after `REPAIR_DELAY` at the latest.
+/// count of the holder's copies once the writes have paused or have bypassed a worker, or after `REPAIR_DELAY` at the latest.
 fn track_workers(
     cx: &NodeState,
     survey: &Survey,
@@ -142,9 +162,12 @@ fn track_workers(
         if !is_quiet && chunks.iter().any(|count| *count > 0) {
             tracked.changed_at.get_or_insert_with(Instant::now);
         }
-        if tracked.changed_at.take_if(|at| is_quiet || at.elapsed() >= REPAIR_DELAY).is_some() {
-            agenda.counts.waiting.insert(holder);
-        }
         tracked.chunks = chunks;
+
+        let is_due = is_quiet || tracked.has_diverged(survey);
+        if tracked.changed_at.take_if(|at| is_due || at.elapsed() >= REPAIR_DELAY).is_some() {
+            agenda.counts.waiting.insert(holder);
+            tracked.counted.clone_from(&tracked.chunks);
+        }
     }
 }

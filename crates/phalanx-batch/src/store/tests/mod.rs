@@ -86,6 +86,11 @@ impl Network for World {
         self.absent.lock().unwrap().clone()
     }
 
+    fn voters(&self) -> usize {
+        let nodes = self.members().len() + self.absent().len();
+        if nodes > 2 { nodes } else { 1 }
+    }
+
     fn group(&self) -> Option<u64> {
         Some(self.group.load(SeqCst))
     }
@@ -244,6 +249,16 @@ async fn put_needs_two_nodes_unless_a_pair_has_lost_one() {
     let (world, nodes) = cluster(2);
     world.hung.lock().unwrap().insert(nodes[1].me.clone());
     assert_eq!(kind(nodes[0].put(BATCH, chunk(1, 10).0).await), BatchErrorKind::Unavailable);
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_nodes_are_no_pair_while_a_third_has_stopped() {
+    let (world, nodes) = cluster(2);
+    world.absent.lock().unwrap().push(NodeId::new("stopped").unwrap());
+    nodes[0].put(BATCH, chunk(1, 10).0).await.unwrap();
+
+    world.kill(&nodes[1]);
+    assert_eq!(kind(nodes[0].put(BATCH, chunk(2, 10).0).await), BatchErrorKind::Unavailable);
 }
 
 #[tokio::test(start_paused = true)]

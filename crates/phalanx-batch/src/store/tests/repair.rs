@@ -3,6 +3,7 @@
 use futures_util::future::join;
 
 use super::*;
+use crate::store::audit::copies::Outcome;
 use crate::store::disk::Concern;
 
 #[tokio::test(start_paused = true)]
@@ -84,4 +85,18 @@ async fn hung_node_hardly_delays_a_submission() {
     assert!(!nodes[0].was_used(BATCH).await);
     assert_eq!(nodes[0].link(BATCH, vec![BatchId(8)], vec![[0; 32]]).await, [[0; 32]]);
     assert!(started.elapsed() < Duration::from_millis(300));
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_holder_is_repaired_again_only_if_a_node_can_take_a_copy() {
+    for (count, has_work) in [(3, false), (4, true)] {
+        let (world, nodes) = cluster(count);
+        nodes[0].put(BATCH, chunk(1, 10).0).await.unwrap();
+        pass(1).await;
+        world.kill(&nodes[2]);
+
+        let mut repair = Repair::new(&nodes[0], BATCH, nodes[0].sites());
+        let chunks = repair.list(None).await.chunks;
+        assert_eq!(Outcome::of(&repair, &chunks), Outcome { is_short: true, has_work });
+    }
 }
