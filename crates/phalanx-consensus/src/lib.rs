@@ -3,6 +3,7 @@
 mod backup;
 mod command;
 mod compat;
+mod conflicts;
 mod driver;
 mod error;
 mod handle;
@@ -31,6 +32,7 @@ pub use transaction::{StateEntry, Transaction};
 pub mod internal {
     pub use crate::backup::{SnapshotDecoder, SnapshotEncoder, SnapshotError, SnapshotInfo};
     pub use crate::command::RestoreRules;
+    pub use crate::conflicts::LosingVersion;
     pub use crate::driver::allowance::{Allowance, LOG_BYTES};
     pub use crate::driver::damage::DISK_DAMAGE;
     pub use crate::driver::{DEFAULT_QUOTA, Settings};

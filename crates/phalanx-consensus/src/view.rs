@@ -48,6 +48,20 @@ impl View {
         .map_err(|error| unreadable(&error))?;
         Ok(found)
     }
+
+    /// Returns the entries whose keys start with `prefix`.
+    ///
+    /// # Errors
+    /// Returns [`StateError`] if the replica cannot be read.
+    pub fn entries(&self, prefix: &str) -> Result<Vec<StateEntry>, StateError> {
+        let mut entries = Vec::new();
+        let mut start = String::new();
+        while let Some(entry) = self.seek(prefix, &start)? {
+            start = format!("{}\0", entry.key);
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
 }
 
 fn unreadable(error: &StorageError) -> StateError {

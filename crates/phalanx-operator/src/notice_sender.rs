@@ -2,7 +2,7 @@
 
 use phalanx::{Control, NodeId};
 
-/// The key of the ledger. If both sides of a fork have changed the ledger, their merge reports the conflict `notices`.
+/// The key of the ledger.
 pub(crate) const KEY: &str = "notices\0";
 
 /// The format version of the stored ledger, which is its first byte.

@@ -1,17 +1,18 @@
 //! Reads the workers' meters, and records their charges in the cluster state.
 //!
-//! One control node does this periodically while work runs, and any node does before it reports the usage. The keys form
-//! one object, so a merge takes the books and the charges from the same side.
+//! One control node does this periodically while work runs, and any node does before it reports the usage. The
+//! [keys](super::usage_keys) form one object, so a merge takes the books and the charges from the same side. The
+//! accountant then adds those of the other side.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedSet;
-use phalanx_base::{NodeId, fields};
+use phalanx_consensus::StateError;
 use phalanx_consensus::internal::Consensus;
-use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::ControlService;
 use phalanx_jobs::internal::ListedNode;
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
@@ -21,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::meter::{Books, Charges, Reading};
 use super::protocol::{Call, call, encode, has_runner};
+use super::usage_keys::{self, BOOKS, part_key, total_key};
 use crate::catalog::Catalog;
 use crate::engine::quota_monitor::QuotaMonitor;
 use crate::model::BatchState;
@@ -28,12 +30,6 @@ use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::feature;
 use crate::model::quota::{Amount, Quota, USERS_MAX, UsageReport, UserUsage};
 use crate::model::timetable::{format_local, seconds};
-
-/// The key of the [`Books`]. The key of a month's [`Charges`] continues it with the month.
-const BOOKS: &str = "usage\0";
-
-/// The format number that begins each value.
-const FORMAT: u8 = 1;
 
 /// The interval between collections while items run. A worker that exits takes its later charges with it.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -69,6 +65,8 @@ pub(crate) struct Accountant {
     service: ControlService,
     catalog: Catalog,
     monitor: QuotaMonitor,
+    /// The name of this boot of the node.
+    boot: String,
     /// The start and the findings of the last collection.
     last: Arc<Mutex<(Option<Instant>, Survey)>>,
 }
@@ -76,7 +74,10 @@ pub(crate) struct Accountant {
 impl Accountant {
     pub(crate) fn start(cx: &ControlContext, catalog: Catalog, monitor: QuotaMonitor) -> Self {
         let (state, service) = (cx.control.state.clone(), cx.control.service.clone());
-        let this = Self { state, service, catalog, monitor, last: Arc::default() };
+        cx.spawn(state.clone().resolve_conflicts(|root| root == usage_keys::ROOT, usage_keys::combine));
+
+        let boot = cx.node.boot.to_string();
+        let this = Self { state, service, catalog, monitor, boot, last: Arc::default() };
         cx.spawn(this.clone().run(cx.owned(|name: &String| hashed_key(name))));
         this
     }
@@ -111,11 +112,11 @@ impl Accountant {
         }
     }
 
-    async fn read<T: DeserializeOwned + Default>(&self, month: &str) -> Result<(T, Option<u64>), BatchError> {
-        let Some(entry) = self.state.local_entry(format!("{BOOKS}{month}")).await? else {
+    async fn read<T: DeserializeOwned + Default>(&self, key: &str) -> Result<(T, Option<u64>), BatchError> {
+        let Some(entry) = self.state.local_entry(key.to_owned()).await? else {
             return Ok(Default::default());
         };
-        let Ok((FORMAT, value)) = fields::decode(&entry.value) else {
+        let Some(value) = usage_keys::decode(&entry.value) else {
             let message = "the recorded usage is damaged, or a later version wrote it; upgrade this node";
             return Err(BatchError::new(BatchErrorKind::Storage, message));
         };
@@ -151,8 +152,11 @@ impl Accountant {
         let listed = self.service.node_list().await;
         let month = self.month();
         self.catalog.check_supported().await?;
-        let (mut books, revision) = self.read::<Books>("").await?;
-        let (mut charges, _) = self.read::<Charges>(&month).await?;
+        let (mut books, revision) = self.read::<Books>(BOOKS).await?;
+        let (mut charges, _) = self.read::<Charges>(&total_key(&month)).await?;
+        let own_key = part_key(&month, &self.boot);
+        let (mut own_part, _) = self.read::<Charges>(&own_key).await?;
+
         let (before, now_ms, mut calls) = (books.clone(), self.catalog.unix_ms(), Vec::new());
         let (workers, missing) = (listed.nodes.len() as u32, listed.silent.into_iter().collect());
         let mut survey =
@@ -171,6 +175,8 @@ impl Accountant {
                 survey.missing.insert(node.node);
             }
         }
+
+        let mut stated = Charges::default();
         let mut readings = stream::iter(calls).buffer_unordered(CONCURRENCY);
         while let Some((reading, node)) = readings.next().await {
             let Some(Reading { statement, is_repeated, reserved }) = reading else {
@@ -179,7 +185,7 @@ impl Accountant {
             };
             survey.charged.extend(statement.is_some().then(|| node.node.clone()));
             survey.has_more |= is_repeated;
-            books.record(now_ms, &node.node, statement, &mut charges);
+            books.record(now_ms, &node.node, statement, &mut stated);
             for (user, amount) in reserved {
                 let sum = survey.reserved.entry(user).or_default();
                 *sum = sum.plus(amount);
@@ -188,13 +194,16 @@ impl Accountant {
         if books == before {
             return Ok(Some(survey));
         }
-        let unchanged = match revision {
-            Some(revision) => Transaction::new().if_revision(BOOKS, revision),
-            None => Transaction::new().if_absent(BOOKS),
-        };
-        let write = unchanged
-            .put(BOOKS, encode(&(FORMAT, books)))
-            .put(format!("{BOOKS}{month}"), encode(&(FORMAT, charges)));
+
+        charges.add_all(&stated);
+        let mut write = usage_keys::if_unchanged(revision)
+            .put(BOOKS, usage_keys::encode(&books))
+            .put(total_key(&month), usage_keys::encode(&charges));
+        if !stated.0.is_empty() {
+            own_part.add_all(&stated);
+            write = write.put(own_key, usage_keys::encode(&own_part));
+        }
+
         match self.state.commit(write).await {
             Ok(_) => Ok(Some(survey)),
             Err(StateError::ConditionFailed { .. }) => Ok(None),
@@ -223,7 +232,7 @@ impl Accountant {
             let missing = listed.nodes.into_iter().map(|it| it.node).chain(listed.silent).collect();
             Survey { reserved: self.monitor.held_by_jobs(), missing, ..Survey::default() }
         };
-        let (Charges(charges), _) = self.read(&month).await?;
+        let (Charges(charges), _) = self.read(&total_key(&month)).await?;
         let (stored, silent) = self.catalog.storage(|_: &str| true).await;
         let limited =
             Quota::list(&self.monitor.records).into_keys().filter(|user| user != Quota::DEFAULT_USER);

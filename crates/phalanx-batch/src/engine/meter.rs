@@ -35,6 +35,14 @@ impl Charge {
         let scaled = |thousandths: u64| (thousandths as f64 * time.as_secs_f64() * 1e3).round() as u64;
         Self { core_us: scaled(reserved.cores), gpu_us: scaled(reserved.gpus), cpu_us }
     }
+
+    fn excess_over(self, other: Self) -> Self {
+        Self {
+            core_us: self.core_us.saturating_sub(other.core_us),
+            gpu_us: self.gpu_us.saturating_sub(other.gpu_us),
+            cpu_us: self.cpu_us.saturating_sub(other.cpu_us),
+        }
+    }
 }
 
 /// The sum of each user's charges.
@@ -48,6 +56,53 @@ impl Charges {
         sum.core_us = sum.core_us.saturating_add(charge.core_us);
         sum.gpu_us = sum.gpu_us.saturating_add(charge.gpu_us);
         sum.cpu_us = sum.cpu_us.saturating_add(charge.cpu_us);
+    }
+
+    pub(super) fn add_all(&mut self, other: &Self) {
+        for (user, charge) in &other.0 {
+            self.add(user, *charge);
+        }
+    }
+
+    /// Returns how much each user's charges exceed those in `other`.
+    fn excess_over(&self, other: &Self) -> Self {
+        let mut excess = Self::default();
+        for (user, charge) in &self.0 {
+            let charge = charge.excess_over(other.0.get(user).copied().unwrap_or_default());
+            if charge != Charge::default() {
+                excess.add(user, charge);
+            }
+        }
+        excess
+    }
+}
+
+/// The charges of one month.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Month {
+    pub(super) total: Charges,
+    /// The sum of the statements that each boot of a control node has recorded. A boot is on only one side of a fork, so
+    /// these parts of the total show what the other side lacks.
+    pub(super) recorded_by: BTreeMap<String, Charges>,
+}
+
+impl Month {
+    /// Returns the charges for jobs, and those that a version without `recorded_by` has added.
+    fn rest(&self) -> Charges {
+        self.recorded_by.values().fold(self.total.clone(), |rest, part| rest.excess_over(part))
+    }
+
+    /// Adds what only the other side of a fork has charged. Both sides charge for the same jobs, so the larger sum counts.
+    pub(super) fn merge(&mut self, other: &Self) {
+        let for_jobs = other.rest().excess_over(&self.rest());
+        self.total.add_all(&for_jobs);
+
+        for (boot, theirs) in &other.recorded_by {
+            let ours = self.recorded_by.entry(boot.clone()).or_default();
+            let missing = theirs.excess_over(ours);
+            ours.add_all(&missing);
+            self.total.add_all(&missing);
+        }
     }
 }
 
@@ -124,7 +179,18 @@ impl Books {
             self.receipts.retain(|key, _| Some(*key) != oldest);
         }
         self.receipts.insert(key(worker), (receipt, now_ms / DAY_MS));
-        charges.0.iter().for_each(|(user, charge)| month.add(user, *charge));
+        month.add_all(&charges);
+    }
+
+    /// Adds the later receipts of the other side of a fork, so that their statements are not charged again.
+    pub(super) fn merge(&mut self, other: &Self) {
+        for (worker, theirs) in &other.receipts {
+            if let Some(ours) = self.receipts.get_mut(worker) {
+                *ours = (*ours).max(*theirs);
+            } else if self.receipts.len() < RECEIPTS_MAX {
+                self.receipts.insert(*worker, *theirs);
+            }
+        }
     }
 
     /// Charges the jobs up to now, and notes their current resources.
@@ -146,6 +212,28 @@ mod tests {
     use super::*;
 
     const CORE: Amount = Amount { cores: 1_000, gpus: 500 };
+
+    /// Returns a month in which one user has these charges for jobs, and in the statements that each boot has recorded.
+    fn month(for_jobs: u64, statements: &[(&str, u64)]) -> Month {
+        let charges = |core_us| Charges([("ada".to_owned(), Charge { core_us, ..Charge::default() })].into());
+        Month {
+            total: charges(for_jobs + statements.iter().map(|(_, sum)| sum).sum::<u64>()),
+            recorded_by: statements.iter().map(|(boot, sum)| ((*boot).to_owned(), charges(*sum))).collect(),
+        }
+    }
+
+    #[test]
+    fn merge_counts_each_statement_and_the_time_of_jobs_once() {
+        let sides =
+            [month(1_000, &[("a", 15), ("b", 20)]), month(3_000, &[("a", 10), ("b", 27), ("c", 100)])];
+
+        for [mut ours, theirs] in [sides.clone(), [sides[1].clone(), sides[0].clone()]] {
+            for _ in 0..2 {
+                ours.merge(&theirs);
+                assert_eq!(ours, month(3_000, &[("a", 15), ("b", 27), ("c", 100)]));
+            }
+        }
+    }
 
     #[test]
     fn each_charge_counts_once_although_readers_overlap_and_die() {

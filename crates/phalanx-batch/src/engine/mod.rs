@@ -28,6 +28,7 @@ mod supply;
 mod sweeper;
 #[cfg(test)]
 mod tests;
+mod usage_keys;
 
 use std::ops::Range;
 use std::sync::Arc;

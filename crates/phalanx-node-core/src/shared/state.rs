@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use phalanx_base::{Boot, Lane, NodeId, Role, Spawn};
+use phalanx_consensus::Transaction;
 use phalanx_consensus::internal::{
     Consensus, ControlNodes, DEFAULT_QUOTA, Mirror, Network, Obstacle, RequestError, Settings,
 };
@@ -29,6 +30,20 @@ use crate::runtime::stored;
 use crate::setup::NodeContext;
 use phalanx_adapters::Gossip;
 use phalanx_adapters::internal::{STATE_FRAME, stream};
+
+/// Returns whether the cluster writes a root key for itself, and either version of it is good enough after a merge.
+fn is_bookkeeping(root: &str) -> bool {
+    const ROOTS: [&str; 3] = ["backup", "batch-ages", "batch-count"];
+    const TABLES: [&str; 6] = [
+        "core/node-releases/",
+        "core/result-cache/",
+        "core/unreachable-workers/",
+        "core/upgraded-cluster/",
+        "core/upgraded-nodes/",
+        "core/used-features/",
+    ];
+    ROOTS.contains(&root) || TABLES.iter().any(|table| root.starts_with(table))
+}
 
 /// The longest probe timeout of the membership presets for one site. A node that allows more is far from its peers,
 /// and doubles its Raft timeouts.
@@ -98,6 +113,8 @@ pub(crate) fn start(
     let unmarked = (!had_state).then(|| node.store_writer.clone());
     node.spawn.spawn(Box::pin(found.follow(nodes)));
     let consensus = Consensus::start(settings);
+    let dismissal = consensus.clone().resolve_conflicts(is_bookkeeping, |_, _| Ok(Some(Transaction::new())));
+    node.spawn.spawn(Box::pin(dismissal));
     if let Some(path) = node.environment.store.state_path().filter(|_| !node.environment.store.is_scratch()) {
         let floor = super::quota_floor::load(node, &path, &consensus, had_state);
         node.spawn.spawn(Box::pin(follow_disk(

@@ -1,5 +1,6 @@
 //! Second histories that start on an isolated first node, and then meet the original.
 
+use phalanx::{Control, JobHandler, Nothing, Resources, TaskContext, Transaction, job_class};
 use tokio::time::sleep;
 
 use super::fixture::{Event, Fixture, Remedy, SECOND, Shape};
@@ -72,4 +73,54 @@ fn restored_copy_with_three_voters_is_reported_and_merged() {
 #[test]
 fn restored_strict_copy_with_three_voters_is_reported_and_saved() {
     fork(5, true, &Event::Restore(1, 0), Some(Remedy::Keep));
+}
+
+job_class! { struct Work = "work", version 1 { task: u32 => () } }
+
+impl JobHandler<Work> for Work {
+    async fn task(&self, _: TaskContext<Self>, seconds: u32) -> Result<(), Nothing> {
+        sleep(seconds * SECOND).await;
+        Ok(())
+    }
+}
+
+/// Returns the core time of all users.
+async fn core_seconds(control: &Control) -> u64 {
+    let report = control.batches().usage(None).await.unwrap();
+    report.users.values().map(|user| user.core_time.as_secs_f64()).sum::<f64>().round() as u64
+}
+
+/// Uses one core for some seconds, and records the usage and a backup.
+async fn work(control: Control, seconds: u32) {
+    let batch = control.batch::<Work>([seconds]).needs(Resources::new().cores(1.0)).submit().await.unwrap();
+    batch.outputs().await.unwrap();
+    core_seconds(&control).await;
+    control.consensus().commit(Transaction::new().put("backup\0", seconds.to_string())).await.unwrap();
+}
+
+#[test]
+fn merge_adds_up_the_usage_and_leaves_no_conflict_on_the_clusters_own_keys() {
+    let shape = Shape { durable: 2, in_memory: 0, is_strict: false };
+    let sim = shape.sim().control(|builder, _| builder.expected_controls(1).job::<Work>(Work));
+    sim.run(async |cluster| {
+        let mut fixture = Fixture::new(cluster, shape).await;
+        fixture.apply(Event::Start(2)).await;
+        fixture.converge(&[1, 2]).await.unwrap();
+        work(fixture.control(1), 10).await;
+
+        fixture.apply(Event::Cut(vec![2])).await;
+        sleep(60 * SECOND).await;
+        work(fixture.control(1), 20).await;
+        work(fixture.control(2), 40).await;
+        assert_eq!(core_seconds(&fixture.control(2)).await, 50);
+
+        fixture.apply(Event::Cut(Vec::new())).await;
+        fixture.converge(&[1, 2]).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(core_seconds(&fixture.control(1)).await, 70);
+
+        let conflicts = fixture.control(1).consensus().local_entries("conflict/".to_owned()).await.unwrap();
+        let keys = Vec::from_iter(conflicts.iter().map(|it| &it.key).filter(|key| !key.contains("/forked/")));
+        assert!(keys.is_empty(), "{keys:?}");
+    });
 }

@@ -165,6 +165,24 @@ impl Ledger {
         has_capacity
     }
 
+    /// Adds what the other side of a fork has left undelivered or has reported. The notices may exceed the usual limit,
+    /// because nothing would add them again.
+    pub(super) fn merge(&mut self, other: Self) {
+        for pending in other.pending {
+            if self.pending.iter().all(|it| it.message.id != pending.message.id) {
+                self.pending.push(pending);
+            }
+        }
+
+        // An end that either side has handled needs no further notice, and a finding that either has reported needs one
+        // when it clears.
+        for (batch, round) in other.ended {
+            let ours = self.ended.entry(batch).or_insert(round);
+            *ours = round.max(*ours);
+        }
+        self.reported.extend(other.reported);
+    }
+
     /// Returns the notices that may be delivered now. Those about one finding keep their order, even if the first fails.
     pub(super) fn deliverable(&self) -> Vec<Message> {
         let mut findings = BTreeSet::new();
@@ -337,6 +355,23 @@ mod tests {
             ledger.clear_findings(&BTreeSet::new(), now_ms);
         }
         assert_eq!(deliver(&mut ledger), ["finding-cleared disk-full"]);
+    }
+
+    #[test]
+    fn merge_keeps_the_notices_and_the_reported_findings_of_both_sides() {
+        let ends = [1, 2, 3, 4].map(|id| failure(id, 0));
+        let mut ours = Ledger::new(node("a"), 0, &[]);
+        ours.add_ends(&ends[..2]);
+
+        let mut theirs = Ledger::new(node("b"), 0, &ends[3..]);
+        theirs.add_ends(&ends[1..]);
+        theirs.reported.insert(("disk-full".to_owned(), "b".to_owned()));
+
+        ours.merge(theirs);
+        ours.add_ends(&ends);
+        ours.clear_findings(&BTreeSet::new(), 1);
+        let ended = [1, 2, 3].map(|id| format!("batch-failed night  {id}"));
+        assert_eq!(deliver(&mut ours), [&ended[..], &["finding-cleared disk-full".to_owned()]].concat());
     }
 
     #[test]

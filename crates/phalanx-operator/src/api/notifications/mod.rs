@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use phalanx::OperatorRole::Admin;
 use phalanx::{Control, StateError, Transaction};
+use phalanx_consensus::internal::{LosingVersion, View};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -32,13 +33,35 @@ fn now_ms(control: &Control) -> u64 {
     control.certificates().cluster_time_ms()
 }
 
+fn encode(ledger: &Ledger) -> Vec<u8> {
+    postcard::to_extend(ledger, vec![FORMAT]).expect("numbers and strings always encode")
+}
+
+fn decode(value: &[u8]) -> Option<Ledger> {
+    postcard::from_bytes(value.strip_prefix(&[FORMAT])?).ok()
+}
+
+/// Adds every ledger that loses a merge of the cluster state to the current one, until the node stops.
+async fn resolve_conflicts(control: &Control) {
+    let is_ledger = |root: &str| KEY.strip_suffix('\0') == Some(root);
+    control.consensus().clone().resolve_conflicts(is_ledger, combine).await;
+}
+
+fn combine(view: &View, losing: &LosingVersion) -> Result<Option<Transaction>, StateError> {
+    let Some(entry) = view.entry(KEY)? else { return Ok(None) };
+    let Some(mut ledger) = decode(&entry.value) else { return Ok(None) };
+    let Some(other) = losing.get(KEY).and_then(|value| decode(value)) else { return Ok(None) };
+
+    ledger.merge(other);
+    Ok(Some(Transaction::new().if_revision(KEY, entry.revision).put(KEY, encode(&ledger))))
+}
+
 /// Returns the ledger in the local replica, and its revision.
 async fn read(control: &Control) -> Result<Option<(Ledger, u64)>, ApiError> {
     let Some(entry) = control.consensus().local_entry(KEY.to_owned()).await? else { return Ok(None) };
-    let ledger = entry.value.strip_prefix(&[FORMAT]).and_then(|rest| postcard::from_bytes(rest).ok());
     let unreadable =
         || ApiError::new(Code::Failed, "a later version has written the notices; upgrade this node");
-    Ok(Some((ledger.ok_or_else(unreadable)?, entry.revision)))
+    Ok(Some((decode(&entry.value).ok_or_else(unreadable)?, entry.revision)))
 }
 
 /// Stores the ledger, unless the stored one has changed since `revision`. A `revision` of `None` means that no ledger may
@@ -48,9 +71,9 @@ async fn write(control: &Control, ledger: &Ledger, revision: Option<u64>) -> Res
         Some(revision) => Transaction::new().if_revision(KEY, revision),
         None => Transaction::new().if_absent(KEY),
     };
-    let value = postcard::to_extend(ledger, vec![FORMAT]).expect("numbers and strings always encode");
 
-    match control.consensus().commit(condition.put(KEY, value)).await {
+    // After a merge, the ledger may have the notices of both sides.
+    match control.consensus().commit_large(condition.put(KEY, encode(ledger))).await {
         Ok(_) => Ok(true),
         Err(StateError::ConditionFailed { .. }) => Ok(false),
         Err(error) => Err(error.into()),

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, FutureExt, pending};
 use phalanx::Control;
 use tokio::time::{Instant, sleep};
 
 use super::ledger::{DeliveryError, Ledger, Message, Subject, causes, subjects};
-use super::{now_ms, read, update, write};
+use super::{now_ms, read, resolve_conflicts, update, write};
 use crate::api::Context;
 use crate::api::cluster::{FindingView, gather};
 use crate::api::schedules::ListSchedules;
@@ -44,6 +44,7 @@ pub fn send_notices(control: Control, cx: Context, program: Program) -> BoxFutur
         let sender = Sender { control, cx, program };
         tokio::select! {
             biased;
+            never = resolve_conflicts(&sender.control).then(|()| pending()) => never,
             never = sender.record_ends() => never,
             never = sender.record_findings() => never,
             never = sender.deliver() => never,
