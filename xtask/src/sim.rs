@@ -132,6 +132,31 @@ const IN_TESTS: &[TestedMutant] = &[
         tests: &["tests::disk_faults::storage_workers_keep_their_files_on_failing_disks"],
     },
     TestedMutant {
+        name: "sweep-waits-for-items",
+        target: SIMULATED_DISKS,
+        tests: &["tests::retention::expiry_makes_room_for_held_items_and_the_cluster_then_rests"],
+    },
+    TestedMutant {
+        name: "result-not-kept",
+        target: SIMULATED_DISKS,
+        tests: &["tests::retention::expiry_makes_room_for_held_items_and_the_cluster_then_rests"],
+    },
+    TestedMutant {
+        name: "absent-nodes-not-counted",
+        target: SIMULATED_DISKS,
+        tests: &["tests::retention::items_wait_for_a_second_disk_while_two_of_three_nodes_are_absent"],
+    },
+    TestedMutant {
+        name: "cache-follows-clock",
+        target: SIMULATED_DISKS,
+        tests: &["tests::retention::refresh_replaces_a_result_that_was_cached_while_the_clock_was_ahead"],
+    },
+    TestedMutant {
+        name: "read-rewrites-index",
+        target: SIMULATED_DISKS,
+        tests: &["tests::retention::survivors_rest_while_a_node_is_down"],
+    },
+    TestedMutant {
         name: "page-not-verified",
         target: CONSENSUS,
         tests: &["tests::disks::running_node_returns_no_damaged_value_and_repairs_its_replica"],

@@ -109,6 +109,7 @@ fn audit_action(request: &Request) -> Option<(&'static str, String)> {
         | Request::Storage(
             StorageRequest::Audit(..)
             | StorageRequest::Backup(_)
+            | StorageRequest::CurrentFindings(_)
             | StorageRequest::Describe(_)
             | StorageRequest::Findings
             | StorageRequest::Workers,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_jobs::items::{BatchId, ChunkHash, Content};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::archive::Series;
 use super::references::References;
@@ -20,6 +20,7 @@ use crate::model::entry::Phase;
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::removal::FileLosses;
 use crate::model::storage::{FileFindings, StoredFiles};
+use crate::reuse::DryRun;
 
 /// The time and the number of chunks at which an audit request stops listing chunks, and checks those that it has listed.
 const REQUEST_MAX: (Duration, usize) = (Duration::from_secs(2), 2_048);
@@ -30,6 +31,9 @@ const BRIEF_MAX: (Duration, usize) = (Duration::from_millis(100), HASHES_MAX);
 /// How long the description of a batch may spend on listing the chunks that the batch refers to.
 const DESCRIPTION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long a query may spend on checking whether recorded losses have been made good.
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The timeout for one part of an audit. A client gives up on a node that takes much longer than this to respond.
 const TIMEOUT: Duration = Duration::from_secs(25);
 
@@ -37,7 +41,10 @@ impl Group {
     /// Returns whether the batch may refer to files that its client has not sent.
     fn may_lack_files(&self) -> bool {
         let header = &self.first().header;
-        header.phase == Phase::Submitting || self.is_abandoned() || header.spec.lease.is_some()
+        header.phase == Phase::Submitting
+            || self.is_abandoned()
+            || header.spec.lease.is_some()
+            || header.spec.has::<DryRun>()
     }
 }
 
@@ -53,17 +60,38 @@ impl Catalog {
             self.artifacts().into_iter().map(|(hash, it)| (it.id, format!("artifact {hash:.12}")));
 
         for (holder, name) in Vec::from_iter(batches.chain(artifacts)) {
-            let mut outcome = Audit::Continue(AuditCursor::default());
-            while let Audit::Continue(cursor) = outcome {
-                outcome = self.audit_briefly(holder, cursor).await?;
-            }
-            match outcome {
+            match self.audit_whole(holder).await? {
                 Audit::Complete => {}
                 Audit::Missing => losses.lost.push(name),
                 Audit::Continue(_) | Audit::Unknown => losses.unconfirmed.push(name),
             }
         }
         Ok(losses)
+    }
+
+    async fn audit_whole(&self, holder: BatchId) -> Result<Audit, BatchError> {
+        let mut outcome = Audit::Continue(AuditCursor::default());
+        while let Audit::Continue(cursor) = outcome {
+            outcome = self.audit_briefly(holder, cursor).await?;
+        }
+        Ok(outcome)
+    }
+
+    /// Returns the findings of the background audit for one holder or for all, without waiting for its pending work.
+    pub(crate) async fn current_findings(&self, only: Option<BatchId>) -> FileFindings<BatchId> {
+        let mut findings = self.0.files.current_findings().await;
+        for holders in [&mut findings.lost, &mut findings.unavailable, &mut findings.short] {
+            holders.retain(|holder| only.is_none_or(|only| only == *holder));
+        }
+
+        // The audit notices only after a while that a retry has made the files again.
+        let deadline = Instant::now() + RECHECK_TIMEOUT;
+        for holder in std::mem::take(&mut findings.lost) {
+            if timeout_at(deadline, self.audit_whole(holder)).await != Ok(Ok(Audit::Complete)) {
+                findings.lost.push(holder);
+            }
+        }
+        findings
     }
 
     /// Returns the findings of the background audit, by the names of the holders. A holder with several problems is listed
@@ -119,8 +147,13 @@ impl Catalog {
 
         let mut stored = files.describe(group.id, chunks.into_iter().take(HASHES_MAX).collect()).await;
         stored.is_lost |= listed == Audit::Missing || (is_known_lost && (!is_whole || stored.is_unavailable));
-        if stored.is_lost {
+
+        // The other views show what the audit has found.
+        if stored.is_lost || stored.is_unavailable {
             files.suspect(group.id);
+        }
+        if stored.is_short {
+            files.recount(group.id);
         }
         Ok(stored)
     }

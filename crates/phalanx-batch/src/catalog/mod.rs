@@ -85,6 +85,9 @@ pub(crate) enum CommitError {
     Deposed,
     /// The commit may have taken effect. Repeat the same commit, which applies at most once.
     Retry(BatchError),
+    /// A sweep has deleted files of the attempts with these workers and item indexes. Nothing was recorded. Claim the
+    /// batch again, and run those items again.
+    Swept(Vec<(NodeId, u64)>),
 }
 
 /// A scheduler's claim on a batch.
@@ -295,6 +298,13 @@ impl Catalog {
             }
             transaction = transaction.if_revision(claim_key(id), epoch);
         }
+
+        let swept =
+            Box::pin(self.keep_results(id, &stored, &commit.results)).await.map_err(CommitError::Retry)?;
+        if !swept.is_empty() {
+            return Err(CommitError::Swept(swept.iter().map(|it| (it.worker.clone(), it.index)).collect()));
+        }
+
         let transaction = transaction.if_revision(child_key(id, PROGRESS), stored.progress_revision);
         let (transaction, pages) =
             self.write_results(id, &stored, commit, transaction).await.map_err(CommitError::Retry)?;

@@ -204,6 +204,8 @@ impl<'a> References<'a> {
     }
 
     async fn add_tree(&mut self, tree: &Content) -> Result<(), BatchError> {
+        self.add(tree).await?;
+
         let store = self.store();
         let mut entries = read_tree(tree, &store);
         while let Some(entry) = entries.try_next().await.map_err(|error| store.explain(error))? {
@@ -211,15 +213,17 @@ impl<'a> References<'a> {
                 self.add(&file.content).await?;
             }
         }
-        self.add(tree).await
+        Ok(())
     }
 
+    /// Adds a content's root chunk before it reads that, so that the set has the chunk whose absence causes an error.
     async fn add(&mut self, content: &Content) -> Result<(), BatchError> {
         match *content {
             Content::Inline(_) => {}
             Content::Stored { .. } if content.is_external() => {}
             Content::Stored { len, hash } if len <= CHUNK_BYTES as u64 => _ = self.chunks.insert(hash),
-            Content::Stored { .. } => {
+            Content::Stored { hash, .. } => {
+                self.chunks.insert(hash);
                 let store = self.store();
                 self.chunks.extend(content.chunks(&store).await.map_err(|error| store.explain(error))?);
             }

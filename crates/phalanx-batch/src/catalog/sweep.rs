@@ -1,33 +1,33 @@
 //! Deletes the files of expired results and of temporary steps, by mark and sweep.
 //!
-//! Equal chunks are stored once, so a result that is not recorded yet may need a chunk of an expired one. A sweep
-//! therefore has the nodes watch the holder's writes, and waits until every item that may have run before has a result.
-//! It then lists the references, and the nodes delete the other chunks unless they were written meanwhile.
+//! A sweep has the nodes watch the holder's writes. It then lists the references, and the nodes delete the other chunks
+//! unless they were written meanwhile. It waits for no item, because that item may be waiting for the space.
 //!
-//! A client may have sent its files before the watch. An addition of items therefore checks its chunks, which counts as
-//! a write. A new watch changes the revision of the queue's settings, so that an uncommitted addition checks again.
+//! A client or a worker may have sent its files before the watch, and equal chunks are stored once. An addition of items
+//! and a commit of results therefore check their chunks, which counts as a write. A new watch changes the revisions on
+//! which both are conditional, so that an uncommitted one checks again. If chunks are gone, the addition fails, or the
+//! item runs again.
 //!
 //! Nothing is stored about a sweep. The chunks that it misses, because it is interrupted or their node is down, become
 //! *orphans*. The audit requests a sweep for them whenever a node has started.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
-use phalanx_base::NodeId;
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_consensus::Transaction;
+use phalanx_base::{NodeId, planted};
+use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::time::Instant;
 
 use super::archive::Series;
-use super::layout::Archive;
+use super::layout::{Archive, PROGRESS, child_key};
 use super::references::References;
 use super::{Catalog, Group, Stored};
-use crate::engine::Checkpoint;
 use crate::model::error::{BatchError, BatchErrorKind};
-use crate::model::{BatchState, Items};
+use crate::model::{BatchState, ItemResult, Items, feature};
+use crate::reuse::DryRun;
 use crate::store::Verdict;
 
 /// The bounds of a sweep's wait for the clients that have sent files, and have not added their items yet.
@@ -105,9 +105,10 @@ struct Watch {
     token: u64,
     nodes: Vec<NodeId>,
     due: Instant,
-    /// For each batch, the index from which no item had been granted when the watch began.
-    limits: Vec<(BatchId, u64)>,
 }
+
+/// The chunks of some items or of one result, and whether all of them could be listed.
+type Listing = (SortedSet<ChunkHash>, Result<(), BatchError>);
 
 impl Sweeper {
     pub(super) fn has_work(&self) -> bool {
@@ -162,31 +163,24 @@ impl Sweeper {
         if catalog.0.files.sweep_requests().send_if_modified(|requests| requests.remove(&group.id)) {
             self.search_at = Some(now);
         }
-        let is_wanted = !self.garbage.is_empty() || self.search_at.is_some_and(|at| at <= now);
 
-        let grace =
-            if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
-        let grace = grace.min(GRACE_MAX);
-        match self.watch.take_if(|watch| watch.due <= now) {
-            Some(watch) if catalog.has_passed(&watch.limits).await? => {
-                self.sweep(catalog, group.id, &watch, now).await?
-            }
-            Some(watch) => self.watch = Some(Watch { due: now + grace / 4, ..watch }),
-            None if self.watch.is_none() && is_wanted => {
-                let (token, mut limits) = (catalog.0.entropy.bits64(), Vec::new());
-                let nodes = catalog.0.files.watch_writes(group.id, token).await;
-                for (id, _) in group.members.iter().filter(|(_, it)| it.accepts_sent_files()) {
-                    catalog.fence_additions(*id).await?;
-                }
-                catalog.catch_up().await?;
-                for (id, _) in &group.members {
-                    let (stored, checkpoint) = catalog.current(*id).await?;
-                    limits.extend(checkpoint.map(|it| (*id, it.limit().min(stored.entry.header.items))));
-                }
-                self.watch = Some(Watch { token, nodes, due: now + grace, limits });
-                self.search_at = None;
-            }
-            None => {}
+        // A scheduler of an earlier version records results without checking their chunks.
+        if catalog.0.releases.check(&feature::CHECKED_RESULTS).is_err() {
+            self.watch = None;
+            return Ok(());
+        }
+        if planted!("sweep-waits-for-items") && group.members.iter().any(|(_, it)| it.entry.unfinished() > 0)
+        {
+            return Ok(());
+        }
+
+        if let Some(watch) = self.watch.take_if(|watch| watch.due <= now) {
+            return self.sweep(catalog, group.id, &watch, now).await;
+        }
+        let is_wanted = !self.garbage.is_empty() || self.search_at.is_some_and(|at| at <= now);
+        if self.watch.is_none() && is_wanted {
+            self.watch = Some(catalog.begin_watch(group, now).await?);
+            self.search_at = None;
         }
         Ok(())
     }
@@ -253,32 +247,23 @@ impl Catalog {
         Ok(chunks)
     }
 
-    /// Checks that no sweep has deleted the files of new items, and exempts them from the current one.
-    pub(super) async fn keep_inputs(
-        &self,
-        id: BatchId,
-        stored: &Stored,
-        items: &Items,
-    ) -> Result<(), BatchError> {
-        let (group, mut chunks) = (self.group(stored.root.spec.group_id(id))?, SortedSet::new());
-        if !group.has_sweeps() || !stored.accepts_sent_files() {
-            return Ok(());
+    async fn begin_watch(&self, group: &Group, now: Instant) -> Result<Watch, BatchError> {
+        let token = self.0.entropy.bits64();
+        let nodes = self.0.files.watch_writes(group.id, token).await;
+
+        self.catch_up().await?;
+        for (id, stored) in &self.group(group.id)?.members {
+            if stored.accepts_sent_files() {
+                self.fence_additions(*id).await?;
+            }
+            if !stored.entry.state().is_finished() {
+                self.fence_results(*id).await?;
+            }
         }
-        let keep = async {
-            let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
-            references.add_items(items.clone(), 0..items.count()).await?;
-            self.0.files.keep(group.id, &Vec::from_iter(chunks)).await
-        };
-        keep.await.map_err(|error: BatchError| match error.kind() {
-            BatchErrorKind::Storage => BatchError::new(
-                error.kind(),
-                format!(
-                    "the items were not added, because an input expired during its upload; add them again, or \
-                     raise the retention ({error})"
-                ),
-            ),
-            _ => error,
-        })
+
+        let grace =
+            if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
+        Ok(Watch { token, nodes, due: now + grace.min(GRACE_MAX) })
     }
 
     async fn fence_additions(&self, id: BatchId) -> Result<(), BatchError> {
@@ -287,6 +272,89 @@ impl Catalog {
             Ok((Some(self.write_settings(Transaction::new(), id, &stored, stored.settings)), ()))
         };
         self.edit(id, prepare).await
+    }
+
+    /// Gives a batch's progress a new revision. The caller has caught up since the watch began.
+    async fn fence_results(&self, id: BatchId) -> Result<(), BatchError> {
+        let Some(progress) = self.0.state.local_entry(child_key(id, PROGRESS)).await? else { return Ok(()) };
+        let unchanged = Transaction::new().if_revision(&progress.key, progress.revision);
+
+        match self.0.state.commit(unchanged.put(progress.key, progress.value)).await {
+            // A commit of the scheduler has the same effect.
+            Ok(_) | Err(StateError::ConditionFailed { .. }) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Checks that no sweep has deleted the files of new items, and exempts them from the current one.
+    pub(super) async fn keep_inputs(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        items: &Items,
+    ) -> Result<(), BatchError> {
+        let group = self.group(stored.root.spec.group_id(id))?;
+        if !group.has_sweeps() || !stored.accepts_sent_files() {
+            return Ok(());
+        }
+
+        let mut chunks = SortedSet::new();
+        let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
+        let listed = references.add_items(items.clone(), 0..items.count()).await;
+        if self.find_swept(group.id, vec![(chunks, listed)]).await?.is_empty() {
+            return Ok(());
+        }
+
+        let message = "the items were not added, because an input expired during its upload; add them again, or raise \
+                       the retention";
+        Err(BatchError::new(BatchErrorKind::Storage, message))
+    }
+
+    /// Exempts the files of new results from the current sweep. Returns the results whose files a sweep has deleted.
+    pub(super) async fn keep_results<'a>(
+        &self,
+        id: BatchId,
+        stored: &Stored,
+        results: &'a [ItemResult],
+    ) -> Result<Vec<&'a ItemResult>, BatchError> {
+        let spec = &stored.root.spec;
+        let group = self.group(spec.group_id(id))?;
+        if !group.has_sweeps()
+            || spec.data_set.is_some()
+            || spec.has::<DryRun>()
+            || planted!("result-not-kept")
+        {
+            return Ok(Vec::new());
+        }
+
+        let mut listings = Vec::new();
+        for result in results {
+            let mut chunks = SortedSet::new();
+            let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
+            let listed = references.add_attempt(result.end.clone(), true).await;
+            listings.push((chunks, listed));
+        }
+
+        let swept = self.find_swept(group.id, listings).await?;
+        Ok(swept.into_iter().map(|position| &results[position]).collect())
+    }
+
+    /// Exempts chunks from the current sweep. Returns the positions of the `listings` that have lost any.
+    async fn find_swept(&self, holder: BatchId, listings: Vec<Listing>) -> Result<Vec<usize>, BatchError> {
+        let all = SortedSet::from_iter(listings.iter().flat_map(|(chunks, _)| chunks).copied());
+        let deleted = self.0.files.keep(holder, &Vec::from_iter(all)).await?;
+
+        let mut swept = Vec::new();
+        for (position, (chunks, listed)) in listings.into_iter().enumerate() {
+            // A listing also fails if it needs a deleted chunk. That looks temporary while any node is down.
+            let is_lost = listed.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Storage);
+            if is_lost || !chunks.is_disjoint(&deleted) {
+                swept.push(position);
+            } else {
+                listed?;
+            }
+        }
+        Ok(swept)
     }
 
     /// Replaces the error for a chunk that no node has, if a sweep may have deleted it.
@@ -316,25 +384,5 @@ impl Catalog {
                 format!("{error}; to make a result again, run `phalanx batch retry {}`", spec.group_name()),
             )
         }
-    }
-
-    /// Returns a batch, and the recorded state of its items unless it has finished.
-    async fn current(&self, id: BatchId) -> Result<(Arc<Stored>, Option<Checkpoint>), BatchError> {
-        let stored = self.get(id)?;
-        if stored.entry.state().is_finished() {
-            return Ok((stored, None));
-        }
-        let checkpoint = self.restore(id, &stored.entry, self.checkpoint(id).await?.as_ref()).await?;
-        Ok((stored, Some(checkpoint)))
-    }
-
-    async fn has_passed(&self, limits: &[(BatchId, u64)]) -> Result<bool, BatchError> {
-        for (id, limit) in limits {
-            let (stored, checkpoint) = self.current(*id).await?;
-            if checkpoint.is_some_and(|it| it.tally.in_round(&stored.entry.header).first_open() < *limit) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 }

@@ -116,6 +116,8 @@ pub(super) struct Driver {
     feeding: BTreeSet<BatchId>,
     /// The batches whose last commit the storage has refused.
     refused: BTreeSet<BatchId>,
+    /// The workers and items of the attempts whose files a sweep has deleted, until their batch is claimed again.
+    swept: SortedMap<BatchId, Vec<(NodeId, u64)>>,
     cancellations: Vec<Cancellation>,
     /// The list of workers and the time of its next refresh, or `None` during a refresh.
     workers: Option<(WorkerFeed, Instant)>,
@@ -155,6 +157,7 @@ impl Driver {
             transfers: SortedMap::new(),
             feeding: BTreeSet::new(),
             refused: BTreeSet::new(),
+            swept: SortedMap::new(),
             cancellations: Vec::new(),
             workers: Some((WorkerFeed::default(), Instant::now())),
             confirm_at: Instant::now(),
@@ -257,6 +260,7 @@ impl Driver {
     fn reconcile(&mut self, entries: &SortedMap<BatchId, Entry>) {
         let now = Instant::now();
         self.reclaim_at.retain(|_, at| *at > now);
+        self.swept.retain(|id, _| entries.contains_key(id));
         for id in self.scopes.keys().filter(|id| !entries.contains_key(id)).copied().collect::<Vec<_>>() {
             self.drop_batch(id);
         }
@@ -466,6 +470,7 @@ impl Driver {
                 self.monitor.read_records();
                 self.core.add(now.at, id, epoch, entry.header, (checkpoint, entry.progress));
                 self.core.set_local_worker(id, &self.me);
+                self.core.set_swept(id, self.swept.remove(&id).unwrap_or_default());
                 self.core.handle_secrets(id, |references| self.vault.resolve(references));
                 return true;
             }
@@ -485,6 +490,17 @@ impl Driver {
             Done::Recorded(id, _, _, Err(CommitError::Deposed)) => {
                 self.drop_batch(id);
                 self.reclaim_at.insert(id, now.at + RECLAIM_DELAY);
+                return true;
+            }
+            // The scheduler has counted these results already, so it starts again from the recorded ones.
+            Done::Recorded(id, _, _, Err(CommitError::Swept(attempts))) => {
+                let items = attempts.len();
+                tracing::info!(batch = %id, items, "files were deleted before their results were recorded; the items run again");
+
+                let mut swept = self.core.take_swept(id);
+                swept.extend(attempts);
+                self.drop_batch(id);
+                self.swept.insert(id, swept);
                 return true;
             }
             Done::Loaded(id, page) => {

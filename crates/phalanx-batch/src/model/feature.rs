@@ -41,6 +41,8 @@ pub(crate) const REFRESH: Feature = Feature::new("--refresh", Release::V0_1_15);
 pub(crate) const RERUNS: Feature = Feature::new("retries of items with lost files", Release::V0_1_15);
 pub(crate) const S3: Feature = Feature::new("s3:// URLs", Release::V0_1_15);
 
+/// A scheduler's check of a result's chunks when it records the result, on which sweeps rely.
+pub(crate) const CHECKED_RESULTS: Feature = Feature::new("the deletion of expired files", Release::V0_1_16);
 /// A worker's protection of delivered and newer results, and of changed objects. Older workers still save files without it.
 pub(crate) const PROTECTED_RESULTS: Feature = Feature::new("the protection of results", Release::V0_1_16);
 /// The side directory of an in-place batch, and the listing of its inputs at each tick.

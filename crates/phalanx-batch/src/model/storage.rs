@@ -30,6 +30,9 @@ pub enum StorageRequest {
     },
     /// Returns the `Findings` of the background audit. Version 0.1.14 refuses this.
     Findings,
+    /// Returns the `CurrentFindings` for one batch or pipeline, or for all, without waiting for the audit's pending work.
+    /// Version 0.1.15 refuses this.
+    CurrentFindings(Option<BatchId>),
 }
 
 /// A change of the list of storage workers.
@@ -60,6 +63,8 @@ pub enum StorageResponse {
     Group(Option<u64>),
     /// The names of the batches, schedules and artifacts whose files have a problem.
     Findings(FileFindings<String>),
+    /// The IDs of the holders whose files have a problem.
+    CurrentFindings(FileFindings<BatchId>),
 }
 
 /// The holders whose files have a problem.

@@ -66,6 +66,9 @@ impl Session {
         Ok(Response::Storage(match request {
             StorageRequest::Describe(id) => StorageResponse::Files(catalog.describe_files(id).await?),
             StorageRequest::Findings => StorageResponse::Findings(catalog.file_findings().await),
+            StorageRequest::CurrentFindings(only) => {
+                StorageResponse::CurrentFindings(Box::pin(catalog.current_findings(only)).await)
+            }
             StorageRequest::Abandon(id) => {
                 catalog.catch_up().await?;
                 catalog.group(id)?.members.iter().try_for_each(|(_, stored)| self.may_change(stored))?;

@@ -81,7 +81,8 @@ impl CacheHolders {
     /// unless a wrong clock has created a later one, whose entries would hide the new ones.
     pub(super) async fn current(&self, owner: &str) -> Option<BatchId> {
         let latest = self.list(Some(owner)).first().map_or(0, |holder| holder.week);
-        let week = self.week().max(latest);
+        let week =
+            if phalanx_base::planted!("cache-follows-clock") { self.week() } else { self.week().max(latest) };
         let name = record_name(owner, week);
         if self.records.get(TABLE, &name).is_none() {
             let holder = CacheHolder { id: BatchId(self.entropy.bits64()), owner: owner.to_owned(), week };

@@ -175,10 +175,17 @@ impl Replicas {
         lacking
     }
 
-    /// Exempts chunks from the current sweep. Returns those that are not as durable as after a put.
-    pub(super) async fn keep(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<ChunkHash> {
-        self.retain_not_durable(&Request::Keep(holder, hashes.clone()), &mut hashes, REQUEST_TIMEOUT).await;
-        hashes
+    /// Exempts chunks from the current sweep. Returns those that are not as durable as after a put, each with whether it
+    /// is deleted: no responding node has it, and the others are too few to have acknowledged it.
+    pub(super) async fn keep(&self, holder: BatchId, mut hashes: Vec<ChunkHash>) -> Vec<(ChunkHash, bool)> {
+        let request = Request::Keep(holder, hashes.clone());
+        let lacking = self.retain_not_durable(&request, &mut hashes, REQUEST_TIMEOUT).await;
+
+        let responding = Vec::from_iter(lacking.0.keys().cloned());
+        let workers = Vec::from_iter(self.network.workers().into_iter().map(|worker| worker.node));
+        let is_conclusive =
+            !self.is_durable(&self.network.members(), &workers, |node| !responding.contains(node));
+        hashes.into_iter().map(|it| (it, is_conclusive && lacking.copies(&responding, &it) == 0)).collect()
     }
 
     /// Links chunks of `sources` to `holder`. Returns those that are not as durable there as after a put.
@@ -226,6 +233,11 @@ impl Replicas {
         });
     }
 
+    /// Returns whether this node has seen a holder in the cluster state.
+    pub(super) fn has_seen(&self, holder: BatchId) -> bool {
+        self.seen.borrow().iter().any(|seen| seen.contains(&holder))
+    }
+
     /// Returns whether the ID `holder` was used before: this node has seen it in the cluster state, or a node that
     /// responds stores chunks under it.
     pub(super) async fn was_used(&self, holder: BatchId) -> bool {
@@ -238,7 +250,7 @@ impl Replicas {
 
         let replies =
             self.gather_until(&nodes, &Request::List(holder, None), BRIEF_TIMEOUT / 2, is_decided).await;
-        self.seen.borrow().iter().any(|seen| seen.contains(&holder))
+        self.has_seen(holder)
             || replies.iter().any(|(_, reply)| matches!(reply, Reply::Hashes(hashes) if !hashes.is_empty()))
     }
 

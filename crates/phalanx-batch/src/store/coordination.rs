@@ -31,6 +31,9 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 /// The timeout of a `Report` or `Probe` call.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The timeout of a `CurrentFindings` call, for which a list of batches waits.
+const CURRENT_TIMEOUT: Duration = Duration::from_secs(1);
+
 builtin_class! {
     /// The class through which control nodes reach the audit.
     pub(super) AuditClass = "phalanx.batch-audit"
@@ -45,6 +48,9 @@ pub(super) enum Call {
     /// Requests the audit's findings. The response is an `Option<Findings>`, which is `None` unless the receiver is the
     /// coordinator.
     Findings,
+    /// Requests the receiver's `Findings` as they are now. They are complete only if the receiver is the coordinator, and
+    /// has no count of copies left to do. Version 0.1.15 refuses this.
+    CurrentFindings,
 }
 
 pub(super) type Findings = FileFindings<phalanx_jobs::items::BatchId>;
@@ -96,6 +102,22 @@ impl Peers {
             }
         }
         None
+    }
+
+    /// Returns the first complete findings of any node, or else adds those of all responding nodes to `findings`.
+    pub(super) async fn current_findings(&self, mut findings: Findings) -> Findings {
+        let calls =
+            self.nodes().into_iter().map(|node| self.call(node, &Call::CurrentFindings, CURRENT_TIMEOUT));
+        let mut calls = FuturesUnordered::from_iter(calls);
+        while let Some(reply) = calls.next().await {
+            let Ok(Ok(other)) = reply.map(|bytes| postcard::from_bytes::<Findings>(&bytes)) else { continue };
+            if other.is_complete {
+                return other;
+            }
+            findings.unavailable.extend(other.unavailable);
+            findings.short.extend(other.short);
+        }
+        findings
     }
 
     /// Reports the possible storage problems that this node notices. Each report goes to all live control nodes, because

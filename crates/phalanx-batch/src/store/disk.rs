@@ -3,9 +3,11 @@
 //! A damaged database stays in place until its batch is removed. Its intact chunks are copied to a *replacement* in
 //! another directory, which is used from then on. A damaged replacement is rebuilt in place.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::ErrorKind;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 use tokio::time::sleep;
 
+use super::deferred::DeferredFile;
 use super::holder::{Holder, Record, Usage};
 use super::links::Links;
 use super::pack::Pack;
@@ -258,16 +261,14 @@ impl Disk {
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         let file = if is_damaged { &self.replacements } else { &self.files }.open(batch.0)?;
         let is_verified = (1..=VERIFIED_BYTES_MAX).contains(&file.len()?) || self.suspects.contains(&batch);
-        let database = Database::builder()
-            .set_cache_size(CACHE_BYTES)
-            .set_check_integrity_on_open(is_verified)
-            .create_with_backend(VerifiedFile::new(Box::new(file)));
+        let is_first_use = self.batches.as_ref().is_some_and(|batches| batches.get(&batch) == Some(&None));
+        if is_first_use {
+            // A killed process may have left its last commit in the page cache.
+            file.sync_data()?;
+        }
 
         // A bad sector would otherwise keep the holder closed for good.
-        let holder = match database
-            .map_err(redb::Error::from)
-            .and_then(|it| Holder::open(batch, it, self.packs.clone()))
-        {
+        let holder = match self.open_holder(batch, DeferredFile::new(file)?, is_verified) {
             Err(redb::Error::Io(error)) if error.raw_os_error() == Some(EIO) => {
                 return Err(redb::Error::Corrupted(error.to_string()));
             }
@@ -275,8 +276,6 @@ impl Disk {
         };
         if let Some(record) = holder.record()? {
             // The pack may have been truncated while the node was down.
-            let is_first_use =
-                self.batches.as_ref().is_some_and(|batches| batches.get(&batch) == Some(&None));
             if is_first_use
                 && let Some(size) = self.packs.size(batch.0)
                 && size < holder.indexed_end()?
@@ -300,6 +299,27 @@ impl Disk {
         let known = self.batches.as_ref().and_then(|batches| batches.get(&batch)?.as_ref());
         let record = known.unwrap_or(initial).clone();
         holder.set_record(&record).map(|()| (holder, record))
+    }
+
+    fn open_holder(
+        &self,
+        batch: BatchId,
+        file: DeferredFile,
+        is_verified: bool,
+    ) -> Result<Holder, redb::Error> {
+        let is_repaired = Rc::new(Cell::new(false));
+        let repaired = is_repaired.clone();
+        let database = Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .set_check_integrity_on_open(is_verified)
+            .set_repair_callback(move |_| repaired.set(true))
+            .create_with_backend(VerifiedFile::new(Box::new(file.clone())))?;
+
+        // The repair after a crash reads the whole database, which every later opening would have to repeat.
+        if (is_repaired.get() && !is_verified) || phalanx_base::planted!("read-rewrites-index") {
+            file.persist()?;
+        }
+        Holder::open(batch, database, file, self.packs.clone())
     }
 
     /// Copies the intact chunks of a batch's damaged database to its replacement.
@@ -480,6 +500,11 @@ impl Disk {
             Err(error) if compat::is_damaged(&error) => Ok(T::default()),
             result => result.map(Option::unwrap_or_default),
         }
+    }
+
+    /// Returns the holders that were used most recently, unless the disk has been idle since.
+    pub(super) fn open_holders(&self) -> Vec<BatchId> {
+        self.open.iter().map(|(id, _)| *id).collect()
     }
 
     /// Closes all databases but the `kept` most recently used ones.
@@ -675,6 +700,9 @@ impl Disk {
             }
             return Ok(Some((target, chunk)));
         }
+        if self.links.doomed.contains(&batch) {
+            return Ok(None);
+        }
         let is_damaged = self.signals.damaged.borrow().contains(&batch);
         if is_damaged && self.restore_links()? {
             return self.locate(batch, hash);
@@ -778,6 +806,7 @@ impl Disk {
             [&*self.packs, &self.files, &self.replacements].iter().try_for_each(|it| it.remove(batch.0));
         removed.map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;
         self.batches()?.remove(&batch);
+        self.links.doomed.remove(&batch);
         self.signals.damaged.send_if_modified(|damaged| damaged.remove(&batch));
         Ok(())
     }

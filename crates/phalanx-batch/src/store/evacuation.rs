@@ -2,9 +2,11 @@
 //!
 //! A leaving control node keeps accepting puts meanwhile. That is safe, because a put also needs one of the remaining nodes.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -27,6 +29,9 @@ const STEP_DURATION: Duration = Duration::from_secs(2);
 /// How long one step is retried. The failure detector reports a dead node well within this time.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(90);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The interval at which a stopping node asks whether the audit has counted all copies.
+const AUDIT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The chunks of one holder on one node.
 struct Replica {
@@ -60,6 +65,47 @@ impl Files {
     /// Returns the live control nodes, including this one.
     pub(crate) fn live_nodes(&self) -> Vec<NodeId> {
         alive(&self.replicas.network.members())
+    }
+
+    /// Like [`hand_over`], but skips the holders that the audit vouches for, as soon as it does.
+    pub(super) async fn hand_over(&self) -> bool {
+        // A write that another node has just missed may not have been reported yet.
+        let Ok(recent) = self.replicas.local.disk.run(|disk| Ok(disk.open_holders())).await else {
+            return false;
+        };
+
+        let replicated = OnceLock::new();
+        let query = async {
+            let mut holders = self.replicated_holders().await;
+            holders.retain(|holder| !recent.contains(holder));
+            replicated.get_or_init(|| holders);
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            is_complete = hand_over(&self.replicas, &replicated) => is_complete,
+            never = query => never,
+        }
+    }
+
+    /// Waits until the audit has counted all copies. Returns the holders that have enough, and no running batch.
+    async fn replicated_holders(&self) -> SortedSet<BatchId> {
+        let mut holders = self.holders();
+        let mut findings = self.current_findings().await;
+        while !findings.is_complete {
+            sleep(AUDIT_INTERVAL).await;
+            findings = self.current_findings().await;
+        }
+
+        for holder in &findings.short {
+            holders.remove(holder);
+        }
+        if let Some(entries) = self.replicas.local.signals.entries.get() {
+            for (id, entry) in entries.borrow().iter().filter(|(_, entry)| entry.is_scheduled()) {
+                holders.remove(&entry.header.spec.group_id(*id));
+            }
+        }
+        holders
     }
 }
 
@@ -220,8 +266,9 @@ impl<'a> Evacuation<'a> {
     }
 }
 
-/// Copies the chunks of a control node that stops, until two others have each one. Returns whether no node has failed.
-pub(super) async fn hand_over(replicas: &Replicas) -> bool {
+/// Copies the chunks of a control node that stops, until two others have each one. Skips the `replicated` holders. Returns
+/// whether no node has failed.
+pub(super) async fn hand_over(replicas: &Replicas, replicated: &OnceLock<SortedSet<BatchId>>) -> bool {
     let mut sites = remaining_sites(replicas, &replicas.me);
     if !sites.iter().any(|site| site.is_reachable() && !site.is_leaving) {
         return true;
@@ -230,6 +277,10 @@ pub(super) async fn hand_over(replicas: &Replicas) -> bool {
 
     let mut is_complete = true;
     for holder in holders {
+        if replicated.get().is_some_and(|replicated| replicated.contains(&holder)) {
+            continue;
+        }
+
         let record = replicas.local.disk.run(move |disk| disk.record(holder)).await;
         let mut repair = Repair::new(replicas, holder, sites.clone());
         repair.group = record.ok().flatten().and_then(|record| record.group);

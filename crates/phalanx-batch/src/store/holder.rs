@@ -21,6 +21,7 @@ use redb::{
 };
 use serde::{Deserialize, Serialize};
 
+use super::deferred::DeferredFile;
 use super::pack::{Extent, Move, Pack, Scan};
 use super::transfer::encode;
 
@@ -89,14 +90,21 @@ pub(super) struct Holder {
     /// Declared before the database, so that it is synced first when both are closed.
     pack: OnceCell<Pack>,
     database: Database,
+    /// The database's file, which is not written before the first commit.
+    file: DeferredFile,
     /// The offset from which the pack would be scanned after a crash.
     tail: Cell<Option<u64>>,
 }
 
 impl Holder {
     /// Opens a holder, and indexes the tail that a crash or an error has left.
-    pub(super) fn open(id: BatchId, database: Database, packs: Arc<ServiceFiles>) -> Result<Self, Error> {
-        let holder = Self { id, packs, pack: OnceCell::new(), database, tail: Cell::new(None) };
+    pub(super) fn open(
+        id: BatchId,
+        database: Database,
+        file: DeferredFile,
+        packs: Arc<ServiceFiles>,
+    ) -> Result<Self, Error> {
+        let holder = Self { id, packs, pack: OnceCell::new(), database, file, tail: Cell::new(None) };
         holder.tail.set(holder.stored_tail()?);
 
         if let Some(start) = holder.tail.get() {
@@ -154,6 +162,8 @@ impl Holder {
         needs_sync: bool,
         change: impl FnOnce(&WriteTransaction) -> Result<(), Error>,
     ) -> Result<(), Error> {
+        self.file.persist()?;
+
         let mut write = self.database.begin_write()?;
         if needs_sync && self.tail.take().is_some() {
             write.open_table(RECORD)?.remove(TAIL_FORMAT)?;

@@ -32,6 +32,8 @@ pub(super) struct Links {
     pub(super) filters: SortedMap<BatchId, SortedSet<u32>>,
     /// The remaining work of the current removal.
     removal: Option<(BatchId, Moves)>,
+    /// The holders whose removal has begun. Their indexes may list chunks that are gone.
+    pub(super) doomed: BTreeSet<BatchId>,
     /// The damaged holders whose links and backlinks have been restored.
     pub(super) restored: BTreeSet<BatchId>,
 }
@@ -149,6 +151,10 @@ impl Disk {
 
     /// Does one step of a holder's removal, and returns whether the holder is gone. No chunks move to `doomed` holders.
     pub(super) fn remove(&mut self, target: BatchId, doomed: &BTreeSet<BatchId>) -> Result<bool, String> {
+        if !self.links.doomed.contains(&target) {
+            self.links.doomed.extend(doomed.iter().chain([&target]));
+        }
+
         let mut moves = match self.links.removal.take() {
             Some((id, moves)) if id == target => moves,
             _ => self.plan_moves(target, doomed)?,

@@ -116,9 +116,8 @@ pub(super) async fn confirmed_plan(
 ) -> Option<Vec<(BatchId, Step)>> {
     let group = replicas.network.group();
     let steps = || {
-        Vec::from_iter(
-            plan(records, &cx.batches(), group, cx.now_ms()).into_iter().filter(|it| selected(&it.0)),
-        )
+        let steps = plan(records, &cx.batches(), |batch| replicas.has_seen(batch), group, cx.now_ms());
+        Vec::from_iter(steps.into_iter().filter(|it| selected(&it.0)))
     };
     if steps().is_empty() {
         return Some(Vec::new());
@@ -148,6 +147,7 @@ pub(super) enum Step {
 fn plan(
     records: &SortedMap<BatchId, Record>,
     existing: &SortedMap<BatchId, Option<String>>,
+    has_seen: impl Fn(BatchId) -> bool,
     group: Option<u64>,
     now_ms: u64,
 ) -> Vec<(BatchId, Step)> {
@@ -160,8 +160,10 @@ fn plan(
     let orphans = records.iter().filter(|(batch, _)| !existing.contains_key(batch));
     let removals = orphans.filter_map(|(batch, record)| {
         let retention_ms = if record.group == group { CREATION_GRACE_MS } else { ORPHAN_RETENTION_MS };
+        // A late put creates the holder of a removed batch again, with an unconfirmed record.
+        let has_existed = record.is_confirmed || has_seen(*batch);
         match record.orphaned_ms {
-            _ if record.group == group && record.is_confirmed => Some((*batch, Step::Delete)),
+            _ if record.group == group && has_existed => Some((*batch, Step::Delete)),
             Some(_) if phalanx_base::planted!("unseen-holder-kept") => None,
             Some(since) => (now_ms.saturating_sub(since) >= retention_ms).then_some((*batch, Step::Delete)),
             None => Some((*batch, Step::Write(Record { orphaned_ms: Some(now_ms), ..record.clone() }))),

@@ -24,7 +24,7 @@
 //! | fewer than two storage workers accept a chunk | the control nodes store it |
 //! | every node answers that it lacks a chunk | the get fails as lost, and so does its item |
 //! | chunks are lost or have too few copies | the [`audit`] reports that to the metrics and to `phalanx doctor` |
-//! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s |
+//! | a control node stops gracefully | it first copies its chunks until two other nodes have them, for up to 45 s; it skips what the audit has counted |
 //! | a running control node is removed | the removal waits until the remaining nodes have its chunks |
 //! | the scheduler dies | the worker hands its unanswered requests to the next one |
 //! | a data set has no quorum | items wait |
@@ -42,6 +42,7 @@ mod census;
 mod control_nodes;
 mod coordination;
 mod courier;
+mod deferred;
 mod direct;
 mod director;
 mod disk;
@@ -337,15 +338,24 @@ impl Files {
         self.replicas.local.signals.report(holder, Concern::References);
     }
 
+    /// Asks the audit to count a holder's copies soon.
+    pub(crate) fn recount(&self, holder: BatchId) {
+        self.replicas.local.signals.miss(holder);
+    }
+
     /// Returns the findings of the audit. Without a coordinator, only the recorded losses are known.
     pub(crate) async fn findings(&self) -> FileFindings<BatchId> {
-        let recorded = || FileFindings {
-            lost: self.auditor.ledger.lost(),
-            unavailable: Vec::new(),
-            short: Vec::new(),
-            is_complete: false,
-        };
-        self.director.peers.findings().await.unwrap_or_else(recorded)
+        self.director.peers.findings().await.unwrap_or_else(|| self.recorded_findings())
+    }
+
+    /// Like [`findings`](Self::findings), but does not wait for the audit's pending work.
+    pub(crate) async fn current_findings(&self) -> FileFindings<BatchId> {
+        self.director.peers.current_findings(self.recorded_findings()).await
+    }
+
+    fn recorded_findings(&self) -> FileFindings<BatchId> {
+        let lost = self.auditor.ledger.lost();
+        FileFindings { lost, unavailable: Vec::new(), short: Vec::new(), is_complete: false }
     }
 
     /// Like [`put`](Self::put), but prefers the storage workers, and needs the node's executor.
@@ -631,8 +641,7 @@ impl Service for Files {
 
     fn stop(&self, phase: StopPhase) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            if phase == StopPhase::HandOver
-                && timeout(HAND_OVER_TIMEOUT, evacuation::hand_over(&self.replicas)).await != Ok(true)
+            if phase == StopPhase::HandOver && timeout(HAND_OVER_TIMEOUT, self.hand_over()).await != Ok(true)
             {
                 tracing::warn!(
                     "cannot copy all files of batches to other control nodes; keep this node's data"

@@ -150,7 +150,7 @@ pub(super) fn is_control_quorum(
     let counted = || members.iter().filter(|member| !has_durable || !volatile.contains(&member.node));
 
     // Like the cluster state, a pair continues with one node.
-    let is_pair = counted().count() <= 2 && voters <= 1;
+    let is_pair = counted().count() <= 2 && (voters <= 1 || planted!("absent-nodes-not-counted"));
     let needed = if is_pair { counted().filter(|it| it.is_alive).count().max(1) } else { QUORUM };
     counted().filter(|member| has_chunk(&member.node)).count() >= needed
 }

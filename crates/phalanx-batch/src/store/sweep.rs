@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use phalanx_base::NodeId;
+use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::watch;
 
@@ -44,14 +45,24 @@ impl Files {
         join_all(calls).await.into_iter().filter_map(|(node, reply)| reply.is_ok().then_some(node)).collect()
     }
 
-    /// Exempts chunks from the current watch, and replaces the copies that a sweep has deleted. Fails if none is left.
-    pub(crate) async fn keep(&self, holder: BatchId, hashes: &[ChunkHash]) -> Result<(), BatchError> {
+    /// Exempts chunks from the current watch, and replaces the copies that a sweep has deleted. Returns the chunks of
+    /// which it has left none.
+    pub(crate) async fn keep(
+        &self,
+        holder: BatchId,
+        hashes: &[ChunkHash],
+    ) -> Result<SortedSet<ChunkHash>, BatchError> {
+        let mut deleted = SortedSet::new();
         for page in hashes.chunks(PAGE_HASHES) {
-            for hash in self.replicas.keep(holder, page.to_vec()).await {
-                self.replicas.put_file(holder, self.replicas.get(holder, hash).await?).await?;
+            for (hash, is_deleted) in self.replicas.keep(holder, page.to_vec()).await {
+                if is_deleted {
+                    deleted.insert(hash);
+                } else {
+                    self.replicas.put_file(holder, self.replicas.get(holder, hash).await?).await?;
+                }
             }
         }
-        Ok(())
+        Ok(deleted)
     }
 
     /// Deletes those of a node's chunks that are due, and ends the watch. Returns whether the node has listed them all.

@@ -56,6 +56,19 @@ impl Project {
     fn has_finding(&self) -> bool {
         self.cli("doctor").out.contains("batch-files-lost")
     }
+
+    /// Checks that every view of the batch `t` shows this problem of its files.
+    fn assert_views_show(&self, problem: Option<&str>) {
+        let listed = self.cli("batch ls -o json").json();
+        let described = self.cli("batch describe t -o json").json();
+        let awaited = self.cli("batch wait t -o json").exits_with(problem.is_some().into()).json();
+        for view in [&listed[0], &described, &awaited] {
+            assert_eq!(view["file_problem"].as_str(), problem);
+        }
+
+        assert_eq!(self.cli("batch ls").out.contains("lost"), problem.is_some());
+        assert_eq!(self.cli("batch items t").exits_with(0).err.contains("files are lost"), problem.is_some());
+    }
 }
 
 fn corrupt(pack: &Path, letter: u8) {
@@ -73,9 +86,11 @@ fn lost_result_is_reported_until_a_retry_has_made_it_again() {
         project.lose(b'B');
         project.cli(&format!("batch get t broken{runs}")).exits_with(1);
         assert!(project.has_finding());
+        project.assert_views_show(Some("lost"));
 
         assert!(project.cli("batch retry t").exits_with(0).err.contains("item 2"));
         assert_eq!(project.cli("batch wait t -o json").exits_with(0).json()["succeeded"], 3);
+        project.assert_views_show(None);
         project.cli(&format!("batch get t out{runs}")).exits_with(0);
         assert_eq!(project.read(&format!("out{runs}/b")), project.read("first/b"));
         assert_eq!(project.read("runs").len(), runs);

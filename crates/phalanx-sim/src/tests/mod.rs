@@ -4,4 +4,5 @@ mod disk_faults;
 mod files;
 mod fixture;
 mod forks;
+mod retention;
 mod sequences;

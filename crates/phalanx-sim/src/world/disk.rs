@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use phalanx::{Store, StoreError};
+use phalanx::{MemoryStore, Store, StoreError};
 
 /// The current condition of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -31,6 +31,10 @@ pub(crate) struct State {
     pub(crate) is_unused: bool,
     /// The number of further writes that succeed. The one after them is torn, and the disk then fails.
     pub(crate) writes_left: Option<u32>,
+    /// The space for files, if it differs from that of other stores without a path.
+    pub(crate) file_capacity: Option<u64>,
+    /// The number of values that were written.
+    pub(crate) writes: u64,
     health: Health,
 }
 
@@ -82,10 +86,15 @@ impl Store for Disk {
         match disk.health {
             Health::Good => {
                 disk.image.insert(name.to_owned(), value.to_vec());
+                disk.writes += 1;
                 Ok(())
             }
             Health::Full => Err(StoreError(Box::new(io::Error::from(io::ErrorKind::StorageFull)))),
             Health::Failing => Err(StoreError(Box::new(io::Error::other("simulated disk failure")))),
         }
+    }
+
+    fn file_capacity(&self) -> u64 {
+        self.lock().file_capacity.unwrap_or_else(|| MemoryStore::default().file_capacity())
     }
 }

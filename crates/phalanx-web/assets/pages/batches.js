@@ -11,7 +11,7 @@ import { count, duration, number } from "../parts/format.js";
 
 export const COLUMNS = [
   { name: "Batch", cell: ({ name, steps }) => html`<a href=${linkTo("batch", { name })}>${name}</a>${steps.length > 0 && html` <small class="wide">${count(steps.length, "step")}</small>`}` },
-  { name: "State", cell: ({ display_state: state }) => html`<${State} state=${state} />` },
+  { name: "State", cell: ({ display_state: state, file_problem: files }) => html`<${State} state=${state} />${files && html` <small>files are ${files}</small>`}` },
   { name: "Progress", cell: (batch) => html`<${Progress} batch=${batch} />` },
   { name: "Failed", numeric: true, cell: ({ failed }) => number(failed) },
   { name: "Running", wide: true, numeric: true, cell: ({ running }) => (running === null ? "unknown" : number(running)) },

@@ -218,6 +218,18 @@ impl Scheduler {
         }
     }
 
+    /// Names the workers and items whose next results are discarded, because a sweep has deleted their files.
+    pub(super) fn set_swept(&mut self, id: BatchId, attempts: Vec<(NodeId, u64)>) {
+        if let Some(batch) = self.batches.get_mut(&id) {
+            batch.swept = attempts;
+        }
+    }
+
+    /// Returns those of [`set_swept`](Self::set_swept) that no worker has reported yet.
+    pub(super) fn take_swept(&mut self, id: BatchId) -> Vec<(NodeId, u64)> {
+        self.batches.get_mut(&id).map(|batch| std::mem::take(&mut batch.swept)).unwrap_or_default()
+    }
+
     /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.
     pub(super) fn remove(&mut self, id: BatchId) {
         self.exclusive.remove(&id);

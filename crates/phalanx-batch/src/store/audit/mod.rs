@@ -228,25 +228,37 @@ impl Auditor {
         // The operator may just have cured a fault.
         self.repeat_failed_checks();
 
-        let is_complete = || !self.has_holders() || self.agenda.borrow().counted_in == Some(self.topology());
-        let has_concerns =
-            || !self.signals().unsent.borrow().is_empty() || !self.signals().received.borrow().is_empty();
+        let is_counted = || !self.has_holders() || self.is_counted();
         while self.has_holders() && Instant::now() < deadline {
             sleep(QUERY_INTERVAL).await;
-            if is_complete() && !has_concerns() && self.agenda.borrow().is_idle() {
+            if is_counted() && !self.has_concerns() && self.agenda.borrow().is_idle() {
                 break;
             }
         }
 
-        let is_complete = is_complete() && self.agenda.borrow().suspects.is_empty();
+        let is_complete = is_counted() && self.agenda.borrow().suspects.is_empty();
+        Some(Findings { is_complete, ..self.current_findings() })
+    }
+
+    /// Returns whether this node has counted the copies of all holders in the current topology.
+    fn is_counted(&self) -> bool {
+        self.agenda.borrow().counted_in == Some(self.topology())
+    }
+
+    fn has_concerns(&self) -> bool {
+        !self.signals().unsent.borrow().is_empty() || !self.signals().received.borrow().is_empty()
+    }
+
+    fn current_findings(&self) -> Findings {
+        let is_current = self.is_counted() && !self.has_concerns();
         let agenda = self.agenda.borrow();
         let unavailable = agenda.undecided.iter().filter(|(_, is_unavailable)| **is_unavailable);
-        Some(Findings {
+        Findings {
             lost: self.ledger.lost(),
             unavailable: unavailable.map(|(holder, _)| *holder).collect(),
             short: self.signals().short.borrow().iter().copied().collect(),
-            is_complete,
-        })
+            is_complete: is_current && agenda.counts.is_idle(),
+        }
     }
 }
 
@@ -267,6 +279,7 @@ impl JobHandler<AuditClass> for Handler {
             }
             Ok(Call::Probe) => Ok(encode(&self.0.can_coordinate())),
             Ok(Call::Findings) => Ok(encode(&self.0.findings().await)),
+            Ok(Call::CurrentFindings) => Ok(encode(&self.0.current_findings())),
             Err(_) => cx.refuse().await,
         }
     }

@@ -105,7 +105,14 @@ impl Auditor {
             self.agenda.send_modify(|agenda| {
                 for (holder, concern) in self.signals().received.send_replace(Concerns::new()) {
                     match concern {
-                        Concern::Copies => agenda.counts.waiting.extend([holder]),
+                        Concern::Copies => {
+                            // Beside an unreachable node, a missed write is no mere suspicion. A brief batch may end, and be
+                            // shown, before the count.
+                            if agenda.counted_in.is_some() && !topology.sites.iter().all(Site::is_reachable) {
+                                self.signals().set_short(holder, true);
+                            }
+                            agenda.counts.waiting.insert(holder);
+                        }
                         // The failed reads of a check raise this concern too. Ignore it for a holder whose files are known to
                         // be lost, or the check would repeat forever.
                         Concern::References if !self.ledger.is_lost(holder) => agenda.check_first(holder),

@@ -291,7 +291,7 @@ async fn full_disk_is_replaced_until_too_few_are_left() {
 async fn stopping_node_leaves_two_copies() {
     let ((_world, nodes), (bytes, hash)) = (cluster(4), chunk(1, 10));
     nodes[1].local.disk.put(BATCH, Some(0), bytes, true).await.unwrap();
-    assert!(hand_over(&nodes[1]).await);
+    assert!(hand_over(&nodes[1], &Default::default()).await);
     assert_eq!(holders(&nodes, hash).await, [0, 1, 2]);
 }
 

@@ -11,7 +11,7 @@ use phalanx_commands::staging::directory::{Directory, SavedTotals, finish_direct
 use phalanx_commands::staging::in_place::refuse_download;
 use phalanx_commands::staging::s3::listing_failure;
 use phalanx_jobs::items::Cause;
-use phalanx_operator::api::batches::{BatchView, attempts, find, item_index};
+use phalanx_operator::api::batches::{BatchView, FileProblem, attempts, find, item_index};
 use phalanx_operator::forms::TimeSpan;
 use serde_json::json;
 use tokio::time::timeout;
@@ -36,8 +36,8 @@ const LABEL_WIDTH: usize = 40;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Exits with 0 when every item has succeeded, and with 1 if items failed, the batch was cancelled, or the \
-timeout expired.
+Exits with 0 when every item has succeeded, and with 1 if items failed, the batch was cancelled, its files \
+are lost, or the timeout expired.
 The batch continues if this command is interrupted.")]
 pub(crate) struct Wait {
     /// Name or ID of the batch or pipeline, or PIPELINE:STEP
@@ -66,16 +66,25 @@ impl Wait {
             Ok(status) => status?,
             Err(_) => find(&connection.cx, &id.to_string()).await?,
         };
-        let batch = BatchView::from(&status);
+        let file_problem = FileProblem::of(&connection.cx, &status).await;
+        let batch = BatchView { file_problem, ..BatchView::from(&status) };
         self.format.done(&batch)?;
         let doubts = report_published(&status, self.format.output, self.warnings.strict);
 
         let is_published = status.parts()[0].spec.route().results.is_published();
         let delivery = if is_published { Delivery::Published } else { Delivery::Stored };
         let advice = Advice::new(&self.target, &status.spec.name, delivery);
-        summarize(&connection, &status, &advice, self.format.output)
+        let outcome = summarize(&connection, &status, &advice, self.format.output)
             .await
-            .and(self.warnings.results(&batch, &doubts))
+            .and(self.warnings.results(&batch, &doubts));
+
+        let Some(problem) = file_problem else { return outcome };
+        let message = format!("{} {}: {}", views::noun(&batch), batch.name, problem.describe());
+        if problem == FileProblem::Lost && outcome.is_ok() {
+            return Err(Failure::failed(message));
+        }
+        errln!("phalanx: {message}");
+        outcome
     }
 }
 

@@ -1,6 +1,6 @@
 //! Formats batches and pipelines for people.
 
-use phalanx_operator::api::batches::{BatchView, FailureView, FileTotals, StorageView};
+use phalanx_operator::api::batches::{BatchView, FailureView, FileProblem, FileTotals, StorageView};
 use phalanx_operator::forms::TimeSpan;
 
 use crate::output::{Table, escape, plural};
@@ -153,10 +153,15 @@ pub(super) fn failure(group: &FailureView, label: impl Fn(u64) -> String) -> Str
 pub(super) fn table(batches: &[BatchView]) -> Table {
     let header = ["BATCH", "STATE", "ITEMS", "SUCCEEDED", "FAILED", "RUNNING", "ETA", "OWNER", "CREATED"];
     let has_warnings = batches.iter().any(|batch| warned(batch).is_some());
-    let header: Vec<_> = header.into_iter().chain(has_warnings.then_some("WARNINGS")).collect();
-    let mut table = Table::new(&header).key_columns(&["BATCH", "STATE"]);
+    let has_problems = batches.iter().any(|batch| batch.file_problem.is_some());
+    let mut header = Vec::from(header);
+    header.extend(has_warnings.then_some("WARNINGS"));
+    header.extend(has_problems.then_some("FILES"));
+
+    let keys = if has_problems { &["BATCH", "STATE", "FILES"][..] } else { &["BATCH", "STATE"] };
+    let mut table = Table::new(&header).key_columns(keys);
     for batch in batches.iter().flat_map(|batch| [batch].into_iter().chain(&batch.steps)) {
-        let cells = [
+        let mut cells = vec![
             batch.name.clone(),
             batch.display_state.clone(),
             batch.items.to_string(),
@@ -166,9 +171,10 @@ pub(super) fn table(batches: &[BatchView]) -> Table {
             batch.eta_seconds.map(|seconds| rounded(seconds as f64)).unwrap_or_default(),
             batch.owner.clone(),
             batch.created.clone(),
-            warned(batch).unwrap_or(0).to_string(),
         ];
-        table.row(cells.into_iter().take(header.len()));
+        cells.extend(has_warnings.then(|| warned(batch).unwrap_or(0).to_string()));
+        cells.extend(has_problems.then(|| batch.file_problem.map_or("", FileProblem::name).to_owned()));
+        table.row(cells);
     }
     table
 }
@@ -281,7 +287,7 @@ pub(super) fn description(batch: &BatchView) -> String {
     ];
     fields.extend(settings(batch));
     fields.extend([
-        ("stored", batch.storage.as_ref().map(stored)),
+        ("stored", batch.storage.as_ref().map(|files| stored(files, batch.file_problem))),
         ("created", Some(batch.created.clone())),
         ("finished", batch.finished.clone()),
         ("expires", (!batch.open).then(|| expiry(batch))),
@@ -305,20 +311,14 @@ pub(super) fn description(batch: &BatchView) -> String {
     escape::lines(fields.into_iter().filter_map(|(name, value)| Some(format!("{name:<13} {}", value?))))
 }
 
-fn stored(files: &StorageView) -> String {
+fn stored(files: &StorageView, problem: Option<FileProblem>) -> String {
     let mut parts =
         vec![format!("{} in all replicas, on {}", Size(files.bytes), plural(u64::from(files.nodes), "node"))];
     parts.extend(
         (files.unanswered > 0)
             .then(|| format!("{} did not answer", plural(u64::from(files.unanswered), "node"))),
     );
-    if files.lost {
-        parts.push("files are lost: `phalanx batch retry` makes results again, and `phalanx doctor` has other remedies".to_owned());
-    } else if files.unavailable {
-        parts.push("files are unavailable: see `phalanx doctor`".to_owned());
-    } else if files.under_replicated {
-        parts.push("files are under-replicated: see `phalanx doctor`".to_owned());
-    }
+    parts.extend(problem.map(FileProblem::describe));
     parts.join("; ")
 }
 

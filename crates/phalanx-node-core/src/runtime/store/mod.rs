@@ -68,6 +68,12 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Returns the space that is assumed for the files of a store without a path, which may be in memory.
+    #[doc(hidden)]
+    fn file_capacity(&self) -> u64 {
+        128 << 20
+    }
+
     /// Closes and unlocks the store's file, because its node has stopped. Any later use opens it again. Blocks.
     #[doc(hidden)]
     fn release(&self) {}

@@ -11,9 +11,6 @@ use super::held_file::HeldFile;
 use super::state_disk::{Blocks, at};
 use super::{Store, budget, permissions};
 
-/// The capacity that is assumed for a store without a path, which may be in memory.
-const VALUES_BYTES_MAX: u64 = 128 << 20;
-
 /// A service's files: a private directory next to a [`FileStore`](super::FileStore), or values of any other store.
 /// Nothing is created before the first [`open`](Self::open). All methods block.
 pub struct ServiceFiles {
@@ -115,7 +112,8 @@ impl ServiceFiles {
         }
         let lengths = (0..self.slots().ok()?.len()).map(|slot| self.blocks(slot)?.len());
         let used = lengths.sum::<io::Result<u64>>().ok()?;
-        Some((VALUES_BYTES_MAX.saturating_sub(used), VALUES_BYTES_MAX))
+        let capacity = self.store.file_capacity();
+        Some((capacity.saturating_sub(used), capacity))
     }
 
     /// Returns the file in each slot. A store cannot delete values, so files reuse the names of removed ones.

@@ -5,8 +5,8 @@ use phalanx_jobs::items::Content;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::find;
 use super::views::AttemptView;
+use super::{FileProblem, find};
 use crate::api::{ApiOperation, Context, Notice, Spec};
 use crate::forms::ApiError;
 
@@ -131,6 +131,9 @@ impl ListBatchItems {
             && let Some(warning) = expiry_warning(&lister.batch)
         {
             cx.warn(warning);
+        }
+        if let Some(problem) = FileProblem::of(cx, &lister.batch).await {
+            cx.warn(format!("batch {}: {}", lister.batch.spec.name, problem.describe()));
         }
         Ok(lister)
     }

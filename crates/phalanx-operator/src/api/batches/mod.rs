@@ -31,7 +31,7 @@ pub use self::results::{
 pub(super) use self::running::worker_items;
 pub use self::running::{CancelBatchItems, WorkerItemView};
 pub use self::settings::{SettingsForm, SettingsView, amend};
-pub use self::storage::StorageView;
+pub use self::storage::{FileProblem, StorageView};
 pub use self::submit::{AddBatchItems, AddedItems, SubmitBatch, SubmittedBatch};
 pub(super) use self::views::stalled_batches;
 pub use self::views::{
@@ -147,9 +147,16 @@ impl ApiOperation for ListBatches {
             is_active || has_failed || !(self.active || self.failed)
         };
 
+        let mut problems = None;
         while let Some(cursor) = after.filter(|_| views.len() <= limit) {
             let page = batches.list_after(cursor).await?;
-            let page: Vec<_> = page.iter().map(BatchView::from).collect();
+            if problems.is_none() && !page.is_empty() {
+                problems = Some(storage::known_problems(cx, None).await);
+            }
+
+            let problem_of = |batch| problems.as_ref()?.get(&storage::holder_of(batch)).copied();
+            let view = |batch| BatchView { file_problem: problem_of(batch), ..BatchView::from(batch) };
+            let page: Vec<_> = page.iter().map(view).collect();
             is_stale |= page.iter().any(|view| view.stale);
             after = page.last().filter(|last| has_prefix(last)).map(|last| last.name.clone());
             views.extend(page.into_iter().filter(has_prefix).filter(has_owner).filter(has_state));
@@ -183,6 +190,7 @@ impl ApiOperation for DescribeBatch {
         let batch = find(cx, &self.name).await?;
         let mut view = BatchView::from(&batch);
         view.storage = storage::describe(cx, batch.id).await;
+        view.file_problem = view.storage.as_ref().and_then(StorageView::problem);
         let views = if view.steps.is_empty() { std::slice::from_mut(&mut view) } else { &mut view.steps[..] };
         for (view, part) in views.iter_mut().zip(batch.parts()).filter(|(view, _)| view.running > Some(0)) {
             view.add_running(&cx.batches().running_items(part.id, ALL_ITEMS).await?);
@@ -212,7 +220,7 @@ impl ApiOperation for WaitBatch {
             let wait = timeout.saturating_sub(start.elapsed()).min(POLL_MAX);
             batch = batches.status(batch.id, wait).await?;
         }
-        Ok(BatchView::from(&batch))
+        Ok(BatchView { file_problem: FileProblem::of(cx, &batch).await, ..BatchView::from(&batch) })
     }
 }
 

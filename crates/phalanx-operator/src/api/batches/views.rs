@@ -164,6 +164,9 @@ pub struct BatchView {
     /// The stored files. Only the description of a single batch or pipeline has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<super::StorageView>,
+    /// The worst known problem of the stored files, if there is one. A list, a description and a wait report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub file_problem: Option<super::FileProblem>,
 }
 
 /// The number and the size of some files.

@@ -56,6 +56,8 @@ pub(super) struct Batch {
     /// The current values of the batch's secrets, or why no item may start.
     secrets: Result<SecretValues, String>,
     pub(super) pages: Pages,
+    /// The workers and items whose next results lack their files.
+    pub(super) swept: Vec<(NodeId, u64)>,
 
     // The three places of an item.
     pool: Pool,
@@ -107,6 +109,7 @@ impl Batch {
             epoch,
             secrets: Ok(SecretValues::default()),
             pages: Pages::default(),
+            swept: Vec::new(),
             takeover: Takeover::new(fence, is_reopened),
             retries: Retries::resume(spec, &journal.live),
             withdrawals: Withdrawals::new(fence),

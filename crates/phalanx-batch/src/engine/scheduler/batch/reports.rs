@@ -195,6 +195,12 @@ impl Batch {
         let spec = &self.header.spec;
         let tally = &self.journal.live;
 
+        // The item is not to blame for the deletion of its files, so the attempt does not count.
+        if let Some(position) = self.swept.iter().position(|it| it.0 == *name && it.1 == index) {
+            self.swept.swap_remove(position);
+            return;
+        }
+
         // A runner repeats a result until it gets the receipt. If a retry has reopened the item since this grant because
         // its files were lost, this may be the very success that has lost them.
         if self.header.reruns.is_reopened_after(index, ticket.round) {
