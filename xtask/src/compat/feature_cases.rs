@@ -47,6 +47,7 @@ pub(super) const CASES: &[Case] = &[
             "compacted batches",
             "shared chunks",
             "shared values",
+            "the deletion of expired files",
             "usage reports",
         ],
         kind: Kind::Optional,

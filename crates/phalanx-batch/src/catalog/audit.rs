@@ -84,6 +84,14 @@ impl Catalog {
             holders.retain(|holder| only.is_none_or(|only| only == *holder));
         }
 
+        // While a node is down, every new batch lacks copies, and a brief one ends before the audit has counted them.
+        if let Some(holder) = only
+            && self.0.files.has_unreachable_node()
+            && self.describe_files(holder).await.is_ok_and(|files| files.is_short)
+        {
+            findings.short.push(holder);
+        }
+
         // The audit notices only after a while that a retry has made the files again.
         let deadline = Instant::now() + RECHECK_TIMEOUT;
         for holder in std::mem::take(&mut findings.lost) {
@@ -257,7 +265,7 @@ impl Catalog {
             let start = cursor.position.max(live.start);
             cursor.position =
                 live.end.min(start.saturating_add(if series == Series::Items { 1_024 } else { 16 }));
-            references.add_pages(series, start..cursor.position, with_files).await?;
+            references.add_live_pages(series, start..cursor.position, with_files).await?;
             if cursor.position == live.end {
                 (cursor.series, cursor.position) = (cursor.series + 1, 0);
             }

@@ -14,6 +14,7 @@ use super::layout::{CHECKPOINT, Node, STOPPED, child_key, decode};
 use super::stopped::Record;
 use super::tree_store::TreeStore;
 use super::{Catalog, Group, Stored};
+use crate::engine::Ranges;
 use crate::model::error::BatchError;
 use crate::model::flow::{SourceOrder, visit_inputs};
 use crate::model::{ItemResult, Items, Spec};
@@ -35,12 +36,12 @@ impl<'a> References<'a> {
     pub(super) async fn add_live(&mut self, group: &Group) -> Result<(), BatchError> {
         self.add_unpaged().await?;
         for (series, positions, with_files) in self.live_pages(group) {
-            self.add_pages(series, positions, with_files).await?;
+            self.add_live_pages(series, positions, with_files).await?;
         }
         Ok(())
     }
 
-    /// Returns the arguments of [`add_pages`](Self::add_pages) for the live items and results.
+    /// Returns the arguments of [`add_live_pages`](Self::add_live_pages) for the live items and results.
     pub(super) fn live_pages(&self, group: &Group) -> [(Series, Range<u64>, bool); 2] {
         let Stored { entry, archive, root, fed, .. } = self.stored;
         // A schedule's template holds the other items of a run, like its uploads.
@@ -123,12 +124,29 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    /// Adds pages and their contents. The files that steps pass to each other are added only `with_files`.
+    /// Like [`add_pages`](Self::add_pages), without the inputs of expired items. The pages of such items stay for as long
+    /// as an older item has no result, and that item may be waiting for the space.
+    pub(super) async fn add_live_pages(
+        &mut self,
+        series: Series,
+        positions: Range<u64>,
+        with_files: bool,
+    ) -> Result<(), BatchError> {
+        let mut expired = Ranges::default();
+        if series == Series::Items && with_files && self.stored.entry.header.expired.pages > 0 {
+            expired = self.catalog.expired_items(self.id, self.stored).await?;
+        }
+        self.add_pages(series, positions, with_files, &expired).await
+    }
+
+    /// Adds pages and their contents, except for the inputs of the `skipped` items. The files that steps pass to each
+    /// other are added only `with_files`.
     pub(super) async fn add_pages(
         &mut self,
         series: Series,
         mut rest: Range<u64>,
         with_files: bool,
+        skipped: &Ranges,
     ) -> Result<(), BatchError> {
         while !rest.is_empty() {
             let mut path = Vec::new();
@@ -145,11 +163,14 @@ impl<'a> References<'a> {
                         self.add_attempt(result.end, with_files).await?;
                     }
                 } else if with_files {
-                    self.add_items(
-                        decode(&bytes)?,
-                        rest.start - page.positions.start..rest.end - page.positions.start,
-                    )
-                    .await?;
+                    let items = decode(&bytes)?;
+                    let mut indexes = Ranges::default();
+                    indexes.insert(rest.start..rest.end.min(page.positions.end));
+
+                    let first = page.positions.start;
+                    for run in Vec::from_iter(indexes.difference(skipped).iter()) {
+                        self.add_items(&items, run.start - first..run.end - first).await?;
+                    }
                 }
                 rest.start = page.positions.end;
             }
@@ -160,13 +181,13 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    pub(super) async fn add_items(&mut self, items: Items, offsets: Range<u64>) -> Result<(), BatchError> {
+    pub(super) async fn add_items(&mut self, items: &Items, offsets: Range<u64>) -> Result<(), BatchError> {
         let (Items::List(items), layout) = (items, self.stored.root.spec.layout()) else { return Ok(()) };
-        for item in items.into_iter().take(offsets.end as usize).skip(offsets.start as usize) {
-            for content in layout.contents(&item) {
+        for item in items.iter().take(offsets.end as usize).skip(offsets.start as usize) {
+            for content in layout.contents(item) {
                 self.add(&content).await?;
             }
-            if let Some(tree) = layout.file_list(&item).and_then(|list| list.tree) {
+            if let Some(tree) = layout.file_list(item).and_then(|list| list.tree) {
                 self.add_tree(&tree).await?;
             }
         }

@@ -93,7 +93,7 @@ impl Search<'_> {
         if find(&self.page).is_none() {
             self.page = self.catalog.items(self.id, index).await?;
         }
-        self.references(chunks).add_items(Items::List(Vec::from_iter(find(&self.page))), 0..1).await
+        self.references(chunks).add_items(&Items::List(Vec::from_iter(find(&self.page))), 0..1).await
     }
 
     /// Returns whether an input that all items share is lost.

@@ -9,7 +9,8 @@
 //! item runs again.
 //!
 //! Nothing is stored about a sweep. The chunks that it misses, because it is interrupted or their node is down, become
-//! *orphans*. The audit requests a sweep for them whenever a node has started.
+//! *orphans*. The audit requests a *search* for them whenever a node has started. An orphan may also belong to an upload, so
+//! it stays for a while, unless a search has found it and space gets scarce.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -25,6 +26,7 @@ use super::archive::Series;
 use super::layout::{Archive, PROGRESS, child_key};
 use super::references::References;
 use super::{Catalog, Group, Stored};
+use crate::engine::Ranges;
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, ItemResult, Items, feature};
 use crate::reuse::DryRun;
@@ -39,6 +41,9 @@ const ORPHAN_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
 /// The same while no further orphan appears, which shows that nothing is being uploaded.
 const IDLE_ORPHAN_LIFETIME: Duration = Duration::from_secs(3_600);
+
+/// The interval at which the nodes' space is checked while a search has left orphans.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Group {
     /// Returns whether files of the batch or pipeline have expired, or were released.
@@ -96,6 +101,9 @@ pub(super) struct Sweeper {
     steps: BTreeSet<BatchId>,
     /// When each of the other unreferenced chunks was first seen.
     orphans: SortedMap<ChunkHash, Instant>,
+    /// The orphans that the last search has found. Later ones belong to uploads, which may be waiting for space.
+    suspects: SortedSet<ChunkHash>,
+    probed_at: Option<Instant>,
     /// When a sweep is due even without garbage.
     search_at: Option<Instant>,
     watch: Option<Watch>,
@@ -105,6 +113,7 @@ struct Watch {
     token: u64,
     nodes: Vec<NodeId>,
     due: Instant,
+    is_search: bool,
 }
 
 /// The chunks of some items or of one result, and whether all of them could be listed.
@@ -128,7 +137,7 @@ impl Sweeper {
             return Ok(());
         }
         let mut references = References { catalog, id, stored, chunks: &mut self.garbage };
-        match references.add_pages(series, positions, true).await {
+        match references.add_pages(series, positions, true, &Ranges::default()).await {
             Err(error) if error.kind() == BatchErrorKind::Unavailable => Err(error),
             // An interrupted predecessor may have deleted a part.
             _ => Ok(()),
@@ -177,9 +186,17 @@ impl Sweeper {
         if let Some(watch) = self.watch.take_if(|watch| watch.due <= now) {
             return self.sweep(catalog, group.id, &watch, now).await;
         }
-        let is_wanted = !self.garbage.is_empty() || self.search_at.is_some_and(|at| at <= now);
-        if self.watch.is_none() && is_wanted {
-            self.watch = Some(catalog.begin_watch(group, now).await?);
+
+        if !self.suspects.is_empty() && self.probed_at.is_none_or(|at| now >= at + PROBE_INTERVAL) {
+            self.probed_at = Some(now);
+            if catalog.0.files.is_space_scarce().await {
+                self.garbage.extend(std::mem::take(&mut self.suspects));
+            }
+        }
+
+        let is_search = self.search_at.is_some_and(|at| at <= now);
+        if self.watch.is_none() && (is_search || !self.garbage.is_empty()) {
+            self.watch = Some(catalog.begin_watch(group, now, is_search).await?);
             self.search_at = None;
         }
         Ok(())
@@ -231,6 +248,9 @@ impl Sweeper {
         } else {
             self.search_at.get_or_insert(now + IDLE_ORPHAN_LIFETIME);
         }
+
+        let is_suspect = |hash: &&ChunkHash| watch.is_search || self.suspects.contains(*hash);
+        self.suspects = orphans.keys().filter(is_suspect).copied().collect();
         self.garbage = garbage;
         self.orphans = orphans;
         Ok(())
@@ -247,7 +267,7 @@ impl Catalog {
         Ok(chunks)
     }
 
-    async fn begin_watch(&self, group: &Group, now: Instant) -> Result<Watch, BatchError> {
+    async fn begin_watch(&self, group: &Group, now: Instant, is_search: bool) -> Result<Watch, BatchError> {
         let token = self.0.entropy.bits64();
         let nodes = self.0.files.watch_writes(group.id, token).await;
 
@@ -263,7 +283,7 @@ impl Catalog {
 
         let grace =
             if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
-        Ok(Watch { token, nodes, due: now + grace.min(GRACE_MAX) })
+        Ok(Watch { token, nodes, due: now + grace.min(GRACE_MAX), is_search })
     }
 
     async fn fence_additions(&self, id: BatchId) -> Result<(), BatchError> {
@@ -300,7 +320,7 @@ impl Catalog {
 
         let mut chunks = SortedSet::new();
         let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
-        let listed = references.add_items(items.clone(), 0..items.count()).await;
+        let listed = references.add_items(items, 0..items.count()).await;
         if self.find_swept(group.id, vec![(chunks, listed)]).await?.is_empty() {
             return Ok(());
         }

@@ -161,7 +161,8 @@ impl Accountant {
         let (workers, missing) = (listed.nodes.len() as u32, listed.silent.into_iter().collect());
         let mut survey =
             Survey { workers, reserved: self.monitor.held_by_jobs(), missing, ..Survey::default() };
-        books.advance(now_ms, self.monitor.jobs(), &mut charges);
+        let mut added = Charges::default();
+        books.advance(now_ms, self.monitor.jobs(), &mut added);
         for ListedNode { summary: node, release } in listed.nodes {
             if !has_runner(&node.classes) {
                 continue;
@@ -175,8 +176,6 @@ impl Accountant {
                 survey.missing.insert(node.node);
             }
         }
-
-        let mut stated = Charges::default();
         let mut readings = stream::iter(calls).buffer_unordered(CONCURRENCY);
         while let Some((reading, node)) = readings.next().await {
             let Some(Reading { statement, is_repeated, reserved }) = reading else {
@@ -185,7 +184,7 @@ impl Accountant {
             };
             survey.charged.extend(statement.is_some().then(|| node.node.clone()));
             survey.has_more |= is_repeated;
-            books.record(now_ms, &node.node, statement, &mut stated);
+            books.record(now_ms, &node.node, statement, &mut added);
             for (user, amount) in reserved {
                 let sum = survey.reserved.entry(user).or_default();
                 *sum = sum.plus(amount);
@@ -195,12 +194,13 @@ impl Accountant {
             return Ok(Some(survey));
         }
 
-        charges.add_all(&stated);
+        charges.add_all(&added);
         let mut write = usage_keys::if_unchanged(revision)
+            .put(usage_keys::ROOT, self.boot.clone())
             .put(BOOKS, usage_keys::encode(&books))
             .put(total_key(&month), usage_keys::encode(&charges));
-        if !stated.0.is_empty() {
-            own_part.add_all(&stated);
+        if !added.0.is_empty() {
+            own_part.add_all(&added);
             write = write.put(own_key, usage_keys::encode(&own_part));
         }
 

@@ -81,21 +81,22 @@ impl Charges {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Month {
     pub(super) total: Charges,
-    /// The sum of the statements that each boot of a control node has recorded. A boot is on only one side of a fork, so
-    /// these parts of the total show what the other side lacks.
+    /// The part of the total that each boot of a control node has recorded. A boot is on only one side of a fork, so these
+    /// parts show what the other side lacks.
     pub(super) recorded_by: BTreeMap<String, Charges>,
 }
 
 impl Month {
-    /// Returns the charges for jobs, and those that a version without `recorded_by` has added.
+    /// Returns the charges that versions without `recorded_by` have recorded.
     fn rest(&self) -> Charges {
         self.recorded_by.values().fold(self.total.clone(), |rest, part| rest.excess_over(part))
     }
 
-    /// Adds what only the other side of a fork has charged. Both sides charge for the same jobs, so the larger sum counts.
+    /// Adds what only the other side of a fork has charged.
     pub(super) fn merge(&mut self, other: &Self) {
-        let for_jobs = other.rest().excess_over(&self.rest());
-        self.total.add_all(&for_jobs);
+        // The shared part of these charges is unknown, so the larger sum counts.
+        let unattributed = other.rest().excess_over(&self.rest());
+        self.total.add_all(&unattributed);
 
         for (boot, theirs) in &other.recorded_by {
             let ours = self.recorded_by.entry(boot.clone()).or_default();
@@ -213,17 +214,17 @@ mod tests {
 
     const CORE: Amount = Amount { cores: 1_000, gpus: 500 };
 
-    /// Returns a month in which one user has these charges for jobs, and in the statements that each boot has recorded.
-    fn month(for_jobs: u64, statements: &[(&str, u64)]) -> Month {
+    /// Returns a month in which one user has these charges from an earlier version, and from each boot.
+    fn month(earlier: u64, parts: &[(&str, u64)]) -> Month {
         let charges = |core_us| Charges([("ada".to_owned(), Charge { core_us, ..Charge::default() })].into());
         Month {
-            total: charges(for_jobs + statements.iter().map(|(_, sum)| sum).sum::<u64>()),
-            recorded_by: statements.iter().map(|(boot, sum)| ((*boot).to_owned(), charges(*sum))).collect(),
+            total: charges(earlier + parts.iter().map(|(_, sum)| sum).sum::<u64>()),
+            recorded_by: parts.iter().map(|(boot, sum)| ((*boot).to_owned(), charges(*sum))).collect(),
         }
     }
 
     #[test]
-    fn merge_counts_each_statement_and_the_time_of_jobs_once() {
+    fn merge_counts_the_charges_of_each_boot_once() {
         let sides =
             [month(1_000, &[("a", 15), ("b", 20)]), month(3_000, &[("a", 10), ("b", 27), ("c", 100)])];
 

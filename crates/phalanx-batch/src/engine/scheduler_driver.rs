@@ -26,7 +26,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
-use super::scheduler::{Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler};
+use super::scheduler::{
+    Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler, SweptResults,
+};
 use super::supply::Supply;
 use crate::catalog::{Catalog, Claim, Commit, CommitError};
 use crate::engine::quota_monitor::QuotaMonitor;
@@ -116,8 +118,8 @@ pub(super) struct Driver {
     feeding: BTreeSet<BatchId>,
     /// The batches whose last commit the storage has refused.
     refused: BTreeSet<BatchId>,
-    /// The workers and items of the attempts whose files a sweep has deleted, until their batch is claimed again.
-    swept: SortedMap<BatchId, Vec<(NodeId, u64)>>,
+    /// The results whose files a sweep has deleted, until their batch is claimed again.
+    swept: SortedMap<BatchId, SweptResults>,
     cancellations: Vec<Cancellation>,
     /// The list of workers and the time of its next refresh, or `None` during a refresh.
     workers: Option<(WorkerFeed, Instant)>,
@@ -498,7 +500,9 @@ impl Driver {
                 tracing::info!(batch = %id, items, "files were deleted before their results were recorded; the items run again");
 
                 let mut swept = self.core.take_swept(id);
-                swept.extend(attempts);
+                for (worker, index) in attempts {
+                    swept.insert(worker, index);
+                }
                 self.drop_batch(id);
                 self.swept.insert(id, swept);
                 return true;

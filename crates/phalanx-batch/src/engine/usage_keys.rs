@@ -2,6 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
+//! | `usage` | the boot that wrote last, since 0.1.16; a state without epochs keeps a losing version only if its root differs |
 //! | `usage\0` | the [`Books`] |
 //! | `usage\0MONTH` | the month's total |
 //! | `usage\0MONTH/BOOT` | the part of that total which one boot of a control node has recorded, since 0.1.16 |

@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::Entropy;
+use phalanx_consensus::internal::{LosingVersion, View};
+use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::BatchId;
 use phalanx_node::WallClock;
 use phalanx_node::internal::{ControlContext, RecordError, RecordTable, Records, Write};
@@ -14,6 +16,9 @@ use tokio::time::sleep;
 use super::transfer::encode;
 
 const TABLE: RecordTable = RecordTable::new("result-cache");
+
+/// The prefix of the table's keys in the cluster state.
+const PREFIX: &str = "core/result-cache/";
 
 /// The format number that begins each record.
 const FORMAT: u8 = 1;
@@ -44,6 +49,21 @@ fn record_name(owner: &str, week: u64) -> String {
     format!("{week:08}-{:.32}", blake3::hash(owner.as_bytes()).to_hex().as_str())
 }
 
+/// Returns the deletion of all holders of a user whose holder has lost a merge. The others may have results that the lost
+/// one had replaced.
+fn drop_cache(view: &View, losing: &LosingVersion) -> Result<Option<Transaction>, StateError> {
+    let owner_of = |key: &str| key.rsplit_once('-').map(|(_, owner)| owner.to_owned());
+    let owner = losing.keys().next().and_then(|key| owner_of(key));
+
+    let mut deletion = Transaction::new();
+    for entry in view.entries(PREFIX)? {
+        if owner_of(&entry.key) == owner {
+            deletion = deletion.delete(entry.key);
+        }
+    }
+    Ok(Some(deletion))
+}
+
 /// Returns the holders that are not batches, with `None` for a record that this version cannot read.
 pub(super) fn storage_ids(records: &Records) -> Vec<Option<BatchId>> {
     let caches = records.list(TABLE).into_iter().map(|(_, record)| Some(decode(&record.value)?.id));
@@ -61,6 +81,8 @@ impl CacheHolders {
     /// Starts removing holders when they expire, and whenever `shortages` changes.
     pub(super) fn start(cx: &mut ControlContext, shortages: watch::Receiver<()>) -> Self {
         cx.record_table(TABLE);
+        cx.spawn(cx.control.state.clone().resolve_conflicts(|root| root.starts_with(PREFIX), drop_cache));
+
         let (clock, entropy) = (cx.node.environment.wall_clock.clone(), cx.node.environment.entropy.clone());
         let holders = Self { records: cx.control.records.clone(), clock, entropy };
         cx.spawn(holders.clone().evict(shortages));

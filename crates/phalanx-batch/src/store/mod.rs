@@ -353,6 +353,10 @@ impl Files {
         self.director.peers.current_findings(self.recorded_findings()).await
     }
 
+    pub(crate) fn has_unreachable_node(&self) -> bool {
+        self.auditor.topology().sites.iter().any(|site| !site.is_reachable())
+    }
+
     fn recorded_findings(&self) -> FileFindings<BatchId> {
         let lost = self.auditor.ledger.lost();
         FileFindings { lost, unavailable: Vec::new(), short: Vec::new(), is_complete: false }

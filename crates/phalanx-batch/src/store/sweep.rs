@@ -9,6 +9,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::watch;
 
 use super::Files;
+use super::disk::Failure;
 use super::replicas::{Replicas, alive};
 use super::server::{PAGE_HASHES, Reply, Request};
 use crate::model::error::BatchError;
@@ -43,6 +44,13 @@ impl Files {
         let calls =
             Vec::from_iter(nodes.iter().map(|node| self.replicas.call(node, &Request::Watch(holder, token))));
         join_all(calls).await.into_iter().filter_map(|(node, reply)| reply.is_ok().then_some(node)).collect()
+    }
+
+    /// Returns whether a control node has little or no space left for files.
+    pub(crate) async fn is_space_scarce(&self) -> bool {
+        let nodes = alive(&self.replicas.network.members());
+        let probes = Vec::from_iter(nodes.iter().map(|node| self.replicas.call(node, &Request::ProbeAmple)));
+        join_all(probes).await.iter().any(|(_, reply)| matches!(reply, Err(Failure::Disk(_))))
     }
 
     /// Exempts chunks from the current watch, and replaces the copies that a sweep has deleted. Returns the chunks of

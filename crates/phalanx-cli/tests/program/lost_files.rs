@@ -135,6 +135,8 @@ fn repeated_result_is_not_passed_to_the_next_step_again() {
     project.lose(b'B');
     project.lose(b'2');
     project.cli("batch get p broken").exits_with(1);
+    assert!(project.has_finding());
+    assert_eq!(project.cli("batch ls -o json").json()[0]["steps"][0]["file_problem"], "lost");
 
     for _ in 0..2 {
         project.cli("batch retry p").exits_with(0);

@@ -34,9 +34,8 @@ use phalanx_adapters::internal::{STATE_FRAME, stream};
 /// Returns whether the cluster writes a root key for itself, and either version of it is good enough after a merge.
 fn is_bookkeeping(root: &str) -> bool {
     const ROOTS: [&str; 3] = ["backup", "batch-ages", "batch-count"];
-    const TABLES: [&str; 6] = [
+    const TABLES: [&str; 5] = [
         "core/node-releases/",
-        "core/result-cache/",
         "core/unreachable-workers/",
         "core/upgraded-cluster/",
         "core/upgraded-nodes/",

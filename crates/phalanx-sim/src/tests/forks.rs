@@ -124,3 +124,30 @@ fn merge_adds_up_the_usage_and_leaves_no_conflict_on_the_clusters_own_keys() {
         assert!(keys.is_empty(), "{keys:?}");
     });
 }
+
+#[test]
+fn merge_of_two_caches_of_one_week_brings_no_replaced_result_back() {
+    let shape = Shape { durable: 2, in_memory: 0, is_strict: false };
+    let sim = shape.sim().control(|builder, _| builder.expected_controls(1).job::<Work>(Work));
+    sim.run(async |cluster| {
+        let mut fixture = Fixture::new(cluster, shape).await;
+        fixture.apply(Event::Start(2)).await;
+        fixture.converge(&[1, 2]).await.unwrap();
+        work(fixture.control(1), 1).await;
+
+        fixture.apply(Event::Cut(vec![2])).await;
+        sleep(60 * SECOND).await;
+        for node in [1, 2] {
+            let batch = fixture.control(node).batch::<Work>([1]).cache("").submit().await.unwrap();
+            batch.outputs().await.unwrap();
+        }
+        let state = fixture.control(1).consensus().clone();
+        let holders = async || state.local_entries("core/result-cache/".to_owned()).await.unwrap().len();
+        assert_eq!(holders().await, 1);
+
+        fixture.apply(Event::Cut(Vec::new())).await;
+        fixture.converge(&[1, 2]).await.unwrap();
+        sleep(10 * SECOND).await;
+        assert_eq!(holders().await, 0);
+    });
+}

@@ -88,6 +88,7 @@ async fn follow(cluster: &Cluster, batch: &Batch<Produce>, count: u8) {
     while let Some(result) = results.next().await {
         let (index, outcome) = result.expect("a recorded result is unreadable");
         let item = index as u8;
+        println!("{:?}: item {item} is recorded", cluster.elapsed());
 
         assert!(outcome.unwrap() == output(item), "the result of item {item} is wrong");
         assert!(copies(cluster, item) >= 2, "the result of item {item} was recorded with one copy");
@@ -109,7 +110,9 @@ async fn disturb(cluster: &Cluster) {
                 ahead_ms: random.i64(-9 * DAY_MS..9 * DAY_MS),
             },
         };
-        cluster.during(fault, random.u32(1..60) * SECOND).await;
+        let length = random.u32(1..60) * SECOND;
+        println!("{:?}: {fault:?} for {length:?}", cluster.elapsed());
+        cluster.during(fault, length).await;
     }
 }
 
@@ -142,8 +145,12 @@ async fn overfill_the_disks(cluster: Cluster) {
     };
     join(reading, disturb(&cluster)).await;
 
-    cluster.sleep(3 * RETENTION).await;
-    assert!((0..ITEMS).all(|item| copies(&cluster, item) == 0), "an expired file remains");
+    // While the disks have space, the files of an interrupted sweep stay for an hour, like those of a slow upload.
+    let deadline = cluster.elapsed() + 70 * 60 * SECOND;
+    while (0..ITEMS).any(|item| copies(&cluster, item) > 0) {
+        assert!(cluster.elapsed() < deadline, "an expired file remains");
+        cluster.sleep(RETENTION).await;
+    }
     assert_rest(&cluster, &kept).await;
 }
 

@@ -196,6 +196,27 @@ async fn sweep_spares_files_that_are_shared_or_still_being_added() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn sweep_waits_for_no_older_item_and_a_result_without_its_files_is_not_recorded() {
+    let mut queue = Queue::start(0).await;
+    let store = queue.catalog.0.files.store(QUEUE, None);
+    let write = async |byte: u8| Content::write(&*store, &vec![byte; 300_000]).await.unwrap();
+    let inputs = [write(0).await, write(1).await];
+    let output = ItemEnd { output: write(2).await, ..ItemEnd::default() };
+
+    let items = inputs.iter().map(|file| Item::new(Vec::new(), Some(file.clone())));
+    queue.catalog.add_page(QUEUE, 1, &Items::List(items.collect()), true).await.unwrap();
+    queue.record(1, output.clone()).await;
+    queue.pass(20).await;
+    assert!(inputs[0].read(&*store).await.is_ok() && inputs[1].read(&*store).await.is_err());
+
+    // The older item had stored the same output before the sweep.
+    let mut late = Commit { progress: queue.stored().entry.progress.clone(), ..commit(0, 0..1, 0) };
+    late.results[0].end = output;
+    let outcome = queue.catalog.record(QUEUE, queue.epoch, &late).await;
+    assert!(matches!(outcome, Err(CommitError::Swept(_))), "{outcome:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn finished_batch_expires_after_its_retention() {
     let queue = Queue::start(0).await;
     queue.catalog.change(QUEUE, Change::Close).await.unwrap();

@@ -19,6 +19,7 @@ mod quotas;
 mod reservations;
 mod retries;
 mod reuse;
+mod swept;
 mod takeover;
 mod tickets;
 mod waitlist;
@@ -44,6 +45,7 @@ pub(super) use self::batch::{Placement, WorkerPlacement};
 pub(crate) use self::journal::Checkpoint;
 pub(super) use self::now::Now;
 pub(super) use self::reuse::Lookup;
+pub(super) use self::swept::SweptResults;
 pub(super) use self::tickets::is_genuine;
 use self::waitlist::Waitlist;
 use super::protocol::{Exchange, ExtraHold, HOLD, MESSAGE_BYTES, Reply, optional_field, size};
@@ -218,15 +220,16 @@ impl Scheduler {
         }
     }
 
-    /// Names the workers and items whose next results are discarded, because a sweep has deleted their files.
-    pub(super) fn set_swept(&mut self, id: BatchId, attempts: Vec<(NodeId, u64)>) {
+    /// Names the results that a batch must discard. Call this right after the batch is added.
+    pub(super) fn set_swept(&mut self, id: BatchId, mut swept: SweptResults) {
         if let Some(batch) = self.batches.get_mut(&id) {
-            batch.swept = attempts;
+            swept.forget(&batch.journal.live.done);
+            batch.swept = swept;
         }
     }
 
-    /// Returns those of [`set_swept`](Self::set_swept) that no worker has reported yet.
-    pub(super) fn take_swept(&mut self, id: BatchId) -> Vec<(NodeId, u64)> {
+    /// Returns the results that a batch discards, for its next claim.
+    pub(super) fn take_swept(&mut self, id: BatchId) -> SweptResults {
         self.batches.get_mut(&id).map(|batch| std::mem::take(&mut batch.swept)).unwrap_or_default()
     }
 

@@ -28,8 +28,8 @@ const DIVERGENCE_CHUNKS: u64 = 16;
 
 /// The state of the nodes that store files. A change of this state may affect the files of every holder.
 #[derive(Clone, PartialEq)]
-pub(super) struct Topology {
-    pub(super) sites: Vec<Site>,
+pub(in crate::store) struct Topology {
+    pub(in crate::store) sites: Vec<Site>,
     pub(super) workers: Vec<Listed>,
     /// Whether this node knows the status of every storage worker.
     pub(super) is_surveyed: bool,
@@ -66,7 +66,7 @@ impl Tracked {
 }
 
 impl Auditor {
-    pub(super) fn topology(&self) -> Topology {
+    pub(in crate::store) fn topology(&self) -> Topology {
         let survey = self.director.survey.borrow().clone();
         let mut sites = self.replicas.sites();
         let mut is_surveyed = true;
@@ -105,14 +105,7 @@ impl Auditor {
             self.agenda.send_modify(|agenda| {
                 for (holder, concern) in self.signals().received.send_replace(Concerns::new()) {
                     match concern {
-                        Concern::Copies => {
-                            // Beside an unreachable node, a missed write is no mere suspicion. A brief batch may end, and be
-                            // shown, before the count.
-                            if agenda.counted_in.is_some() && !topology.sites.iter().all(Site::is_reachable) {
-                                self.signals().set_short(holder, true);
-                            }
-                            agenda.counts.waiting.insert(holder);
-                        }
+                        Concern::Copies => agenda.counts.waiting.extend([holder]),
                         // The failed reads of a check raise this concern too. Ignore it for a holder whose files are known to
                         // be lost, or the check would repeat forever.
                         Concern::References if !self.ledger.is_lost(holder) => agenda.check_first(holder),

@@ -67,7 +67,7 @@ impl Wait {
             Err(_) => find(&connection.cx, &id.to_string()).await?,
         };
         let file_problem = FileProblem::of(&connection.cx, &status).await;
-        let batch = BatchView { file_problem, ..BatchView::from(&status) };
+        let batch = BatchView::from(&status).with_file_problem(file_problem);
         self.format.done(&batch)?;
         let doubts = report_published(&status, self.format.output, self.warnings.strict);
 

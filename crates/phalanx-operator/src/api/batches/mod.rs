@@ -155,7 +155,7 @@ impl ApiOperation for ListBatches {
             }
 
             let problem_of = |batch| problems.as_ref()?.get(&storage::holder_of(batch)).copied();
-            let view = |batch| BatchView { file_problem: problem_of(batch), ..BatchView::from(batch) };
+            let view = |batch| BatchView::from(batch).with_file_problem(problem_of(batch));
             let page: Vec<_> = page.iter().map(view).collect();
             is_stale |= page.iter().any(|view| view.stale);
             after = page.last().filter(|last| has_prefix(last)).map(|last| last.name.clone());
@@ -188,9 +188,11 @@ impl ApiOperation for DescribeBatch {
 
     async fn run(self, cx: &Context) -> Result<BatchView, ApiError> {
         let batch = find(cx, &self.name).await?;
-        let mut view = BatchView::from(&batch);
-        view.storage = storage::describe(cx, batch.id).await;
-        view.file_problem = view.storage.as_ref().and_then(StorageView::problem);
+        let storage = storage::describe(cx, batch.id).await;
+        let mut view =
+            BatchView::from(&batch).with_file_problem(storage.as_ref().and_then(StorageView::problem));
+        view.storage = storage;
+
         let views = if view.steps.is_empty() { std::slice::from_mut(&mut view) } else { &mut view.steps[..] };
         for (view, part) in views.iter_mut().zip(batch.parts()).filter(|(view, _)| view.running > Some(0)) {
             view.add_running(&cx.batches().running_items(part.id, ALL_ITEMS).await?);
@@ -220,7 +222,7 @@ impl ApiOperation for WaitBatch {
             let wait = timeout.saturating_sub(start.elapsed()).min(POLL_MAX);
             batch = batches.status(batch.id, wait).await?;
         }
-        Ok(BatchView { file_problem: FileProblem::of(cx, &batch).await, ..BatchView::from(&batch) })
+        Ok(BatchView::from(&batch).with_file_problem(FileProblem::of(cx, &batch).await))
     }
 }
 

@@ -7,6 +7,7 @@ use phalanx_jobs::items::BatchId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::BatchView;
 use crate::api::Context;
 
 /// The stored files of a batch, or of all steps of a pipeline.
@@ -71,6 +72,18 @@ impl FileProblem {
             Self::UnderReplicated | Self::Unavailable => "see `phalanx doctor`",
         };
         format!("files are {}: {remedy}", self.name())
+    }
+}
+
+impl BatchView {
+    /// Sets the problem of the stored files, which all steps of a pipeline share.
+    #[must_use]
+    pub fn with_file_problem(mut self, problem: Option<FileProblem>) -> Self {
+        self.file_problem = problem;
+        for step in &mut self.steps {
+            step.file_problem = problem;
+        }
+        self
     }
 }
 

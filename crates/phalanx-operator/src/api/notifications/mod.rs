@@ -25,6 +25,10 @@ use crate::notice_sender::{FORMAT, KEY, NO_SENDER};
 
 pub(super) const OPERATIONS: &[Entry] = &[Entry::of::<TestNotifications>()];
 
+/// The root key of the ledger, which names the sender. A state without epochs keeps a version that loses a merge only if
+/// its root differs.
+const ROOT: &str = "notices";
+
 /// How long a test waits for the program, and the interval at which it looks for the outcome.
 const TEST_TIMEOUT: Duration = Duration::from_secs(80);
 const TEST_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -43,8 +47,7 @@ fn decode(value: &[u8]) -> Option<Ledger> {
 
 /// Adds every ledger that loses a merge of the cluster state to the current one, until the node stops.
 async fn resolve_conflicts(control: &Control) {
-    let is_ledger = |root: &str| KEY.strip_suffix('\0') == Some(root);
-    control.consensus().clone().resolve_conflicts(is_ledger, combine).await;
+    control.consensus().clone().resolve_conflicts(|root| root == ROOT, combine).await;
 }
 
 fn combine(view: &View, losing: &LosingVersion) -> Result<Option<Transaction>, StateError> {
@@ -72,8 +75,10 @@ async fn write(control: &Control, ledger: &Ledger, revision: Option<u64>) -> Res
         None => Transaction::new().if_absent(KEY),
     };
 
+    let writes = condition.put(ROOT, ledger.sender.to_string()).put(KEY, encode(ledger));
+
     // After a merge, the ledger may have the notices of both sides.
-    match control.consensus().commit_large(condition.put(KEY, encode(ledger))).await {
+    match control.consensus().commit_large(writes).await {
         Ok(_) => Ok(true),
         Err(StateError::ConditionFailed { .. }) => Ok(false),
         Err(error) => Err(error.into()),

@@ -38,6 +38,7 @@ use super::quota_share::{Consumption, QuotaShare};
 use super::reservations::Reservations;
 use super::retries::Retries;
 use super::reuse::Reuse;
+use super::swept::SweptResults;
 use super::takeover::Takeover;
 use super::withdrawals::Withdrawals;
 use super::workers::{WorkerState, Workers};
@@ -56,8 +57,7 @@ pub(super) struct Batch {
     /// The current values of the batch's secrets, or why no item may start.
     secrets: Result<SecretValues, String>,
     pub(super) pages: Pages,
-    /// The workers and items whose next results lack their files.
-    pub(super) swept: Vec<(NodeId, u64)>,
+    pub(super) swept: SweptResults,
 
     // The three places of an item.
     pool: Pool,
@@ -109,7 +109,7 @@ impl Batch {
             epoch,
             secrets: Ok(SecretValues::default()),
             pages: Pages::default(),
-            swept: Vec::new(),
+            swept: SweptResults::default(),
             takeover: Takeover::new(fence, is_reopened),
             retries: Retries::resume(spec, &journal.live),
             withdrawals: Withdrawals::new(fence),

@@ -196,8 +196,7 @@ impl Batch {
         let tally = &self.journal.live;
 
         // The item is not to blame for the deletion of its files, so the attempt does not count.
-        if let Some(position) = self.swept.iter().position(|it| it.0 == *name && it.1 == index) {
-            self.swept.swap_remove(position);
+        if self.swept.recognize(name, index, finished.serial) {
             return;
         }
 
