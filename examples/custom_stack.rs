@@ -61,7 +61,7 @@ impl Loopback {
 
     /// Sends a packet on a best-effort basis, dropping it if the socket is not ready.
     fn send_packet(&self, to: SocketAddr, packet: &Packet) {
-        if let Ok(bytes) = postcard::to_stdvec(packet) {
+        if let Ok(bytes) = postcard::to_vec(packet) {
             let _ = self.socket.try_send_to(&bytes, to);
         }
     }

@@ -3,13 +3,12 @@
 //! A build in this directory sets `cfg(libfuzzer)` and links libFuzzer. Any other build needs no C++ compiler,
 //! and gives a program that replays saved inputs.
 
-use std::io;
 use std::sync::Arc;
 
 #[cfg(libfuzzer)]
 pub use libfuzzer_sys::fuzz_target;
-use redb::StorageBackend;
 use redb::backends::InMemoryBackend;
+use redb::{BackendError, StorageBackend};
 
 /// Defines a `main` function that runs the body once for each file on the command line.
 #[cfg(not(libfuzzer))]
@@ -48,23 +47,23 @@ impl MemoryFile {
 }
 
 impl StorageBackend for MemoryFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.0.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.set_len(self.len()?.max(offset + data.len() as u64))?;
         self.0.write(offset, data)
     }

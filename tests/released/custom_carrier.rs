@@ -67,7 +67,7 @@ impl Network for Tunnel {
         let (reader, writer) = TcpStream::from_std(connection)?.into_split();
         let (send, outgoing) = mpsc::channel(WAITING_MAX);
         let (arrived, incoming) = mpsc::channel(WAITING_MAX);
-        let hello = postcard::to_stdvec(&(self.cluster, listen)).map_err(io::Error::other)?;
+        let hello = postcard::to_vec(&(self.cluster, listen)).map_err(io::Error::other)?;
         send.try_send(hello).map_err(io::Error::other)?;
         tokio::spawn(write_frames(writer, outgoing));
         tokio::spawn(async move { read_frames(reader, |frame| drop(arrived.try_send(frame))).await });
@@ -89,7 +89,7 @@ impl UdpSocket for TunnelSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let contents = Bytes::copy_from_slice(transmit.contents);
         let packet = Packet { from: self.local, to: transmit.destination, contents };
-        let _ = self.outgoing.try_send(postcard::to_stdvec(&packet).map_err(io::Error::other)?);
+        let _ = self.outgoing.try_send(postcard::to_vec(&packet).map_err(io::Error::other)?);
         Ok(())
     }
 

@@ -57,7 +57,7 @@ impl Loopback {
 
     /// As well as it can: what the socket does not take is dropped, as a datagram may be.
     fn send_packet(&self, to: SocketAddr, packet: &Packet) {
-        if let Ok(bytes) = postcard::to_stdvec(packet) {
+        if let Ok(bytes) = postcard::to_vec(packet) {
             let _ = self.socket.try_send_to(&bytes, to);
         }
     }

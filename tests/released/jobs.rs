@@ -111,7 +111,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     controls[0].jobs().change(&name, |job| job.count = Count::Exactly(5)).await?;
     runs(&controls[1], &name, 5, "five are wanted").await?;
 
-    let spec = JobSpec { count: Count::Exactly(5), body: postcard::to_stdvec("flowers")?.into(), ..spec };
+    let spec = JobSpec { count: Count::Exactly(5), body: postcard::to_vec("flowers")?.into(), ..spec };
     let applied = controls[1].jobs().apply(spec).await?;
     let replaced = async {
         loop {

@@ -191,7 +191,7 @@ async fn worker_cannot_report_for_another_worker() {
 
     let liar = RogueWorker::dial(&cluster, "liar").await;
     let mut events = liar.attach(Fence(1), &[task.id().clone()]).await;
-    let body = EventBody::Emitted(postcard::to_stdvec(&b"lie".to_vec()).unwrap().into());
+    let body = EventBody::Emitted(postcard::to_vec(&b"lie".to_vec()).unwrap().into());
     let (kind, body) = frame(EventEntry { fence: Fence(1), task: task.id().clone(), sequence: 1, body });
     events.send(kind, body).await.unwrap();
     until("the event is handled", async || !sources.0.lock().unwrap().is_empty()).await;

@@ -13,7 +13,7 @@ macro_rules! check_vectors {
         let file = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/vectors/", $name, ".txt"));
         $crate::vectors::check(file, &[$((stringify!($type), |bytes| {
             let value: $type = postcard::from_bytes(bytes).ok()?;
-            Some((postcard::to_stdvec(&value).ok()?, $crate::vectors::to_json(&value).ok()?))
+            Some((postcard::to_vec(&value).ok()?, $crate::vectors::to_json(&value).ok()?))
         })),+]);
     };
 }

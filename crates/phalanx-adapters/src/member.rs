@@ -68,7 +68,7 @@ impl Member {
         tags: impl IntoIterator<Item = (K, V)>,
     ) -> Result<Self, StartError> {
         let tags: Tags = tags.into_iter().map(|(key, value)| (key.into(), value.into())).collect();
-        let own_tags = Bytes::from(postcard::to_stdvec(&tags).expect("strings always encode"));
+        let own_tags = Bytes::from(postcard::to_vec(&tags).expect("strings always encode"));
         if own_tags.len() > TAGS_BYTES_MAX {
             return Err(StartError::TagsTooLarge(own_tags.len()));
         }

@@ -247,7 +247,7 @@ pub(crate) mod tests {
         #[test]
         fn address_round_trips_through_text_and_serde(address in any_address()) {
             prop_assert_eq!(address.to_string().parse::<Address>(), Ok(address.clone()));
-            let bytes = postcard::to_stdvec(&address).unwrap();
+            let bytes = postcard::to_vec(&address).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Address>(&bytes), Ok(address));
         }
 
@@ -260,7 +260,7 @@ pub(crate) mod tests {
 
         #[test]
         fn serde_and_parser_reject_the_same_input(text in "\\PC{0,20}|[a-z0-9.:;=-]{0,20}") {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Address>(&bytes).ok(), text.parse().ok());
         }
     }

@@ -195,7 +195,7 @@ mod tests {
         let over = format!("{full},a");
         assert_eq!(over.parse::<AddressList>(), Err(AddressListError::TooMany));
         assert_eq!(AddressList::new(list("a").iter().cycle().cloned()), Err(AddressListError::TooMany));
-        assert!(postcard::from_bytes::<AddressList>(&postcard::to_stdvec(&over).unwrap()).is_err());
+        assert!(postcard::from_bytes::<AddressList>(&postcard::to_vec(&over).unwrap()).is_err());
     }
 
     proptest! {
@@ -211,7 +211,7 @@ mod tests {
         fn list_round_trips_through_text_and_serde(list in prop::collection::vec(any_address(), 0..=16)) {
             let list = AddressList::new(list).unwrap();
             prop_assert_eq!(list.to_string().parse::<AddressList>(), Ok(list.clone()));
-            let bytes = postcard::to_stdvec(&list).unwrap();
+            let bytes = postcard::to_vec(&list).unwrap();
             prop_assert_eq!(postcard::from_bytes::<AddressList>(&bytes), Ok(list));
         }
     }

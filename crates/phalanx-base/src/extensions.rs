@@ -93,7 +93,7 @@ impl Extensions {
     /// # Errors
     /// Fails if the value cannot be encoded or the list would be too large.
     pub fn with<E: Extension>(&self, value: &E) -> Result<Self, ExtensionError> {
-        let value = postcard::to_stdvec(value).map_err(|_| ExtensionError::Value(E::TAG))?;
+        let value = postcard::to_vec(value).map_err(|_| ExtensionError::Value(E::TAG))?;
         self.with_entries([Entry { tag: E::TAG, is_critical: E::IS_CRITICAL, value: &value }])
     }
 
@@ -154,7 +154,9 @@ impl Extensions {
     ) -> Result<Self, ExtensionError> {
         let mut entries = BTreeMap::new();
         entries.extend(self.entries().chain(added).map(|entry| (entry.tag, entry)));
-        let bytes = entries.values().try_fold(Vec::new(), |bytes, entry| postcard::to_extend(entry, bytes));
+        let bytes = entries
+            .values()
+            .try_fold(Vec::new(), |bytes, entry| postcard::serialize_with_flavor(entry, bytes));
         Self::decode(&bytes.expect("an entry contains only numbers and bytes, which always encode"))
     }
 }

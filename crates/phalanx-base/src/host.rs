@@ -327,7 +327,7 @@ mod tests {
 
         #[test]
         fn serde_and_parser_reject_the_same_input(text in "[a-z0-9.:\\[\\]_-]{0,20}") {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Host>(&bytes).ok(), text.parse().ok());
         }
     }

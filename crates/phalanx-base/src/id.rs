@@ -317,7 +317,7 @@ mod tests {
 
         #[test]
         fn serde_and_parser_reject_the_same_input(text in ".{0,80}") {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<NodeId>(&bytes).is_ok(), NodeId::new(&text).is_ok());
         }
     }

@@ -380,13 +380,13 @@ mod tests {
                 prop_assert_eq!(labels.item(item.name()), Some(&item));
             }
             prop_assert_eq!(labels.to_string().parse::<Labels>(), Ok(labels.clone()));
-            let bytes = postcard::to_stdvec(&labels).unwrap();
+            let bytes = postcard::to_vec(&labels).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Labels>(&bytes), Ok(labels));
         }
 
         #[test]
         fn serde_and_parser_reject_the_same_input(text in label_like_text()) {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<Labels>(&bytes).ok(), text.parse().ok());
         }
     }

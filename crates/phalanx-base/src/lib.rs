@@ -7,6 +7,9 @@ mod address;
 mod address_list;
 #[doc(hidden)]
 pub mod anchor;
+#[cfg(feature = "rustls")]
+#[doc(hidden)]
+pub mod crypto;
 mod entropy;
 #[doc(hidden)]
 pub mod extensions;

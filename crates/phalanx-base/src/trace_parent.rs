@@ -143,7 +143,7 @@ fn decode_hex<const N: usize>(digits: &[u8]) -> Result<[u8; N], TraceParentError
         _ => Err(TraceParentError::Form),
     };
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks_exact(2)) {
+    for (byte, pair) in bytes.iter_mut().zip(digits.as_chunks::<2>().0) {
         *byte = value(pair[0])? << 4 | value(pair[1])?;
     }
     Ok(bytes)

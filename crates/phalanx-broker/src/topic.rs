@@ -60,12 +60,14 @@ impl<T: Serialize + DeserializeOwned> Topic<T> {
     pub const fn postcard(filter: &'static str) -> Self {
         Self {
             filter: Cow::Borrowed(filter),
-            encode: |value| match postcard::to_stdvec(value) {
+            encode: |value| match postcard::to_vec(value) {
                 Ok(bytes) => Ok(bytes.into()),
                 Err(error) => Err(TopicValueError::new::<T>("postcard", &error)),
             },
             decode: |bytes| {
-                postcard::from_bytes(bytes).map_err(|error| TopicValueError::new::<T>("postcard", &error))
+                postcard::from_bytes(bytes).map_err(|_| {
+                    TopicValueError::new::<T>("postcard", &"it is too short, or has other fields")
+                })
             },
         }
     }

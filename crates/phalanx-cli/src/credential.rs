@@ -72,7 +72,7 @@ impl SecretText {
         let text = self.text.trim().as_bytes();
         let digit = |letter: u8| char::from(letter).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
         let mut seed = Zeroizing::new([0; 32]);
-        let pairs = text.chunks_exact(2).zip(seed.iter_mut());
+        let pairs = text.as_chunks::<2>().0.iter().zip(seed.iter_mut());
         let is_read = pairs
             .map(|(pair, byte)| Some((byte, (digit(pair[0])? << 4) | digit(pair[1])?)))
             .all(|read| read.map(|(byte, value)| *byte = value).is_some());

@@ -10,7 +10,7 @@ use crate::rules::history::Boundary;
 use crate::transaction::Transaction;
 
 pub(crate) fn encode<T: Serialize>(value: &T) -> Bytes {
-    postcard::to_stdvec(value).expect("numbers, strings and bytes always encode").into()
+    postcard::to_vec(value).expect("numbers, strings and bytes always encode").into()
 }
 
 /// An entry of the Raft log.

@@ -135,7 +135,7 @@ fn assigned(records: &Records, worker: &NodeId) -> Option<Labels> {
 }
 
 fn encode(labels: &Labels) -> Bytes {
-    postcard::to_stdvec(labels).expect("labels are a string, which always encodes").into()
+    postcard::to_vec(labels).expect("labels are a string, which always encodes").into()
 }
 
 /// Merges the assigned labels into each worker's own labels, unless an operator has overridden them, and shows

@@ -81,7 +81,7 @@ impl Object {
             Err(CallError::NotExecuted(_)) => return Ok(Method::Chunks),
             Err(error) => return Err(error.to_string()),
         };
-        let note = postcard::to_stdvec(&at).unwrap_or_default();
+        let note = postcard::to_vec(&at).unwrap_or_default();
         let fetch = task.fetch(note).await.map_err(|error| error.to_string())?;
         Ok(Method::Transfer(task, Box::new(fetch)))
     }

@@ -166,7 +166,7 @@ fn wrap(now_ms: u64, request: &Request) -> Option<CopyQuestion> {
     let name = ObjectName::new(ENVELOPE).ok()?;
     let shard_id = PartOf::holding(&SetName::new(ENVELOPE).ok()?, &name);
     let entry = Entry { stamp: Stamp { ms: now_ms, lot: 0 }, what: What::Removed };
-    let content = Some(Bytes::from(postcard::to_stdvec(request).ok()?));
+    let content = Some(Bytes::from(postcard::to_vec(request).ok()?));
     let entries = vec![EntrySent { name, entry, content, arrived: None }];
     Some(CopyQuestion::Write { of: shard_id, orders: Orders::default(), entries })
 }

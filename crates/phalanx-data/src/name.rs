@@ -212,7 +212,7 @@ mod tests {
     proptest! {
         #[test]
         fn serde_refuses_what_the_parser_refuses(text in "[a-z./]{0,9}|.{0,70}") {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<ObjectName>(&bytes).ok(), text.parse().ok());
             prop_assert_eq!(postcard::from_bytes::<SetName>(&bytes).ok(), text.parse().ok());
         }

@@ -97,7 +97,7 @@ impl Policy {
         if !(1..=Self::COPIES_MAX).contains(&self.copies) {
             return Err(PolicyError::Copies { copies: self.copies });
         }
-        match postcard::to_stdvec(self).map_or(usize::MAX, |bytes| bytes.len()) {
+        match postcard::to_vec(self).map_or(usize::MAX, |bytes| bytes.len()) {
             bytes if bytes > Self::BYTES_MAX => Err(PolicyError::Length { bytes }),
             _ => Ok(()),
         }

@@ -82,7 +82,7 @@ impl Probe {
 }
 
 fn encode(statuses: &[ReplicaStatus], now_ms: u64) -> Found {
-    let content = postcard::to_stdvec(statuses).expect("numbers and strings always encode");
+    let content = postcard::to_vec(statuses).expect("numbers and strings always encode");
     Found {
         entry: Entry { stamp: Stamp { ms: now_ms, lot: 0 }, what: What::Removed },
         content: Some(content.into()),

@@ -143,7 +143,7 @@ pub enum SetReply {
 }
 
 fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
-    let encoded = postcard::to_extend(value, vec![format]);
+    let encoded = postcard::serialize_with_flavor(value, vec![format]);
     encoded.expect("names, numbers and bytes always encode").into()
 }
 

@@ -90,7 +90,10 @@ fn regenerate_fixture() {
         assert_eq!(store.write(WRITTEN_MS, &"disk-1".parse().unwrap(), &[write]).unwrap(), [Written::Kept]);
     }
     drop(store);
-    redb::Database::open(directory.join("index.redb")).unwrap().compact().unwrap();
+    redb::Database::open(directory.join("index.redb"))
+        .unwrap()
+        .compact(redb::CompactionMode::Balanced)
+        .unwrap();
 }
 
 #[test]

@@ -118,7 +118,7 @@ mod tests {
         let error = AnyError::from(Endless(TransferError::Source("the tape is torn".to_owned())));
         let message = "the film has no end: the source of the transfer failed: the tape is torn";
         assert_eq!(error.to_string(), message);
-        assert_eq!(postcard::to_stdvec(&error), postcard::to_stdvec(message));
+        assert_eq!(postcard::to_vec(&error), postcard::to_vec(message));
         assert_eq!(CallError::Failed(error).to_string(), format!("the job failed: {message}"));
         assert_eq!(AnyError::from("short").as_str(), "short");
     }

@@ -53,7 +53,7 @@ pub(crate) fn encode_from_worker<T: Payload>(value: &T) -> Result<Bytes, Reason>
 /// cannot decode this type at all.
 pub(crate) fn decode<T: Payload>(bytes: &[u8]) -> Result<T, Reason> {
     postcard::from_bytes(bytes).map_err(|error| match error {
-        postcard::Error::WontImplement => payload::not_readable::<T>().into(),
+        error if payload::needs_field_names(&error) => payload::not_readable::<T>().into(),
         _ => Reason::Malformed,
     })
 }

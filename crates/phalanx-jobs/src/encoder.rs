@@ -6,8 +6,10 @@
 use std::fmt::Display;
 
 use postcard::ser_flavors::Flavor;
-use postcard::{Error, Serializer as Postcard};
+use postcard::{Serializer as Postcard, SerializerError};
 use serde::ser::{self, Serialize};
+
+type Error<F> = SerializerError<<F as Flavor>::PushError, <F as Flavor>::FinalizeError>;
 
 /// A field that was skipped during serialization, for example by `skip_serializing_if`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,10 +32,10 @@ pub(crate) struct Encoder<F: Flavor> {
 pub(crate) fn write<T: Serialize + ?Sized, F: Flavor>(
     value: &T,
     output: F,
-) -> Result<F::Output, (Error, Option<Skipped>)> {
-    let mut encoder = Encoder { postcard: Postcard { output }, skipped: None };
+) -> Result<F::Output, (Error<F>, Option<Skipped>)> {
+    let mut encoder = Encoder { postcard: Postcard::from_flavor(output), skipped: None };
     match value.serialize(&mut encoder) {
-        Ok(()) => encoder.postcard.output.finalize().map_err(|error| (error, None)),
+        Ok(()) => encoder.postcard.finalize().map_err(|error| (error, None)),
         Err(error) => Err((error, encoder.skipped)),
     }
 }
@@ -45,20 +47,20 @@ pub(crate) struct Compound<'a, F: Flavor> {
 }
 
 impl<F: Flavor> Compound<'_, F> {
-    fn write<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+    fn write<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error<F>> {
         value.serialize(&mut *self.encoder)
     }
 
-    fn skip(&mut self, field: &'static str) -> Result<(), Error> {
+    fn skip(&mut self, field: &'static str) -> Result<(), Error<F>> {
         self.encoder.skipped = Some(Skipped { owner: self.owner, field });
-        Err(Error::SerdeSerCustom)
+        Err(ser::Error::custom("a field is skipped"))
     }
 }
 
 /// Generates serializer methods that delegate directly to postcard.
 macro_rules! pass_on {
     ($($method:ident($($argument:ident: $type:ty),*);)*) => {
-        $(fn $method(self, $($argument: $type),*) -> Result<(), Error> {
+        $(fn $method(self, $($argument: $type),*) -> Result<(), Error<F>> {
             self.postcard.$method($($argument),*)
         })*
     };
@@ -66,7 +68,7 @@ macro_rules! pass_on {
 
 impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
     type Ok = ();
-    type Error = Error;
+    type Error = Error<F>;
     type SerializeSeq = Compound<'a, F>;
     type SerializeTuple = Compound<'a, F>;
     type SerializeTupleStruct = Compound<'a, F>;
@@ -102,11 +104,11 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         false
     }
 
-    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error> {
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error<F>> {
         self.postcard.collect_str(value)
     }
 
-    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
+    fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error<F>> {
         // Postcard's tag for `Some`.
         self.postcard.serialize_u8(1)?;
         value.serialize(self)
@@ -116,7 +118,7 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         self,
         _: &'static str,
         value: &T,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Error<F>> {
         value.serialize(self)
     }
 
@@ -126,21 +128,21 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         index: u32,
         variant: &'static str,
         value: &T,
-    ) -> Result<(), Error> {
+    ) -> Result<(), Error<F>> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
         value.serialize(self)
     }
 
-    fn serialize_seq(self, length: Option<usize>) -> Result<Compound<'a, F>, Error> {
+    fn serialize_seq(self, length: Option<usize>) -> Result<Compound<'a, F>, Error<F>> {
         self.postcard.serialize_seq(length)?;
         Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Compound<'a, F>, Error> {
+    fn serialize_tuple(self, _: usize) -> Result<Compound<'a, F>, Error<F>> {
         Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_tuple_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error> {
+    fn serialize_tuple_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error<F>> {
         Ok(Compound { encoder: self, owner })
     }
 
@@ -150,17 +152,17 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Compound<'a, F>, Error> {
+    ) -> Result<Compound<'a, F>, Error<F>> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
         Ok(Compound { encoder: self, owner: variant })
     }
 
-    fn serialize_map(self, length: Option<usize>) -> Result<Compound<'a, F>, Error> {
+    fn serialize_map(self, length: Option<usize>) -> Result<Compound<'a, F>, Error<F>> {
         self.postcard.serialize_map(length)?;
         Ok(Compound { encoder: self, owner: "" })
     }
 
-    fn serialize_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error> {
+    fn serialize_struct(self, owner: &'static str, _: usize) -> Result<Compound<'a, F>, Error<F>> {
         Ok(Compound { encoder: self, owner })
     }
 
@@ -170,7 +172,7 @@ impl<'a, F: Flavor> ser::Serializer for &'a mut Encoder<F> {
         index: u32,
         variant: &'static str,
         _: usize,
-    ) -> Result<Compound<'a, F>, Error> {
+    ) -> Result<Compound<'a, F>, Error<F>> {
         self.postcard.serialize_unit_variant(name, index, variant)?;
         Ok(Compound { encoder: self, owner: variant })
     }
@@ -181,13 +183,13 @@ macro_rules! parts {
     ($($of:ident: $($method:ident),*;)*) => {
         $(impl<F: Flavor> ser::$of for Compound<'_, F> {
             type Ok = ();
-            type Error = Error;
+            type Error = Error<F>;
 
-            $(fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+            $(fn $method<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error<F>> {
                 self.write(value)
             })*
 
-            fn end(self) -> Result<(), Error> {
+            fn end(self) -> Result<(), Error<F>> {
                 Ok(())
             }
         })*
@@ -207,17 +209,17 @@ macro_rules! fields {
     ($($of:ident)*) => {
         $(impl<F: Flavor> ser::$of for Compound<'_, F> {
             type Ok = ();
-            type Error = Error;
+            type Error = Error<F>;
 
-            fn serialize_field<T: Serialize + ?Sized>(&mut self, _: &'static str, value: &T) -> Result<(), Error> {
+            fn serialize_field<T: Serialize + ?Sized>(&mut self, _: &'static str, value: &T) -> Result<(), Error<F>> {
                 self.write(value)
             }
 
-            fn skip_field(&mut self, field: &'static str) -> Result<(), Error> {
+            fn skip_field(&mut self, field: &'static str) -> Result<(), Error<F>> {
                 self.skip(field)
             }
 
-            fn end(self) -> Result<(), Error> {
+            fn end(self) -> Result<(), Error<F>> {
                 Ok(())
             }
         })*

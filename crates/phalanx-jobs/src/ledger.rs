@@ -386,7 +386,7 @@ impl Reservation {
             let device = |slot: usize| Some(state.pools.get(name)?.devices.get(slot)?.as_str());
             stored.extend(shares.iter().map(|&(slot, amount)| (name.as_str(), device(slot), amount)));
         }
-        postcard::to_stdvec(&(FORMAT, stored)).expect("names and numbers always encode")
+        postcard::to_vec(&(FORMAT, stored)).expect("names and numbers always encode")
     }
 
     /// Returns what must be free besides this reservation for `needs` to fit. A fraction of a device does not count

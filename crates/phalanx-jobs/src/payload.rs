@@ -5,7 +5,8 @@ use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use bytes::Bytes;
-use postcard::ser_flavors::{Slice, StdVec};
+use postcard::ser_flavors::Slice;
+use postcard::{DeserializerError, SerializerError};
 
 use crate::class::Payload;
 use crate::encoder::{Skipped, write};
@@ -126,9 +127,9 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
     }
     // The first attempt may have failed only because the buffer was too small, so retry on the heap.
     let message = type_name::<T>();
-    let bytes = write(value, StdVec::new()).map_err(|error| match error {
+    let bytes = write(value, Vec::new()).map_err(|error| match error {
         (_, Some(Skipped { owner, field })) => PayloadError::FieldLeftOut { message, owner, field },
-        (postcard::Error::SerializeSeqLengthUnknown, None) => PayloadError::LengthUnknown { message },
+        (SerializerError::SeqLengthUnknown, None) => PayloadError::LengthUnknown { message },
         (error, None) => PayloadError::Refused { message, reason: error.to_string() },
     })?;
     if bytes.len() > PAYLOAD_BYTES_MAX {
@@ -143,9 +144,15 @@ pub(crate) fn encode<T: Payload>(value: &T) -> Result<Bytes, PayloadError> {
 fn read_back<T: Payload>(bytes: &[u8]) -> Result<(), PayloadError> {
     let read = catch_unwind(AssertUnwindSafe(|| postcard::from_bytes::<T>(bytes).err()));
     match read {
-        Ok(Some(postcard::Error::WontImplement)) => Err(not_readable::<T>()),
+        Ok(Some(error)) if needs_field_names(&error) => Err(not_readable::<T>()),
         _ => Ok(()),
     }
+}
+
+/// Returns whether deserialization has failed because the type needs a self-describing format.
+pub(crate) fn needs_field_names<P, F>(error: &DeserializerError<P, F>) -> bool {
+    use DeserializerError::{UnsupportedDeserAny, UnsupportedDeserIdent, UnsupportedDeserIgnoredAny};
+    matches!(error, UnsupportedDeserAny | UnsupportedDeserIdent | UnsupportedDeserIgnoredAny)
 }
 
 /// Returns the error for a type that postcard cannot deserialize.
@@ -220,7 +227,7 @@ mod tests {
         for length in 300..600 {
             let value = all(length);
             let bytes = encode(&value).unwrap();
-            assert_eq!(bytes, postcard::to_stdvec(&value).unwrap(), "{length}");
+            assert_eq!(bytes, postcard::to_vec(&value).unwrap(), "{length}");
             assert_eq!(postcard::from_bytes::<All>(&bytes).unwrap(), value);
         }
     }
@@ -266,7 +273,7 @@ mod tests {
             assert!(text.contains(fragment), "{fragment} is missing: {text}");
         }
         let fails_only_on_decode = matches!(error, PayloadError::NotReadable { .. });
-        assert_eq!(encode(value).err(), Some(error.clone()).filter(|_| !fails_only_on_decode));
+        assert_eq!(encode(value).err(), (!fails_only_on_decode).then_some(error.clone()));
         let reason = Reason::from(error).to_string();
         assert!(reason.starts_with('`') && reason.contains(type_name::<T>()), "{reason}");
     }

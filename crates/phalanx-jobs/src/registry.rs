@@ -478,8 +478,8 @@ enum StateError {
     Payload(#[from] PayloadError),
     #[error("its {0} bytes exceed the limit of {CHECKPOINT_BYTES_MAX}; keep the data elsewhere")]
     TooLarge(usize),
-    #[error("it cannot be deserialized: {0}")]
-    Unreadable(postcard::Error),
+    #[error("it cannot be deserialized as the class's state type")]
+    Unreadable,
     #[error("its serde implementation panicked: {0}")]
     Panicked(String),
 }
@@ -493,8 +493,8 @@ fn guarded<T>(code: impl FnOnce() -> Result<T, StateError>) -> Result<T, StateEr
 fn decode_state<S: Payload>(bytes: &[u8]) -> Result<S, StateError> {
     guarded(|| {
         postcard::from_bytes(bytes).map_err(|error| match error {
-            postcard::Error::WontImplement => payload::not_readable::<S>().into(),
-            error => StateError::Unreadable(error),
+            error if payload::needs_field_names(&error) => payload::not_readable::<S>().into(),
+            _ => StateError::Unreadable,
         })
     })
 }

@@ -194,14 +194,14 @@ mod tests {
     #[test]
     fn references_are_found_in_a_body_and_invalid_ones_are_refused() {
         let body =
-            |list: &str| postcard::to_stdvec(&("sh", ["=secrets", "x"], [(SecretRef::KEY, list)])).unwrap();
+            |list: &str| postcard::to_vec(&("sh", ["=secrets", "x"], [(SecretRef::KEY, list)])).unwrap();
         let list = "A=shop/db,B_FILE=file:key.pem";
         assert_eq!(SecretRef::join(&SecretRef::in_body(&body(list))), list);
         for invalid in
             ["", "A", "=a", "A=", "1A=a", "../A=a", "A=a b", "A=file:", "A=a*", &["A=a"; 33].join(",")]
         {
             assert_eq!(SecretRef::in_body(&body(invalid)), [], "{invalid}");
-            assert!(postcard::from_bytes::<SecretRef>(&postcard::to_stdvec(invalid).unwrap()).is_err());
+            assert!(postcard::from_bytes::<SecretRef>(&postcard::to_vec(invalid).unwrap()).is_err());
         }
     }
 

@@ -253,56 +253,53 @@ mod tests {
     fn the_wire_format_is_pinned() {
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };
         let query = TaskQuestion::Exit(TaskId(CallId { caller: caller.clone(), sequence: 300 }));
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [0, 1, b'c', 7, 0xac, 0x02]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [0, 1, b'c', 7, 0xac, 0x02]);
         for (exit, bytes) in [
             (None, &[0, 0][..]),
             (Some(ProgramExit::Code(4)), &[0, 1, 0, 8]),
             (Some(ProgramExit::Signal(9)), &[0, 1, 1, 18]),
         ] {
-            assert_eq!(postcard::to_stdvec(&TaskAnswer::Exit(exit)).unwrap(), bytes);
+            assert_eq!(postcard::to_vec(&TaskAnswer::Exit(exit)).unwrap(), bytes);
             assert_eq!(postcard::from_bytes(bytes), Ok(TaskAnswer::Exit(exit)));
         }
         let task = TaskId(CallId { caller, sequence: 300 });
         let query = TaskQuestion::Note(task.clone());
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [1, 1, b'c', 7, 0xac, 0x02]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [1, 1, b'c', 7, 0xac, 0x02]);
         let query = TaskQuestion::SetStopGrace { task: task.clone(), grace_ms: 9 };
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [3, 1, b'c', 7, 0xac, 0x02, 9]);
-        assert_eq!(postcard::to_stdvec(&TaskAnswer::StopGraceSet).unwrap(), [3]);
-        assert_eq!(
-            postcard::to_stdvec(&TaskQuestion::StopGracefully { default_grace_ms: 9 }).unwrap(),
-            [4, 9]
-        );
-        assert_eq!(postcard::to_stdvec(&TaskAnswer::Stopping { longest_grace_ms: 9 }).unwrap(), [4, 9]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [3, 1, b'c', 7, 0xac, 0x02, 9]);
+        assert_eq!(postcard::to_vec(&TaskAnswer::StopGraceSet).unwrap(), [3]);
+        assert_eq!(postcard::to_vec(&TaskQuestion::StopGracefully { default_grace_ms: 9 }).unwrap(), [4, 9]);
+        assert_eq!(postcard::to_vec(&TaskAnswer::Stopping { longest_grace_ms: 9 }).unwrap(), [4, 9]);
         let query = TaskQuestion::EndExtensions(task.clone());
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [5, 1, b'c', 7, 0xac, 0x02]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [5, 1, b'c', 7, 0xac, 0x02]);
         let answer = TaskAnswer::EndExtensions(Some(Bytes::from_static(&[2, 0, 2, 0, 8])));
-        assert_eq!(postcard::to_stdvec(&answer).unwrap(), [5, 1, 5, 2, 0, 2, 0, 8]);
+        assert_eq!(postcard::to_vec(&answer).unwrap(), [5, 1, 5, 2, 0, 2, 0, 8]);
         let time = WorkerTime { generation: Generation::from_u64(7), milliseconds: 9 };
         let attempts = vec![Instance::new("j", "i", 2).unwrap()];
         let query = TaskQuestion::GrantLeases { from: Some(time), attempts };
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [6, 1, 7, 9, 1, 1, b'j', 1, b'i', 2]);
-        assert_eq!(postcard::to_stdvec(&TaskAnswer::Time(time)).unwrap(), [6, 7, 9]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [6, 1, 7, 9, 1, 1, b'j', 1, b'i', 2]);
+        assert_eq!(postcard::to_vec(&TaskAnswer::Time(time)).unwrap(), [6, 7, 9]);
         let query = TaskQuestion::Usage(vec![task.clone()]);
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02]);
         let usage = TaskUsage { cpu_ms: 3, millicores: Some(4), memory_bytes: 5 };
         let answer = TaskAnswer::Usage(vec![(task.clone(), usage)]);
-        assert_eq!(postcard::to_stdvec(&answer).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02, 3, 1, 4, 5]);
+        assert_eq!(postcard::to_vec(&answer).unwrap(), [8, 1, 1, b'c', 7, 0xac, 0x02, 3, 1, 4, 5]);
         let query = TaskQuestion::Notes { ended: true, after: None };
-        assert_eq!(postcard::to_stdvec(&query).unwrap(), [2, 1, 0]);
+        assert_eq!(postcard::to_vec(&query).unwrap(), [2, 1, 0]);
         let status = TaskEnding::new(&EndSummary::Done, Some(ProgramExit::Signal(9)), None);
         let note = TaskNote { task, program: vec!["a".to_owned()], ending: Some(status) };
         let bytes =
             [&[1, b'c', 7, 0xac, 0x02, 1, 1, b'a', 1, 4, 17][..], b"killed by SIGKILL", &[1, 1, 18]].concat();
         let one = TaskAnswer::Note(Some(note.clone()));
-        assert_eq!(postcard::to_stdvec(&one).unwrap(), [&[1, 1][..], &bytes].concat());
+        assert_eq!(postcard::to_vec(&one).unwrap(), [&[1, 1][..], &bytes].concat());
         let page = TaskAnswer::Notes { notes: vec![note], more: false };
-        assert_eq!(postcard::to_stdvec(&page).unwrap(), [&[2, 1][..], &bytes, &[0]].concat());
+        assert_eq!(postcard::to_vec(&page).unwrap(), [&[2, 1][..], &bytes, &[0]].concat());
     }
 
     #[test]
     fn the_queries_about_names_and_states_are_pinned() {
         fn bytes(value: &impl Serialize) -> Vec<u8> {
-            postcard::to_stdvec(value).unwrap()
+            postcard::to_vec(value).unwrap()
         }
         let caller = Boot { node: NodeId::new("c").unwrap(), generation: Generation::from_u64(7) };
         let task = TaskId(CallId { caller, sequence: 3 });

@@ -138,7 +138,7 @@ impl Record {
 
     /// Returns the record's canonical encoding.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("postcard can encode every field of a record")
+        postcard::to_vec(self).expect("postcard can encode every field of a record")
     }
 
     /// Decodes and validates a record. Trailing bytes are an error.

@@ -55,7 +55,7 @@ impl RosterSnapshot {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let start = vec![SNAPSHOT_VERSION];
-        postcard::to_extend(self, start).expect("postcard can encode every field of a record")
+        postcard::serialize_with_flavor(self, start).expect("postcard can encode every field of a record")
     }
 
     /// Decodes and validates a stored snapshot.

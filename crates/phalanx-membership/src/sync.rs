@@ -124,7 +124,7 @@ impl SyncMessage {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        let bytes = postcard::to_extend(self, vec![WIRE_VERSION]);
+        let bytes = postcard::serialize_with_flavor(self, vec![WIRE_VERSION]);
         bytes.expect("postcard can encode every field of a sync message").into()
     }
 }

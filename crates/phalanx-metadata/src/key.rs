@@ -179,11 +179,11 @@ mod tests {
     proptest! {
         #[test]
         fn decoding_rejects_the_same_keys_as_the_parser(table in ".{0,40}", name in ".{0,300}") {
-            let bytes = postcard::to_stdvec(&(&table, &name)).unwrap();
+            let bytes = postcard::to_vec(&(&table, &name)).unwrap();
             let parsed = Table::new(&table).and_then(|table| Key::new(table, &name));
             prop_assert_eq!(postcard::from_bytes::<Key>(&bytes).ok(), parsed.clone().ok());
             if let Ok(key) = parsed {
-                prop_assert_eq!(postcard::to_stdvec(&key).unwrap(), bytes);
+                prop_assert_eq!(postcard::to_vec(&key).unwrap(), bytes);
             }
         }
     }

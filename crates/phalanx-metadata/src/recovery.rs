@@ -247,7 +247,7 @@ pub(crate) fn encode<'a>(
     let origin = origin(node);
     let encoded = records.map(|(key, record)| WireRecord::new(0, key, record, &origin)).collect();
     let stored = EncodedSnapshot { node: node.clone(), coverage, records: encoded };
-    let bytes = postcard::to_extend(&stored, vec![SNAPSHOT_VERSION]);
+    let bytes = postcard::serialize_with_flavor(&stored, vec![SNAPSHOT_VERSION]);
     bytes.expect("postcard can encode every field of a snapshot").into()
 }
 

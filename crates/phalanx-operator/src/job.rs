@@ -92,7 +92,7 @@ impl From<Job> for JobDetails {
         let all = job.instances.len();
         let mut bytes = 0;
         let fits = |record: &InstanceRecord| {
-            bytes += postcard::to_stdvec(record).map_or(0, |encoded| encoded.len());
+            bytes += postcard::to_vec(record).map_or(0, |encoded| encoded.len());
             bytes <= PAGE_BYTES_MAX
         };
         let instances: Vec<InstanceRecord> = job.instances.into_iter().take_while(fits).collect();

@@ -2,7 +2,6 @@
 
 use std::iter::{Peekable, successors};
 
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 
 use crate::limits::PAGE_BYTES_MAX;
@@ -35,7 +34,7 @@ pub(crate) fn pages<T: Serialize, R>(list: Vec<T>, reply: impl Fn(Vec<T>, bool) 
 
 /// Returns the encoded size of a value in bytes, without allocating a buffer.
 pub(crate) fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }
 
 #[cfg(test)]

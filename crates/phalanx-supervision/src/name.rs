@@ -185,7 +185,7 @@ mod tests {
     proptest! {
         #[test]
         fn serde_rejects_the_same_names_as_the_parser(text in "[a-z /]{0,9}|.{0,140}") {
-            let bytes = postcard::to_stdvec(&text).unwrap();
+            let bytes = postcard::to_vec(&text).unwrap();
             prop_assert_eq!(postcard::from_bytes::<JobName>(&bytes).ok(), text.parse().ok());
         }
     }

@@ -303,7 +303,7 @@ mod tests {
         largest.body = Bytes::from(vec![7; JobSpec::BODY_BYTES_MAX]);
         largest.requirements.selector = vec![selector; 60].join(" && ").parse().unwrap();
         assert_eq!(largest.check(), Ok(()));
-        let bytes = postcard::to_stdvec(&largest).unwrap();
+        let bytes = postcard::to_vec(&largest).unwrap();
         assert!(bytes.len() + phalanx_base::fields::FIELDS_BYTES_MAX < 64 << 10, "{}", bytes.len());
         assert_eq!(postcard::from_bytes::<JobSpec>(&bytes), Ok(largest));
     }

@@ -267,11 +267,11 @@ mod tests {
         let deepest = vec!["+"; LEVELS_MAX].join("/");
         for text in ["a", "#", "+/b/#", &deepest] {
             let shape = Shape::of(&filter(text));
-            let bytes = postcard::to_stdvec(&shape).unwrap();
+            let bytes = postcard::to_vec(&shape).unwrap();
             assert_eq!(postcard::from_bytes(&bytes), Ok(shape), "{text}");
         }
         for numbers in [(0, 0, false), (33, 0, true), (2, 0b100, false), (255, 0, false)] {
-            let bytes = postcard::to_stdvec::<(u8, u32, bool)>(&numbers).unwrap();
+            let bytes = postcard::to_vec::<(u8, u32, bool)>(&numbers).unwrap();
             assert!(postcard::from_bytes::<Shape>(&bytes).is_err(), "{numbers:?}");
         }
     }

@@ -56,8 +56,7 @@ impl TlsProvider {
     /// uses SHA-256, which processors accelerate in hardware.
     #[must_use]
     pub fn ring() -> Self {
-        #[allow(deprecated, reason = "only the latest releases of rustls have the replacement")]
-        let mut provider = rustls::crypto::ring::default_provider();
+        let mut provider = phalanx_base::crypto::provider();
         provider
             .cipher_suites
             .shared_sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);

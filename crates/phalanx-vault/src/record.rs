@@ -53,7 +53,7 @@ impl Ciphertext {
 
 impl SecretRecord {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![FORMAT]).expect("a record has only numbers and bytes")
+        postcard::serialize_with_flavor(self, vec![FORMAT]).expect("a record has only numbers and bytes")
     }
 
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {

@@ -44,7 +44,7 @@ impl Reservation {
         }
         let limit = total - total / 8 * (usize::from(!self.is_admin) + usize::from(amount > *small_max));
         let grown = |used: usize| used.checked_add(amount - self.amount).filter(|used| *used <= limit);
-        let fits = used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
+        let fits = used.try_update(Ordering::Relaxed, Ordering::Relaxed, grown).is_ok();
         if fits {
             self.amount = amount;
         }

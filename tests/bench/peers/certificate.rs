@@ -64,5 +64,5 @@ pub(super) fn client(certificate: &str) -> Result<ClientConfig, Failure> {
 
 /// Returns the crypto provider that Phalanx uses, so that the cipher suites and their order are the same.
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(phalanx_base::crypto::provider())
 }

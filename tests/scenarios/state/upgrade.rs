@@ -22,7 +22,7 @@ async fn store_old(fixture: &Fixture, name: &str, age_ms: u64, jobs: &[(&str, Op
     for (job, count) in jobs {
         let key = Key::new(table.clone(), job).unwrap();
         let spec = JobSpec { count: Count::Exactly(count.unwrap_or(1)), ..idle_job(job) };
-        metadata.set(now, unix_ms, &key, postcard::to_stdvec(&(0_u8, spec)).unwrap().into()).unwrap();
+        metadata.set(now, unix_ms, &key, postcard::to_vec(&(0_u8, spec)).unwrap().into()).unwrap();
         if count.is_none() {
             metadata.remove(now, unix_ms, &key).unwrap();
         }

@@ -62,8 +62,14 @@ impl From<ExtensionError> for FieldError {
     }
 }
 
-impl From<postcard::Error> for FieldError {
-    fn from(_: postcard::Error) -> Self {
+impl<P, F> From<postcard::SerializerError<P, F>> for FieldError {
+    fn from(_: postcard::SerializerError<P, F>) -> Self {
+        Self::Malformed
+    }
+}
+
+impl<P, F> From<postcard::DeserializerError<P, F>> for FieldError {
+    fn from(_: postcard::DeserializerError<P, F>) -> Self {
         Self::Malformed
     }
 }
@@ -248,13 +254,13 @@ impl Trailer {
 /// # Errors
 /// Fails only if `postcard` cannot encode the type.
 pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, FieldError> {
-    let (released, trailer) = Trailer::default().scope(|| postcard::to_stdvec(value));
+    let (released, trailer) = Trailer::default().scope(|| postcard::to_vec(value));
     let mut bytes = released?;
     if trailer.first_critical().is_some() {
         bytes.splice(..0, CRITICAL);
     }
     for (slot, list) in &trailer.lists {
-        bytes = postcard::to_extend(&(slot, list.as_bytes()), bytes)?;
+        bytes = postcard::serialize_with_flavor(&(slot, list.as_bytes()), bytes)?;
     }
     Ok(bytes)
 }
@@ -264,12 +270,12 @@ pub fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, FieldError> {
 /// # Errors
 /// Fails like [`encode`].
 pub fn encode_view<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, FieldError> {
-    Ok(Trailer::default().scope(|| postcard::to_stdvec(value)).0?)
+    Ok(Trailer::default().scope(|| postcard::to_vec(value)).0?)
 }
 
 /// Returns the most bytes that a value adds to any enclosing value. Without fields, the size is exact.
 pub fn encoded_len<T: Serialize + ?Sized>(value: &T) -> usize {
-    let size = || postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let size = || postcard::serialized_size(value);
     let (released, trailer) = Trailer::default().scope(size);
     let lists: usize = trailer.lists.values().map(|list| list.as_bytes().len() + OVERHEAD_BYTES_MAX).sum();
     released.map_or(usize::MAX, |released: usize| released + lists)

@@ -87,12 +87,12 @@ proptest! {
             Some((false, value)) => record(&Field::<2, false>(value)),
         });
         let (records, old): (Vec<Record<1>>, _) = (records.collect(), vec![7_u8; fields.len()]);
-        let (bytes, released) = (encode(&records).unwrap(), postcard::to_stdvec(&old).unwrap());
+        let (bytes, released) = (encode(&records).unwrap(), postcard::to_vec(&old).unwrap());
         let is_readable = !records.iter().any(|record| record.1.has_critical());
         prop_assert_eq!(bytes == released, fields.iter().all(Option::is_none));
         prop_assert_eq!(&encode_view(&records).unwrap(), &released);
         prop_assert_eq!(postcard::from_bytes(&bytes).ok(), is_readable.then_some(old));
-        prop_assert_eq!(postcard::to_stdvec(&records).ok(), is_readable.then_some(released));
+        prop_assert_eq!(postcard::to_vec(&records).ok(), is_readable.then_some(released));
         prop_assert!(bytes.len() <= 1 + records.iter().map(encoded_len).sum::<usize>());
         prop_assert_eq!(decode(&bytes), Ok(records));
     }

@@ -241,7 +241,6 @@ impl ResultReader {
     }
 
     /// Returns the attempts of each page until the batch is finished.
-    #[must_use]
     pub fn follow(mut self) -> BoxStream<'static, Result<Vec<ItemResult>, BatchError>> {
         self.read_until(Until::Finished);
         let next =

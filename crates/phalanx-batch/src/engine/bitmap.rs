@@ -47,7 +47,7 @@ impl Bitmap {
         edges.iter_mut().for_each(|edge| *edge -= std::mem::replace(&mut last, *edge));
         match edges.is_empty() {
             true => self.blocks.remove(&start),
-            false => self.blocks.insert(start, postcard::to_allocvec(&edges).expect("numbers encode").into()),
+            false => self.blocks.insert(start, postcard::to_vec(&edges).expect("numbers encode").into()),
         };
         self.len = if is_member { self.len + 1 } else { self.len - 1 };
         true
@@ -98,6 +98,6 @@ mod tests {
     fn one_percent_of_random_failures_take_under_three_bytes_each() {
         let (mut random, mut bitmap) = (fastrand::Rng::with_seed(1), Bitmap::default());
         (0..1_000).for_each(|_| _ = bitmap.set(1_000_000_000 + random.u64(..100_000), true));
-        assert!(postcard::to_allocvec(&bitmap).unwrap().len() < 3_000);
+        assert!(postcard::to_vec(&bitmap).unwrap().len() < 3_000);
     }
 }

@@ -37,7 +37,7 @@ pub(crate) struct StoredArtifact {
 
 impl StoredArtifact {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&(FORMAT, self)).unwrap_or_default()
+        postcard::to_vec(&(FORMAT, self)).unwrap_or_default()
     }
 
     pub(crate) fn decode(value: &[u8]) -> Option<Self> {

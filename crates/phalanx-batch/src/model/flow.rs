@@ -136,7 +136,7 @@ impl Spec {
         let Some(mut command) = self.command().filter(|_| gets_tick) else { return };
         let value = Word(vec![Piece::Text(tick.to_owned().into())]);
         command.environment.entry(TICK_VARIABLE.to_owned()).or_insert(value);
-        if let Ok(template) = postcard::to_allocvec(&command) {
+        if let Ok(template) = postcard::to_vec(&command) {
             self.template = template.into();
         }
     }

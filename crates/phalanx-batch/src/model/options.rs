@@ -361,7 +361,7 @@ impl Spec {
         if spec.has::<ItemKeys>() {
             ignore::<WorkIdentity>(&mut spec)?;
             let command = Command { uploads: Vec::new(), ..postcard::from_bytes(&spec.template).ok()? };
-            spec.template = postcard::to_allocvec(&command).ok()?.into();
+            spec.template = postcard::to_vec(&command).ok()?.into();
             spec.columns.clear();
         }
         Some(spec)
@@ -405,7 +405,7 @@ impl Spec {
             let is_reserved = matches!(top, b"in" | b"out") || (reads_inputs && top == b"inputs");
             is_reserved || program.strip_prefix(b"./") == Some(&file.path)
         });
-        let mut spec = Self { template: postcard::to_allocvec(&command).ok()?.into(), ..self.clone() };
+        let mut spec = Self { template: postcard::to_vec(&command).ok()?.into(), ..self.clone() };
         spec.fields.set(&TreesOnly).ok().map(|()| spec)
     }
 

@@ -150,7 +150,7 @@ impl Quota {
     }
 
     pub(crate) fn encode(&self) -> Bytes {
-        postcard::to_allocvec(&(FORMAT, self)).expect("numbers always encode").into()
+        postcard::to_vec(&(FORMAT, self)).expect("numbers always encode").into()
     }
 
     /// A record that this version cannot read allows no work.

@@ -78,7 +78,7 @@ pub(super) fn paths(root: &OwnedFd) -> impl Iterator<Item = Vec<u8>> + use<> {
 }
 
 fn encode(path: &[u8], record: Record) -> io::Result<Vec<u8>> {
-    postcard::to_extend(&(FORMAT, path, record), Vec::new()).map_err(io::Error::other)
+    postcard::to_vec(&(FORMAT, path, record)).map_err(io::Error::other)
 }
 
 fn open_to_append(root: &OwnedFd) -> io::Result<File> {

@@ -36,7 +36,7 @@ impl Recipe {
         if let Some(mut command) = command {
             let listed = std::mem::take(&mut command.uploads);
             listed.iter().filter(|_| spec.uploads().is_none()).try_for_each(|file| uploads.add(file))?;
-            settings.template = postcard::to_allocvec(&command).ok()?.into();
+            settings.template = postcard::to_vec(&command).ok()?.into();
         }
         let has_item_keys = spec.has::<ItemKeys>();
         if let Some(trees) = spec.uploads().filter(|_| !has_item_keys) {
@@ -87,7 +87,7 @@ impl Recipe {
 }
 
 fn hash(value: &impl Serialize) -> Option<[u8; 32]> {
-    Some(blake3::hash(&postcard::to_allocvec(value).ok()?).into())
+    Some(blake3::hash(&postcard::to_vec(value).ok()?).into())
 }
 
 fn identity(content: &Content) -> (u64, ChunkHash) {

@@ -86,6 +86,6 @@ mod tests {
     #[test]
     fn encoding_in_cache_keys_is_stable() {
         let occurrences = [Occurrence::Repeated(2), Occurrence::Uncounted(3)];
-        assert_eq!(postcard::to_stdvec(&occurrences).unwrap(), [0, 2, 1, 3]);
+        assert_eq!(postcard::to_vec(&occurrences).unwrap(), [0, 2, 1, 3]);
     }
 }

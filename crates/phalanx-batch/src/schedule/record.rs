@@ -92,7 +92,7 @@ impl Record {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_extend(self, vec![FORMAT]).expect("numbers and strings always encode").into()
+        postcard::serialize_with_flavor(self, vec![FORMAT]).expect("numbers and strings always encode").into()
     }
 
     pub(super) fn decode(name: &str, bytes: &[u8]) -> Result<Self, BatchError> {

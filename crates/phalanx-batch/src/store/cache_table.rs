@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES};
-use redb::{ReadableTableMetadata, TableDefinition};
+use redb::{ReadableTable, ReadableTableMetadata, TableDefinition};
 use serde::{Deserialize, Serialize};
 
 use super::disk::Disk;

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 /// A file whose changes stay in memory until [`persist`](Self::persist) is called. Clones share the file.
 #[derive(Debug, Clone)]
@@ -48,9 +48,9 @@ impl Backlog {
 impl Change {
     fn apply_to_file(&self, file: &dyn StorageBackend) -> io::Result<()> {
         match self {
-            Self::Write(offset, bytes) => file.write(*offset, bytes),
-            Self::SetLen(len) => file.set_len(*len),
-            Self::Sync => file.sync_data(),
+            Self::Write(offset, bytes) => Ok(file.write(*offset, bytes)?),
+            Self::SetLen(len) => Ok(file.set_len(*len)?),
+            Self::Sync => Ok(file.sync_data()?),
         }
     }
 
@@ -100,15 +100,15 @@ impl DeferredFile {
 }
 
 impl StorageBackend for DeferredFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backlog().as_ref().map_or_else(|| self.0.file.len(), |backlog| Ok(backlog.len))
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let backlog = self.backlog();
         let Some(backlog) = &*backlog else { return self.0.file.read(offset, out) };
         if offset.saturating_add(out.len() as u64) > backlog.len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
 
         let stored_bytes = backlog.stored_len.saturating_sub(offset).min(out.len() as u64);
@@ -124,15 +124,15 @@ impl StorageBackend for DeferredFile {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         if self.defer(|| Change::SetLen(len)) { Ok(()) } else { self.0.file.set_len(len) }
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         if self.defer(|| Change::Sync) { Ok(()) } else { self.0.file.sync_data() }
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.defer(|| Change::Write(offset, data.to_vec())) {
             Ok(())
         } else {

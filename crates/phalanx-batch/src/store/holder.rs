@@ -420,7 +420,7 @@ impl Holder {
     pub(super) fn list(&self, after: Option<ChunkHash>, count: usize) -> Result<Vec<ChunkHash>, Error> {
         let start = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         self.view(HASHES, |table| {
-            let rows = table.range::<&ChunkHash>((start, Bound::Unbounded))?;
+            let rows = table.range((start, Bound::Unbounded))?;
             rows.take(count).map(|row| Ok(*row?.0.value())).collect()
         })
     }

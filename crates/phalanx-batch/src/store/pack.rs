@@ -67,11 +67,11 @@ impl Pack {
             end = offset + u64::from(len);
             buffer.clear();
         }
-        self.file.write(end, &buffer).map(|()| extents)
+        Ok(self.file.write(end, &buffer).map(|()| extents)?)
     }
 
     pub(super) fn size(&self) -> io::Result<u64> {
-        self.file.len()
+        Ok(self.file.len()?)
     }
 
     pub(super) fn sync(&self) -> io::Result<()> {
@@ -88,12 +88,12 @@ impl Pack {
             return Ok(None);
         }
         let mut bytes = vec![0; len as usize];
-        self.file.read(offset, &mut bytes).map(|()| Some(bytes))
+        Ok(self.file.read(offset, &mut bytes).map(|()| Some(bytes))?)
     }
 
     pub(super) fn truncate(&self, len: u64) -> io::Result<()> {
         self.is_synced.set(false);
-        self.file.set_len(len.min(self.file.len()?))
+        Ok(self.file.set_len(len.min(self.file.len()?))?)
     }
 
     /// Finds the intact chunks from the offset `at` on. After a damaged part, the scan continues at the next marker.

@@ -219,7 +219,7 @@ async fn write(mut sink: Box<dyn FrameSink>, mut outgoing: mpsc::UnboundedReceiv
     while outgoing.recv_many(&mut messages, READS_MAX).await > 0 {
         let mut frames = Vec::new();
         for (id, bytes, _) in &messages {
-            frames.push(frame(postcard::to_allocvec(&(id, bytes.len())).unwrap_or_default().into()));
+            frames.push(frame(postcard::to_vec(&(id, bytes.len())).unwrap_or_default().into()));
             frames.extend(bytes.chunks(FRAME_BYTES).map(|piece| frame(bytes.slice_ref(piece))));
         }
         if sink.send(&frames).await.is_err() {

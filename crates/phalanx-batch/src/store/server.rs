@@ -167,7 +167,7 @@ pub(super) fn send(
     request: &Request,
 ) -> BoxFuture<'static, Result<Response, NoReply>> {
     let decode = |reply: Result<Bytes, NoReply>| {
-        postcard::from_bytes(&reply?).map_err(|it| NoReply::Failed(it.to_string()))
+        postcard::from_bytes(&reply?).map_err(|_| NoReply::Failed("its reply is malformed".to_owned()))
     };
     let reply = match request {
         Request::Put(..) | Request::PutUnsynced(..) | Request::Puts(_) => {

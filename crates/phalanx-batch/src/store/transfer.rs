@@ -57,5 +57,5 @@ pub(super) fn check_size(bytes: u64) -> Result<(), String> {
 
 /// Encodes a message of this module, which cannot fail.
 pub(super) fn encode(message: &impl Serialize) -> Bytes {
-    postcard::to_allocvec(message).unwrap_or_default().into()
+    postcard::to_vec(message).unwrap_or_default().into()
 }

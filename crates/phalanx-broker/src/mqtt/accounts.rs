@@ -65,7 +65,7 @@ impl MqttAccount {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        postcard::to_stdvec(&(FORMAT, &self.user, &self.hash)).expect("strings always encode").into()
+        postcard::to_vec(&(FORMAT, &self.user, &self.hash)).expect("strings always encode").into()
     }
 
     pub(super) fn decode(value: &[u8]) -> Option<Self> {

@@ -111,7 +111,7 @@ impl RuleTable {
         if !matches!(who, Who::Client(_) | Who::User(_)) {
             return Err(RuleChangeError("only a client or a user can be revoked".to_owned(), None));
         }
-        let value = Bytes::from(postcard::to_stdvec(&encode_who(who)).expect("strings always encode"));
+        let value = Bytes::from(postcard::to_vec(&encode_who(who)).expect("strings always encode"));
         let name = name(&value);
         if !is_revoked {
             return self.remove(REVOCATIONS, &name).await;
@@ -243,7 +243,7 @@ fn encode(rule: &Rule) -> Bytes {
         Action::Subscribe => 1,
         Action::Both => 2,
     };
-    let value = postcard::to_stdvec(&(format, kind, who, action, rule.filter()));
+    let value = postcard::to_vec(&(format, kind, who, action, rule.filter()));
     value.expect("numbers and strings always encode").into()
 }
 

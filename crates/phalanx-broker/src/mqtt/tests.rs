@@ -323,7 +323,7 @@ async fn client_certificate_determines_client_id() {
     let address = control.topics().listen_mqtt(mqtt).await.unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(root.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(phalanx_base::crypto::provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let key = rustls::pki_types::PrivateKeyDer::Pkcs8(client_key.serialize_der().into());
     let config =
@@ -341,7 +341,7 @@ async fn client_certificate_determines_client_id() {
 async fn server_certificate(authority: &rcgen::Certificate, address: SocketAddr) -> Option<Vec<u8>> {
     let mut roots = RootCertStore::empty();
     roots.add(authority.der().clone()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(phalanx_base::crypto::provider());
     let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     let connector = TlsConnector::from(Arc::new(config.with_root_certificates(roots).with_no_client_auth()));
     let stream = TcpStream::connect(address).await.unwrap();

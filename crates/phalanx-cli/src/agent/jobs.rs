@@ -49,7 +49,7 @@ impl Handlers {
             Some(allowed) => {
                 let programs = process(allowed, settings)?;
                 let python = Box::pin(python(allowed, &programs)).await?;
-                (Some(programs).filter(|_| !allowed.programs.is_empty() || allowed.uv.is_some()), python)
+                ((!allowed.programs.is_empty() || allowed.uv.is_some()).then_some(programs), python)
             }
             None => (None, None),
         };

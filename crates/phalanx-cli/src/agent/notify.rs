@@ -27,7 +27,7 @@ pub(super) fn check(path: Option<&Path>) -> Result<(), Failure> {
 }
 
 pub(super) async fn run(node: &Operated, path: Option<&Path>) -> Infallible {
-    let (Operated::Control(control), Some(path)) = (node, path) else { return std::future::pending().await };
+    let (Operated::Control(control), Some(path)) = (node, path) else { std::future::pending::<!>().await };
 
     if let Err(failure) = check(Some(path)) {
         tracing::warn!("{failure}");

@@ -45,7 +45,7 @@ pub(super) fn read(key: &str, path: &Path) -> Result<Vec<u8>, Failure> {
 /// order mark, indentation or blank lines.
 fn normalize_pem(bytes: &[u8]) -> Vec<u8> {
     let wide = |unit: fn([u8; 2]) -> u16, bytes: &[u8]| {
-        let units = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]]));
+        let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
         let letters = char::decode_utf16(units).map(|letter| letter.unwrap_or(char::REPLACEMENT_CHARACTER));
         Zeroizing::new(letters.collect::<String>().into_bytes())
     };

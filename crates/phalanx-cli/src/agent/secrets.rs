@@ -58,7 +58,7 @@ impl SecretFile {
     /// retries every second, even if the file appears unchanged. The retries are needed because a repair such
     /// as `chown` does not change the file's [`Fingerprint`].
     pub(super) async fn follow(mut self, node: &Node) -> Infallible {
-        let Some(path) = self.source.file().map(Path::to_owned) else { return pending().await };
+        let Some(path) = self.source.file().map(Path::to_owned) else { pending::<!>().await };
         let mut seen = self.last_read;
         loop {
             tokio::select! {

@@ -90,7 +90,7 @@ impl Arguments {
 
 /// Resizes the program's terminal whenever the local terminal is resized.
 async fn follow_size(terminal: Option<&mut Terminal>, program: &Program) -> Infallible {
-    let Some(terminal) = terminal else { return std::future::pending().await };
+    let Some(terminal) = terminal else { std::future::pending::<!>().await };
     loop {
         let size = terminal.resized().await;
         // The next resize corrects one that failed.

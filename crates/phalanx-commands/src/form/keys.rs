@@ -395,8 +395,7 @@ impl BatchForm {
         spec.needs.check().map_err(|error| FormError::new("needs", error))?;
         check_memory_need(&spec.needs).map_err(|error| FormError::new("needs", error))?;
 
-        let template =
-            postcard::to_extend(command, Vec::new()).map_err(|it| FormError::new("command", it))?;
+        let template = postcard::to_vec(command).map_err(|it| FormError::new("command", it))?;
         if template.len() > PAGE_BYTES_MAX {
             let problem =
                 format!("the command exceeds {}; upload it as a script", Size(PAGE_BYTES_MAX as u64));

@@ -209,7 +209,7 @@ impl ResultStore for LocalCache {
         let command = spec.command().filter(|command| command.image.is_none());
         Box::pin(self.unblocked(move |this| {
             let mut context = match &command {
-                Some(command) => postcard::to_extend(&local_context(command)?, Vec::new()).ok()?,
+                Some(command) => postcard::to_vec(&local_context(command)?).ok()?,
                 None => Vec::new(),
             };
             context.extend(this.is_remote.then_some(1));

@@ -55,7 +55,7 @@ pub(super) fn attach(
     }
 
     let mut digest = Hasher::new();
-    digest.update(&postcard::to_extend(&salt, Vec::new()).map_err(|error| error.to_string())?);
+    digest.update(&postcard::to_vec(&salt).map_err(|error| error.to_string())?);
     for path in &form.local.depends {
         let dependency = Dependency::read(&directory.join(path), form.upload_exclusions(), out)?;
         digest.update(&dependency.content).update(&dependency.generation.to_le_bytes());
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn record_is_stable() {
         let usage = Usage { generation: 300, unconfirmed: Some([7; 32]) };
-        assert_eq!(postcard::to_extend(&usage, Vec::new()).unwrap(), [&[0xac, 2, 1][..], &[7; 32]].concat());
+        assert_eq!(postcard::to_vec(&usage).unwrap(), [&[0xac, 2, 1][..], &[7; 32]].concat());
 
         let dependency = Dependency {
             path: "/d".into(),

@@ -29,7 +29,7 @@ pub struct KeyInputs {
 }
 
 fn hash(value: impl Serialize) -> [u8; 32] {
-    blake3::hash(&postcard::to_extend(&value, Vec::new()).unwrap_or_default()).into()
+    blake3::hash(&postcard::to_vec(&value).unwrap_or_default()).into()
 }
 
 impl KeyInputs {
@@ -142,7 +142,7 @@ mod tests {
     fn record_is_stable() {
         let inputs = KeyInputs { lineage: [0x11; 32], hashes: [("n".to_owned(), [7; 32])].into() };
         let bytes = [&[0x11; 32][..], &[1, 1, b'n'], &[7; 32]].concat();
-        assert_eq!(postcard::to_extend(&inputs, Vec::new()).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&inputs).unwrap(), bytes);
         assert_eq!(inputs.record_name(), "last-runs/273");
     }
 }

@@ -62,7 +62,7 @@ impl Part {
         let mut stored = self.spec.command().unwrap_or_default();
         edit(&mut stored);
         edit(&mut self.command);
-        self.spec.template = postcard::to_extend(&stored, Vec::new()).map_err(storage_error)?.into();
+        self.spec.template = postcard::to_vec(&stored).map_err(storage_error)?.into();
         Ok(())
     }
 

@@ -74,6 +74,6 @@ mod tests {
     #[test]
     fn record_is_stable() {
         let record = Record { id: RefreshId(300), batch: Some([7; 16]) };
-        assert_eq!(postcard::to_extend(&record, Vec::new()).unwrap(), [&[0xac, 2, 1][..], &[7; 16]].concat());
+        assert_eq!(postcard::to_vec(&record).unwrap(), [&[0xac, 2, 1][..], &[7; 16]].concat());
     }
 }

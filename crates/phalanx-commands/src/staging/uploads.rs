@@ -172,7 +172,7 @@ impl UploadPlan {
         if let Some(path) = linked_program.map(Bytes::copy_from_slice) {
             command.uploads.push(NamedFile { path, is_executable: true, content: Content::default() });
         }
-        spec.template = postcard::to_extend(&command, Vec::new()).map_err(|error| error.to_string())?.into();
+        spec.template = postcard::to_vec(&command).map_err(|error| error.to_string())?.into();
         let Some(uploads) = &self.uploads else { return Ok(()) };
         spec.set_uploads(uploads.clone()).map_err(|error| error.to_string())?;
         if shared.is_empty() && linked_program.is_none() && spec.template.len() <= PAGE_BYTES_MAX {

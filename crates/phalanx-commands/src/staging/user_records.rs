@@ -25,7 +25,7 @@ pub(super) fn remove(name: &str) {
 pub(super) fn write(name: &str, record: &impl Serialize) {
     if let Some(path) = user_cache().map(|root| root.join(name))
         && let Some(directory) = path.parent()
-        && let Ok(bytes) = postcard::to_extend(record, vec![FORMAT])
+        && let Ok(bytes) = postcard::serialize_with_flavor(record, vec![FORMAT])
     {
         let _ = DirBuilder::new()
             .recursive(true)

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use redb::{Database, ReadableDatabase, StorageBackend};
+use redb::{BackendError, Database, ReadableDatabase, ReadableTable, StorageBackend};
 use tokio::sync::watch;
 
 use super::checkpoint::Backlog;
@@ -151,23 +151,24 @@ impl File {
 }
 
 impl StorageBackend for File {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.connected()?.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.connected()?.read(offset, out).inspect_err(|error| self.connection.report(error))
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        let read = self.connected()?.read(offset, out).map_err(io::Error::from);
+        Ok(read.inspect_err(|error| self.connection.report(error))?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.connected()?.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.connected()?.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.connected()?.write(offset, data)
     }
 }

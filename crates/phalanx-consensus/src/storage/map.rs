@@ -202,7 +202,7 @@ pub(crate) fn scan_from(
     start: Bound<&[u8]>,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
 ) -> Result<()> {
-    for row in rows.range::<&[u8]>((start, Bound::Unbounded))? {
+    for row in rows.range((start, Bound::Unbounded))? {
         let (key, value) = row?;
         if !key.value().starts_with(prefix) || !visit(key.value(), value.value())? {
             break;

@@ -78,7 +78,7 @@ impl<E: Into<redb::Error>> From<E> for StorageError {
 }
 
 pub(crate) fn decode<'a, T: serde::Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
-    postcard::from_bytes(bytes).map_err(|error| StorageError::Damaged(format!("invalid record: {error}")))
+    postcard::from_bytes(bytes).map_err(|_| StorageError::Damaged("invalid record".to_owned()))
 }
 
 /// A write transaction.

@@ -7,7 +7,7 @@ use std::io;
 use std::num::NonZeroU32;
 use std::sync::Mutex;
 
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::lock;
 use super::wal::PAGE_BYTES;
@@ -50,11 +50,11 @@ impl VerifiedFile {
 }
 
 impl StorageBackend for VerifiedFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)?;
 
         let mut is_intact = true;
@@ -67,20 +67,21 @@ impl StorageBackend for VerifiedFile {
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("the page at byte {offset} has changed on disk"),
-        ))
+        )
+        .into())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)?;
         lock(&self.checksums).truncate((len / PAGE_BYTES as u64) as usize);
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.file.write(offset, data)?;
         self.each_page(offset, data, |recorded, actual| *recorded = Some(actual));
         Ok(())

@@ -130,7 +130,7 @@ impl Map<'_> {
 
     fn discard_staging(&mut self) -> Result<()> {
         self.header.staging = None;
-        Ok(self.rows.retain_in::<&[u8], _>(&[RESTORED][..]..&[RESTORED + 1][..], |_, _| false)?)
+        Ok(self.rows.retain_in(&[RESTORED][..]..&[RESTORED + 1][..], |_, _| false)?)
     }
 
     /// Drops the staged entries that the rules exclude, and returns the size of the map after the restore.

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use phalanx_base::{Entropy, Spawn, Work};
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -124,39 +124,39 @@ impl OpenFile {
 }
 
 impl StorageBackend for OpenFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.1(&mut self.0.lock().unwrap()).bytes.len() as u64)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let mut file = self.0.lock().unwrap();
         out.copy_from_slice(
             self.1(&mut file)
                 .bytes
                 .get(offset as usize..offset as usize + out.len())
-                .ok_or(io::ErrorKind::UnexpectedEof)?,
+                .ok_or(io::Error::from(io::ErrorKind::UnexpectedEof))?,
         );
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(|file| match (len as usize).checked_sub(file.bytes.len()) {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.change(|file| match (len as usize).checked_sub(file.bytes.len()) {
             Some(more) => file.bytes.extend_from_slice(&vec![0; more]),
             None => file.undo.1.push((len as usize, file.bytes.split_off(len as usize))),
-        })
+        })?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.lock().unwrap().syncs += 1;
-        self.change(|file| file.undo = (file.bytes.len(), Vec::new()))
+        Ok(self.change(|file| file.undo = (file.bytes.len(), Vec::new()))?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.change(|file| {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.change(|file| {
             let bytes = &mut file.bytes[offset as usize..][..data.len()];
             file.undo.1.push((offset as usize, bytes.to_vec()));
             bytes.copy_from_slice(data);
-        })
+        })?)
     }
 }
 

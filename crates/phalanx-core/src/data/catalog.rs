@@ -56,7 +56,7 @@ impl ReplicaSetsRecord {
 }
 
 fn encode_replica_sets(shards: &[Places]) -> Vec<u8> {
-    let record = postcard::to_stdvec(&ReplicaSetsRecord::new(shards));
+    let record = postcard::to_vec(&ReplicaSetsRecord::new(shards));
     record.expect("names and numbers always encode")
 }
 
@@ -65,7 +65,7 @@ pub(super) fn put_replica_sets(write: Write, set: &SetName, shards: &[Places]) -
 }
 
 pub(super) fn put_policy(write: Write, set: &SetName, policy: &Policy) -> Write {
-    write.put(POLICIES, set.as_str(), postcard::to_stdvec(policy).expect("strings and numbers always encode"))
+    write.put(POLICIES, set.as_str(), postcard::to_vec(policy).expect("strings and numbers always encode"))
 }
 
 /// A decoded set, and the policy and replica set records from which it was decoded.

@@ -151,7 +151,7 @@ impl MissingWorker {
             running: running.into_iter().take(MISSED_TASKS_MAX).collect(),
         };
         loop {
-            let bytes = postcard::to_extend(&stored, vec![FORMAT]);
+            let bytes = postcard::serialize_with_flavor(&stored, vec![FORMAT]);
             let bytes = bytes.expect("a record is made of numbers and strings, which always encode");
             if bytes.len() <= RECORD_BYTES_MAX || !stored.shorten() {
                 return bytes.into();

@@ -38,7 +38,7 @@ impl HostedSnapshot {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        let bytes = postcard::to_extend(self, vec![FORMAT]);
+        let bytes = postcard::serialize_with_flavor(self, vec![FORMAT]);
         bytes.expect("names and numbers always encode").into()
     }
 

@@ -42,7 +42,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![FORMAT]).expect("names and numbers always encode")
+    postcard::serialize_with_flavor(value, vec![FORMAT]).expect("names and numbers always encode")
 }
 
 fn decode<T: DeserializeOwned>(record: &Record) -> Option<T> {
@@ -346,6 +346,6 @@ mod tests {
         assert_eq!(encode(&task), record.value);
 
         let ends = vec![HandledEnd { key: "k".to_owned(), is_lost: true }];
-        assert_eq!(postcard::to_stdvec(&ends).unwrap(), [1, 1, b'k', 1]);
+        assert_eq!(postcard::to_vec(&ends).unwrap(), [1, 1, b'k', 1]);
     }
 }

@@ -55,7 +55,7 @@ impl Relay {
             if !ends.is_empty()
                 && let Some(peer) = self.healthy_peer()
             {
-                let body = postcard::to_stdvec(&ends).expect("names and flags always encode");
+                let body = postcard::to_vec(&ends).expect("names and flags always encode");
                 match self.service.worker(peer).request::<RecordEnds>(body.into()).await {
                     Ok(_) => self.names.forget_unrecorded(&ends),
                     Err(error) => log::debug!(%error, "cannot pass on the ends of named tasks; retrying"),

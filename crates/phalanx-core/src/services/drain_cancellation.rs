@@ -79,7 +79,7 @@ impl DrainCancellations {
         let view = self.view.borrow().clone();
         let cancellation =
             Cancellation { worker: worker.clone(), successor: replaces.then(|| view.local.node.clone()) };
-        let body = Bytes::from(postcard::to_stdvec(&cancellation).unwrap_or_default());
+        let body = Bytes::from(postcard::to_vec(&cancellation).unwrap_or_default());
         if !replaces {
             // An error means that no drain runs here.
             let _ = self.local.send(cancellation);

@@ -76,11 +76,9 @@ impl DrainTable {
             let after = change(before.clone());
             let write = match &after {
                 _ if after == before => Write::new(),
-                Some(drain) => write.put(
-                    TABLE,
-                    name,
-                    postcard::to_stdvec(drain).expect("names and numbers always encode"),
-                ),
+                Some(drain) => {
+                    write.put(TABLE, name, postcard::to_vec(drain).expect("names and numbers always encode"))
+                }
                 None => write.delete(TABLE, name),
             };
             Ok::<_, RecordError>((write, after))

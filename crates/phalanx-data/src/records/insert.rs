@@ -49,7 +49,7 @@ impl<E> Clone for InsertQueue<E> {
 
 /// Encodes one record, and checks that it fits into a batch.
 fn encoded<W: Payload>(record: &W) -> Result<Vec<u8>, DataError> {
-    let bytes = postcard::to_stdvec(record).map_err(|error| DataError::Record { why: error.to_string() })?;
+    let bytes = postcard::to_vec(record).map_err(|error| DataError::Record { why: error.to_string() })?;
     match bytes.len() + COUNT_BYTES_MAX {
         0..=SMALL_BYTES_MAX => Ok(bytes),
         _ => {
@@ -75,7 +75,7 @@ fn batch_len<'r>(records: impl Iterator<Item = &'r Vec<u8>>) -> usize {
 
 /// Joins encoded records into a batch, which decodes as a `Vec` of records.
 fn encode_batch<'r>(records: impl ExactSizeIterator<Item = &'r Vec<u8>>) -> Bytes {
-    let mut content = postcard::to_stdvec(&records.len()).unwrap_or_default();
+    let mut content = postcard::to_vec(&records.len()).unwrap_or_default();
     records.for_each(|record| content.extend_from_slice(record));
     content.into()
 }

@@ -33,7 +33,7 @@ struct Numbers {
 impl Numbers {
     fn persist(&self) -> Result<(), AnyError> {
         let new = self.file.with_extension("new");
-        fs::write(&new, postcard::to_stdvec(&(self.applied, &self.numbers))?)?;
+        fs::write(&new, postcard::to_vec(&(self.applied, &self.numbers))?)?;
         Ok(fs::rename(new, &self.file)?)
     }
 }
@@ -120,7 +120,7 @@ fn shard_config(count: u64, present: &[usize]) -> Orders {
 
 fn write(number: u32, shard_config: &Orders) -> Write {
     let mut names = (0..).map(|suffix| ObjectName::new(&format!("{number}-{suffix}")).unwrap());
-    let content: Bytes = postcard::to_stdvec(&vec![number]).unwrap().into();
+    let content: Bytes = postcard::to_vec(&vec![number]).unwrap().into();
     let what = What::Records { bytes: content.len() as u64, digest: ObjectDigest::of(&content) };
     Write {
         of: shard_id(),

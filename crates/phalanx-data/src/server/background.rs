@@ -130,7 +130,7 @@ impl Scrub {
         if self.at.is_none() {
             self.finished_ms = now_ms;
         }
-        let _ = fs::write(Self::path(store), postcard::to_stdvec(self).unwrap_or_default());
+        let _ = fs::write(Self::path(store), postcard::to_vec(self).unwrap_or_default());
         Ok(())
     }
 }

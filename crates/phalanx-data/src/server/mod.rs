@@ -140,7 +140,7 @@ impl JobHandler<Copies> for DataServer {
             let store = self.store.clone();
             let reply = cx.blocking(move || maintain(&store, request)).await;
             let reply = reply.map_err(|error| CopyError::Disk(error.to_string()))??;
-            let reply = postcard::to_stdvec(&reply).map_err(|error| CopyError::Disk(error.to_string()))?;
+            let reply = postcard::to_vec(&reply).map_err(|error| CopyError::Disk(error.to_string()))?;
             return Ok(CopyAnswer::Piece(reply.into()));
         }
         let now_ms = (self.clock.own_ms(), self.clock.agreed_ms());

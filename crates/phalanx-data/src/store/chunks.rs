@@ -10,6 +10,8 @@ use std::sync::PoisonError;
 use blake3::hazmat::{self, ChainingValue, HasherExt, Mode};
 use bytes::Bytes;
 
+use redb::ReadableTable;
+
 use super::error::EIO;
 use super::tables::{CHUNK_HASHES, FILES, optional};
 use super::write::{IndexUpdate, content_id};

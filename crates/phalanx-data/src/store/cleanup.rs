@@ -40,8 +40,9 @@ impl ReplicaStore {
     /// [`ReplicaStoreError`] if the index fails; the stored configuration is unchanged.
     pub fn learn(&self, shard_id: &PartOf, shard_config: &Orders) -> Result<Orders, ReplicaStoreError> {
         let known = self.read(|transaction| {
-            let known =
-                transaction.open_table(REPLICAS)?.get((shard_id.set.as_str(), shard_id.part.number()))?;
+            let known = transaction
+                .open_table(REPLICAS)?
+                .get_owned((shard_id.set.as_str(), shard_id.part.number()))?;
             known.map(|known| decoded::<Orders>(known.value())).transpose()
         })?;
         match known {

@@ -109,7 +109,7 @@ impl Pages {
         mode: Mode,
         suspect: Arc<AtomicBool>,
     ) -> Result<Arc<Self>, DatabaseError> {
-        let index = FileBackend::new(open_private(path)?)?;
+        let index = FileBackend::new(open_private(path)?);
         let file = open_private(&checksum_path(path))?;
         let checksums = Mutex::new(Checksums { file, mode, buffered: SortedMap::new() });
         Ok(Arc::new(Self { index, checksums, suspect }))
@@ -149,11 +149,11 @@ pub(super) fn checksum_path(index: &Path) -> std::path::PathBuf {
 pub(super) struct Backend(pub(super) Arc<Pages>);
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.index.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.index.read(offset, out)?;
         let found: Vec<(u64, u32)> =
             pages(offset, out).map(|(number, page)| (number, checksum(page))).collect();
@@ -173,10 +173,11 @@ impl StorageBackend for Backend {
         Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!("the page at byte {offset} fails its checksum"),
-        ))
+        )
+        .into())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         if self.0.is_read_only() {
             return Ok(());
         }
@@ -186,16 +187,16 @@ impl StorageBackend for Backend {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         if self.0.is_read_only() { Ok(()) } else { self.0.index.set_len(len) }
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.0.checksums().flush();
         self.0.index.sync_data()
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.0.checksums().flush();
         self.0.index.close()
     }

@@ -36,7 +36,7 @@ pub(super) fn verified_content(
     name: &str,
     entry: &Entry,
 ) -> DbResult<Option<Bytes>> {
-    let content = transaction.open_table(CONTENTS)?.get(content_id(shard_id, name, entry.stamp))?;
+    let content = transaction.open_table(CONTENTS)?.get_owned(content_id(shard_id, name, entry.stamp))?;
     let content = content.map(|content| Bytes::copy_from_slice(content.value()));
     let is_trusted = phalanx_base::planted!("data-unverified");
     Ok(content.filter(|content| is_trusted || Some(ObjectDigest::of(content)) == entry.digest()))
@@ -149,7 +149,7 @@ impl ReplicaStore {
         };
         self.read(|transaction| {
             let range = (from, Bound::Excluded((set, shard + 1, "")));
-            let Some(row) = transaction.open_table(ENTRIES)?.range::<(&str, u8, &str)>(range)?.next() else {
+            let Some(row) = transaction.open_table(ENTRIES)?.range_owned(range)?.next() else {
                 return Ok(None);
             };
             let (key, entry) = row?;

@@ -67,7 +67,7 @@ impl ReplicaStore {
     /// [`ReplicaStoreError::ObjectDamaged`] if the object is quarantined or found to be damaged; another [`ReplicaStoreError`] if the index fails.
     pub fn get(&self, shard_id: &PartOf, name: &ObjectName) -> Result<Option<Found>, ReplicaStoreError> {
         self.find(shard_id, name, |transaction| {
-            let entry = transaction.open_table(ENTRIES)?.get((
+            let entry = transaction.open_table(ENTRIES)?.get_owned((
                 shard_id.set.as_str(),
                 shard_id.part.number(),
                 name.as_str(),
@@ -163,9 +163,7 @@ impl ReplicaStore {
                 _ => Bound::Included((set, shard, prefix)),
             };
             let mut listed = Vec::new();
-            for entry in
-                transaction.open_table(ENTRIES)?.range::<(&str, u8, &str)>((from, Bound::Unbounded))?
-            {
+            for entry in transaction.open_table(ENTRIES)?.range((from, Bound::Unbounded))? {
                 let (key, value) = entry?;
                 let (row_set, row_shard, name) = key.value();
                 if (row_set, row_shard) != (set, shard)

@@ -91,7 +91,7 @@ impl DamagedIndex {
         for backwards in [false, true] {
             let scanned = self.read(|transaction| {
                 let mut rows =
-                    transaction.open_table(ENTRIES)?.range((set, shard, "")..(set, shard + 1, ""))?;
+                    transaction.open_table(ENTRIES)?.range_owned((set, shard, "")..(set, shard + 1, ""))?;
                 while let Some(row) = if backwards { rows.next_back() } else { rows.next() } {
                     let (key, entry) = row?;
                     entries

@@ -53,7 +53,7 @@ impl ReplicaStore {
             if transaction.open_table(SIZES)?.get(key)?.is_none() {
                 return Ok(None);
             }
-            let shard_config = transaction.open_table(REPLICAS)?.get(key)?;
+            let shard_config = transaction.open_table(REPLICAS)?.get_owned(key)?;
             let shard_config = shard_config
                 .map(|shard_config| decoded(shard_config.value()))
                 .transpose()?

@@ -155,7 +155,12 @@ impl ReplicaStore {
         }
         let compacted = self.index.exclusively(|database| {
             self.usage.freed.store(0, SeqCst);
-            catch_panic(|| Ok(database.as_mut().ok_or(redb::Error::DatabaseClosed)?.compact()?))
+            catch_panic(|| {
+                Ok(database
+                    .as_mut()
+                    .ok_or(redb::Error::DatabaseClosed)?
+                    .compact(redb::CompactionMode::Balanced)?)
+            })
         });
         self.unsaved_commits.fetch_add(1, SeqCst);
         compacted.inspect_err(|error| tracing::warn!(%error, "cannot compact the index")).is_ok()

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{MutexGuard, PoisonError};
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use redb::ReadTransaction;
+use redb::{ReadTransaction, ReadableTable};
 
 use super::read::parse_shard;
 use super::tables::{FILL_MARKS, FILLED, META, REPLICAS, SIZES, optional};
@@ -44,7 +44,10 @@ fn unmarked_is_filled(transaction: &ReadTransaction) -> DbResult<bool> {
 
 pub(super) fn is_filled(transaction: &ReadTransaction, shard_id: &PartOf) -> DbResult<bool> {
     let marks = optional(transaction, FILLED)?;
-    match marks.map(|marks| marks.get((shard_id.set.as_str(), shard_id.part.number()))).transpose()?.flatten()
+    match marks
+        .map(|marks| marks.get_owned((shard_id.set.as_str(), shard_id.part.number())))
+        .transpose()?
+        .flatten()
     {
         Some(mark) => Ok(mark.value()),
         None => unmarked_is_filled(transaction),
@@ -116,11 +119,11 @@ impl ReplicaStore {
         });
         self.read(|transaction| {
             let (range, mut shards) = ((from, Bound::Unbounded), SortedSet::new());
-            for row in transaction.open_table(REPLICAS)?.range::<(&str, u8)>(range)?.take(count_max) {
+            for row in transaction.open_table(REPLICAS)?.range(range)?.take(count_max) {
                 shards.insert(parse_shard(row?.0.value())?);
             }
             if let Some(marks) = optional(transaction, FILLED)? {
-                for row in marks.range::<(&str, u8)>(range)?.take(count_max) {
+                for row in marks.range(range)?.take(count_max) {
                     shards.insert(parse_shard(row?.0.value())?);
                 }
             }

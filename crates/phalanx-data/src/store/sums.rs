@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
+use redb::ReadableTable;
+
 use super::tables::{ENTRIES, MINUTES, TIMES};
 use super::write::decoded;
 use super::{ReplicaStore, ReplicaStoreError};

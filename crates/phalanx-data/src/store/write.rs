@@ -92,13 +92,12 @@ pub(super) fn content_id(shard_id: &PartOf, name: &str, timestamp: Stamp) -> u12
 
 /// Serializes a value that consists only of numbers, strings and bytes. Serializing such a value cannot fail.
 pub(super) fn encoded<T: serde::Serialize>(value: &T) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("numbers, strings and bytes always encode")
+    postcard::to_vec(value).expect("numbers, strings and bytes always encode")
 }
 
 /// Deserializes a value from the index. A failure means that the index is corrupted.
 pub(super) fn decoded<'b, T: serde::Deserialize<'b>>(bytes: &'b [u8]) -> DbResult<T> {
-    postcard::from_bytes(bytes)
-        .map_err(|error| redb::Error::Corrupted(format!("cannot decode an entry: {error}")))
+    postcard::from_bytes(bytes).map_err(|_| redb::Error::Corrupted("cannot decode an entry".to_owned()))
 }
 
 /// A write transaction in progress, with the space usage that it changes.

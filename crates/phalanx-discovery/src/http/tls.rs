@@ -4,7 +4,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -76,7 +75,7 @@ impl TlsFiles {
             Some(ca) => self.authorities(ca)?,
         };
         let client = |error: rustls::Error| HttpError::Client(chain(&error));
-        let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let builder = ClientConfig::builder_with_provider(Arc::new(phalanx_base::crypto::provider()))
             .with_safe_default_protocol_versions()
             .map_err(client)?
             .with_root_certificates(roots);

@@ -105,7 +105,7 @@ fn decode_exact<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, DecodeError
 fn encode(kind: u8, body: &impl Serialize) -> Vec<u8> {
     let mut packet = MAGIC.to_vec();
     packet.extend([VERSION, kind]);
-    postcard::to_extend(body, packet).expect("strings and numbers always serialize into a Vec")
+    postcard::serialize_with_flavor(body, packet).expect("strings and numbers always serialize into a Vec")
 }
 
 impl Query {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bollard::Docker as Api;
 use bollard::errors::Error;
 use bollard::models::{CreateImageInfo, ImageSummary};
-use bollard::query_parameters::{CreateImageOptionsBuilder, ListImagesOptions};
+use bollard::query_parameters::{CreateImageOptionsBuilder, InspectImageOptions, ListImagesOptions};
 use futures_util::StreamExt;
 use phalanx_base::sorted::SharedSort;
 use phalanx_jobs::TaskContext;
@@ -40,7 +40,7 @@ pub(super) async fn ensure(
 
 /// Returns the ID of an image, or `None` if it is not present locally.
 pub(super) async fn id(api: &Api, image: &Reference) -> Result<Option<String>, DockerError> {
-    match api.inspect_image(&image.to_string()).await {
+    match api.inspect_image(&image.to_string(), None::<InspectImageOptions>).await {
         Ok(inspected) => Ok(inspected.id),
         Err(error) if is_not_found(&error) => Ok(None),
         Err(error) => Err(to_docker_error(error)),

@@ -95,13 +95,14 @@ impl<'a> Watchdog<'a> {
         loop {
             match (self.send(started_ms).await, self.task) {
                 (Ok(()), Some(cx)) => cx.deadlines_changed().await,
-                (Ok(()), None) => return pending().await,
+                (Ok(()), None) => break,
                 (Err(error), _) => {
                     tracing::warn!(%error, "a container's watchdog has exited; only this worker enforces its deadlines");
-                    return pending().await;
+                    break;
                 }
             }
         }
+        pending().await
     }
 
     async fn send(&mut self, started_ms: u64) -> io::Result<()> {

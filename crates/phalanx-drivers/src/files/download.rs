@@ -63,7 +63,7 @@ async fn get_with(
 }
 
 async fn fetch(task: &TaskHandle<Files>, wanted: Wanted) -> Result<Fetch, AttemptError> {
-    let note = postcard::to_stdvec(&wanted).unwrap_or_default();
+    let note = postcard::to_vec(&wanted).unwrap_or_default();
     match task.fetch(note).await {
         Ok(fetch) => Ok(fetch),
         Err(error) => Err(interruption_error(task, &error).await),

@@ -97,7 +97,7 @@ impl Incoming {
 
     /// Returns the path of the first file whose hash differs from the sender's or was not sent.
     fn first_difference(&self) -> Option<String> {
-        let mut sent = self.hashes.chunks_exact(DIGEST_BYTES);
+        let mut sent = self.hashes.as_chunks::<DIGEST_BYTES>().0.iter();
         let entries = self.stage.manifest().entries().iter();
         let differs = |(entry, ours): &(&super::manifest::Entry, &Digest)| {
             let same = sent.next().is_some_and(|theirs| theirs == *ours);

@@ -196,8 +196,7 @@ fn prepare<A, R, E>(name: &str, argument: &A) -> Result<(FunctionCall, Signature
 where
     A: Serialize + ?Sized,
 {
-    let argument =
-        postcard::to_stdvec(argument).map_err(|_| FunctionError::NotExecuted(Reason::Malformed))?;
+    let argument = postcard::to_vec(argument).map_err(|_| FunctionError::NotExecuted(Reason::Malformed))?;
     let signature = Signature::of::<A, R, E>();
     let call =
         FunctionCall { name: name.to_owned(), signature: signature.clone(), argument: argument.into() };

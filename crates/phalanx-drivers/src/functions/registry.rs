@@ -133,7 +133,7 @@ impl Functions {
 
 fn encode<T: Serialize>(value: &T) -> Result<Bytes, Refused> {
     let refuse = |bytes| Refused::ResultTooLarge { bytes, bytes_max: RESULT_BYTES_MAX as u64 };
-    let bytes = postcard::to_stdvec(value).map_err(|_| refuse(0))?;
+    let bytes = postcard::to_vec(value).map_err(|_| refuse(0))?;
     if bytes.len() > RESULT_BYTES_MAX {
         return Err(refuse(bytes.len() as u64));
     }
@@ -196,7 +196,7 @@ mod tests {
     }
 
     fn call<A: Serialize, R, E>(name: &str, argument: &A) -> Result<Bytes, Refused> {
-        let argument = postcard::to_stdvec(argument).unwrap().into();
+        let argument = postcard::to_vec(argument).unwrap().into();
         let signature = Signature::of::<A, R, E>();
         now(functions().run(FunctionCall { name: name.to_owned(), signature, argument }))
     }
@@ -204,7 +204,7 @@ mod tests {
     #[test]
     fn function_runs_only_with_matching_signature() {
         assert_eq!(call::<_, u64, String>("double", &21_u64), Ok(vec![42].into()));
-        let error = postcard::to_stdvec("too large").unwrap();
+        let error = postcard::to_vec("too large").unwrap();
         assert_eq!(call::<_, u64, String>("double", &u64::MAX), Err(Refused::Failed(error.into())));
         assert_eq!(call::<_, u64, String>("triple", &21_u64), Err(Refused::NoSuchFunction));
         let theirs = Signature::of::<u64, u64, String>();

@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Creates the client. It does not follow redirects, because one could lead to an endpoint that is not allowed.
 pub(super) fn connection_pool() -> Result<reqwest::Client, String> {
     let failed = |error: &dyn Display| format!("the worker cannot create an HTTP client: {error}");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(phalanx_base::crypto::provider());
 
     let trusted = trusted_certificates()?;
     let mut roots = RootCertStore::empty();

@@ -63,7 +63,7 @@ impl Directory {
 
     /// Writes a module version to disk.
     pub(super) fn save(&self, announced: &Announced, source: &[u8]) -> io::Result<()> {
-        let head = postcard::to_stdvec(announced).map_err(io::Error::other)?;
+        let head = postcard::to_vec(announced).map_err(io::Error::other)?;
         let length = u32::try_from(head.len()).map_err(io::Error::other)?.to_le_bytes();
         self.write(&name(&announced.module, &announced.version), &[MAGIC, &length, &head, source])
     }
@@ -78,7 +78,7 @@ impl Directory {
     }
 
     pub(super) fn write_defaults(&self, defaults: &Defaults) -> io::Result<()> {
-        let bytes = postcard::to_stdvec(defaults).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(defaults).map_err(io::Error::other)?;
         self.write(DEFAULTS, &[blake3::hash(&bytes).as_bytes(), &bytes])
     }
 

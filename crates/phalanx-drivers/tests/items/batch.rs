@@ -73,7 +73,7 @@ pub(crate) struct Batch {
 
 impl Batch {
     pub(crate) fn template(&self) -> Bytes {
-        postcard::to_stdvec(&self.command).unwrap().into()
+        postcard::to_vec(&self.command).unwrap().into()
     }
 
     pub(crate) async fn upload(&mut self, path: &'static str, bytes: &[u8]) {
@@ -142,7 +142,7 @@ impl Batch {
         for path in paths {
             let content = Content::Inline(Bytes::from(*path));
             let file = NamedFile { path: Bytes::from(*path), is_executable: false, content };
-            let entry = postcard::to_stdvec(&file).unwrap();
+            let entry = postcard::to_vec(&file).unwrap();
             list.extend((entry.len() as u32).to_le_bytes().into_iter().chain(entry));
         }
         ItemRun { inputs: Some(Content::write(&*self.chunks, &list).await.unwrap()), ..self.item(script) }
@@ -151,7 +151,7 @@ impl Batch {
     pub(crate) async fn attempt(&self, run: ItemRun) -> ItemEnd {
         let end =
             tokio::time::timeout(Duration::from_secs(60), self.launcher.clone().run(run)).await.unwrap();
-        assert!(postcard::to_stdvec(&end).unwrap().len() <= END_BYTES_MAX);
+        assert!(postcard::to_vec(&end).unwrap().len() <= END_BYTES_MAX);
         end
     }
 

@@ -8,7 +8,6 @@ mod item;
 mod request;
 mod task;
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -100,8 +99,7 @@ impl Refusal {
     /// Marks the request as refused, and never returns. The I/O driver sees the mark and drops the handler.
     async fn set<T>(&self) -> T {
         self.is_set.store(true, Ordering::Relaxed);
-        let never: Infallible = pending().await;
-        match never {}
+        pending().await
     }
 }
 

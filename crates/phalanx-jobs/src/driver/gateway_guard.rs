@@ -230,7 +230,7 @@ impl Authorizer {
             && !self.guard.may_read_logs(&details.class.name)
         {
             details.log.clear();
-            let redacted = postcard::to_extend(&OperationReply::Task(Some(details)), Vec::new());
+            let redacted = postcard::to_vec(&OperationReply::Task(Some(details)));
             *reply = redacted.unwrap_or_default().into();
         }
     }

@@ -2,7 +2,6 @@
 
 use phalanx_base::NodeId;
 use phalanx_base::sorted::SharedSort;
-use postcard::ser_flavors::Size;
 use serde::Serialize;
 
 use crate::control::ShardCore;
@@ -72,7 +71,7 @@ pub(super) fn join_changes(shards: Vec<ShardChanges>) -> Option<(Vec<HostedWorke
 
 /// Returns the encoded size of `value` in bytes, without allocating.
 pub(super) fn encoded_bytes(value: &impl Serialize) -> usize {
-    postcard::serialize_with_flavor(value, Size::default()).unwrap_or_default()
+    postcard::serialized_size(value).unwrap_or_default()
 }
 
 /// Merges the shards' pages into one, and returns whether more workers follow. If a shard has more workers
@@ -164,7 +163,7 @@ mod tests {
             let class = |number: usize| ClassId { name: format!("{number:04000}").into(), version: 1 };
             HostedWorker { classes: (0..60).map(class).collect(), ..hosted(name) }
         };
-        let bytes = postcard::to_stdvec(&large("a")).unwrap().len();
+        let bytes = postcard::to_vec(&large("a")).unwrap().len();
         assert_eq!(encoded_bytes(&large("a")), bytes);
         let pages = || vec![page([large("a"), large("c")], false), page([large("b"), large("d")], false)];
         let (joined, more) = join_pages(pages());

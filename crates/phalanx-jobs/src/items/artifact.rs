@@ -106,7 +106,7 @@ pub enum EntryKind {
 /// Returns the bytes that follow the files of an artifact. The padding keeps it from being inline content.
 #[must_use]
 pub fn trailer(entries: &[Entry]) -> Vec<u8> {
-    let index = postcard::to_allocvec(entries).unwrap_or_default();
+    let index = postcard::to_vec(entries).unwrap_or_default();
     [&[0; INLINE_BYTES_MAX][..], &index, &(index.len() as u64).to_le_bytes()].concat()
 }
 
@@ -224,7 +224,7 @@ mod tests {
         let artifact = Artifact { name: "a@b".to_owned(), len: 2_000, hash: [7; 32] };
         let environment =
             [("A", Artifact::KEY.to_owned()), (Artifact::KEY, format!("{artifact}\n{artifact}"))];
-        let encoded = postcard::to_allocvec(&environment).unwrap();
+        let encoded = postcard::to_vec(&environment).unwrap();
         assert_eq!(Artifact::find_all(&encoded), [artifact.clone(), artifact]);
     }
 }

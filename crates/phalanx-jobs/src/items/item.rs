@@ -162,7 +162,7 @@ pub struct Repetitions(SortedMap<[u8; 16], u64>);
 impl Repetitions {
     /// Counts an item, and returns the number of earlier ones with the same values and input.
     pub fn count(&mut self, item: &Item) -> u64 {
-        let hash = blake3::hash(&postcard::to_allocvec(&(&item.values, &item.file)).unwrap_or_default());
+        let hash = blake3::hash(&postcard::to_vec(&(&item.values, &item.file)).unwrap_or_default());
         let count = self.0.entry(std::array::from_fn(|at| hash.as_bytes()[at])).or_default();
         *count += 1;
         *count - 1

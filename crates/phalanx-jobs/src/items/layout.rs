@@ -73,7 +73,7 @@ impl FileList {
     /// Returns the value for [`Item::file`].
     #[must_use]
     pub fn encode(&self) -> Option<Content> {
-        postcard::to_allocvec(self).ok().map(|bytes| Content::Inline(bytes.into()))
+        postcard::to_vec(self).ok().map(|bytes| Content::Inline(bytes.into()))
     }
 }
 

@@ -120,7 +120,7 @@ impl ItemEnd {
         attributes: &OutputAttributes,
         store: &dyn ChunkStore,
     ) -> Result<(), ContentError> {
-        let bytes = postcard::to_allocvec(attributes).map_err(|_| damaged())?;
+        let bytes = postcard::to_vec(attributes).map_err(|_| damaged())?;
         let list = AttributeList(Content::write(store, &bytes).await?);
         self.fields.set(&list).map_err(|error| ContentError(error.to_string()))
     }
@@ -250,7 +250,7 @@ mod tests {
                 assert_eq!(read[count - 1].0.content.read(&store).await.unwrap(), vec![7; 100]);
             }
             // Version 0.1.13 passes a tree on, and cannot mistake it for a file.
-            let old: ItemEnd = postcard::from_bytes(&postcard::to_allocvec(&end).unwrap()).unwrap();
+            let old: ItemEnd = postcard::from_bytes(&postcard::to_vec(&end).unwrap()).unwrap();
             assert_eq!(old.read_files(&store).count().await, count);
             assert_eq!(old.files[0].content.read(&store).await.is_err(), count > FILES_MAX);
         }

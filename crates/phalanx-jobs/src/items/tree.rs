@@ -167,7 +167,7 @@ pub async fn write_tree(entries: &[TreeEntry], store: &dyn ChunkStore) -> Result
     let mut writer = ContentWriter::new(store);
     let mut validator = Validator::default();
     for entry in entries {
-        let bytes = postcard::to_allocvec(entry).map_err(|_| damaged())?;
+        let bytes = postcard::to_vec(entry).map_err(|_| damaged())?;
         validator.admit(entry, bytes.len())?;
         writer.write(&bytes).await?;
     }
@@ -233,7 +233,7 @@ mod tests {
                 0,
             ),
         };
-        entries.split(' ').flat_map(|text| postcard::to_allocvec(&entry(text)).unwrap()).collect()
+        entries.split(' ').flat_map(|text| postcard::to_vec(&entry(text)).unwrap()).collect()
     }
 
     async fn read(bytes: Vec<u8>) -> Result<Vec<TreeEntry>, ContentError> {

@@ -32,7 +32,7 @@ impl<'a> Reports<'a> {
     pub(super) async fn add(&mut self, report: FromUser) {
         match report {
             FromUser::Log(_, lines) if self.log.len() < LOG_BYTES_MAX => {
-                self.log.extend(lines.iter().flat_map(|line| line.bytes().chain([b'\n'])));
+                self.log.extend(lines.iter().flat_map(|line| line.bytes().chain(*b"\n")));
             }
             FromUser::ExitReason(_, reason) => self.reason = Some(reason),
             FromUser::Emit(ref task, ..) => {

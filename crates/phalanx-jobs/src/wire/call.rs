@@ -182,7 +182,7 @@ mod tests {
     fn farewell_is_stable() {
         let worker = Boot { node: NodeId::new("w").unwrap(), generation: Generation::from_u64(7) };
         let bytes = [1, b'w', 7, 0, 3, 22];
-        assert_eq!(postcard::to_stdvec(&OutcomeOf::farewell(&worker)).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&OutcomeOf::farewell(&worker)).unwrap(), bytes);
         assert!(postcard::from_bytes::<OutcomeOf>(&bytes).unwrap().is_farewell());
     }
 

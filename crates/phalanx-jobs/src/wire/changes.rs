@@ -177,7 +177,7 @@ mod tests {
     fn listing_of_wire_version_9_is_stable() {
         let worker = postcard::from_bytes(&[&b"\x01w"[..], &[0; 32]].concat()).unwrap();
         let page = Listed { question: 7, workers: vec![worker], more: true };
-        let released_page = postcard::to_stdvec(&page).unwrap();
+        let released_page = postcard::to_vec(&page).unwrap();
         let cursor = ChangeCursor { generation: None, versions: vec![3] };
 
         for (changes, release, suffix) in [

@@ -1,6 +1,9 @@
 //! The postcard encoding of messages.
 
+use std::convert::Infallible;
+
 use bytes::Bytes;
+use postcard::SerializerError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -11,12 +14,12 @@ use super::{DecodeError, Frame, Kind};
 const SMALL_BYTES: usize = 512;
 
 /// Serializes a value with postcard.
-pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, postcard::Error> {
+pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, SerializerError<Infallible, Infallible>> {
     let mut small = [0; SMALL_BYTES];
     match postcard::to_slice(value, &mut small) {
         Ok(bytes) => Ok(Bytes::copy_from_slice(bytes)),
-        Err(postcard::Error::SerializeBufferFull) => postcard::to_stdvec(value).map(Bytes::from),
-        Err(error) => Err(error),
+        // The buffer may only be too small. Any other error recurs.
+        Err(_) => postcard::to_vec(value).map(Bytes::from),
     }
 }
 

@@ -29,7 +29,7 @@ impl EventEntry {
     /// Returns the message that precedes the first entry of a batch item's log. The worker's owner has not started the item,
     /// and so does not know its class. No entry has the sequence number 0.
     pub(crate) fn opening(fence: Fence, task: TaskId, class: &ClassId) -> Self {
-        let class = postcard::to_stdvec(class).expect("a string and a number always encode");
+        let class = postcard::to_vec(class).expect("a string and a number always encode");
         Self { fence, task, sequence: 0, body: EventBody::Emitted(class.into()) }
     }
 
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(entry.opened_class().as_ref(), Some(&class));
 
         let opening = EventEntry::opening(entry.fence, entry.task, &class);
-        assert_eq!(postcard::to_stdvec(&opening).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&opening).unwrap(), bytes);
         assert_eq!(LOG_OPENINGS_SINCE, 9);
     }
 }

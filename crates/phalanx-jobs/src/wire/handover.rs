@@ -91,7 +91,7 @@ impl HandoverToken {
     /// Returns the token's wire encoding.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let bytes = postcard::to_stdvec(self);
+        let bytes = postcard::to_vec(self);
         bytes.expect("a token contains only numbers, strings and bytes, which always encode").into()
     }
 

@@ -124,7 +124,7 @@ mod tests {
     #[test]
     fn names_are_validated_on_deserialization() {
         let decode = |job: &str, name: &str| {
-            postcard::from_bytes::<Instance>(&postcard::to_stdvec(&(job, name, 7_u64)).unwrap())
+            postcard::from_bytes::<Instance>(&postcard::to_vec(&(job, name, 7_u64)).unwrap())
         };
         assert_eq!(decode("web", "0"), Ok(Instance::new("web", "0", 7).unwrap()));
         assert!(decode("web", "").is_err());

@@ -263,7 +263,7 @@ fn output_is_available_before_and_after_the_task_ends() {
     let late = world.call("a", output(&task));
     let unknown_task = world.call("a", output(&TaskId(late.clone())));
     world.settle();
-    let end = Outcome::Done(postcard::to_stdvec(&TaskEnd::Done(bytes("42"))).unwrap().into());
+    let end = Outcome::Done(postcard::to_vec(&TaskEnd::Done(bytes("42"))).unwrap().into());
     assert_eq!(outcome(&mut world, &early), end);
     assert_eq!(outcome(&mut world, &late), end);
     assert_eq!(outcome(&mut world, &unknown_task), refused(Reason::NoSuchTask));

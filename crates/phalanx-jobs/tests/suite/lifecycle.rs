@@ -89,7 +89,7 @@ fn later_attempt_starts_after_the_earlier_one_ends() {
     assert_eq!((state(&world, &first), state(&world, &second)), (TaskState::Killed, TaskState::Running));
     world.end(&second, TaskEnd::Done(bytes("second")));
     world.settle();
-    let end = postcard::to_stdvec(&TaskEnd::Done(bytes("second"))).unwrap();
+    let end = postcard::to_vec(&TaskEnd::Done(bytes("second"))).unwrap();
     assert_eq!(outcome(&mut world, &waiting), Outcome::Done(end.into()));
 }
 
@@ -172,7 +172,7 @@ fn kill_ends_a_task_immediately_and_is_idempotent() {
     world.settle();
     assert_eq!(outcome(&mut world, &kill), Outcome::Done(bytes("")));
     assert_eq!(world.worker.aborted, std::slice::from_ref(&task));
-    let end = Outcome::Done(postcard::to_stdvec(&TaskEnd::Killed).unwrap().into());
+    let end = Outcome::Done(postcard::to_vec(&TaskEnd::Killed).unwrap().into());
     assert_eq!(outcome(&mut world, &waiting), end);
     let again = world.call("a", Verb::Kill { task: task.clone() });
     let late = world.call("a", command(&task, &CommandStream(task.0.clone()), 0));

@@ -124,8 +124,8 @@ fn hex(bytes: &[u8]) -> String {
 /// new version of the job class.
 #[test]
 fn operations_match_the_recorded_vectors() {
-    let operations = operations().into_iter().map(|operation| postcard::to_stdvec(&operation));
-    let replies = replies().into_iter().map(|reply| postcard::to_stdvec(&reply));
+    let operations = operations().into_iter().map(|operation| postcard::to_vec(&operation));
+    let replies = replies().into_iter().map(|reply| postcard::to_vec(&reply));
     let text: String = operations.chain(replies).map(|bytes| hex(&bytes.unwrap()) + "\n").collect();
     let recorded: String =
         RECORDED.lines().filter(|line| !line.starts_with('#')).map(|line| line.to_owned() + "\n").collect();
@@ -163,7 +163,7 @@ fn largest_stop_progress_fits_a_reply() {
     };
     let (status, tasks, signalled) = (NodeStatus::NotConnected, u32::MAX, u32::MAX);
     let named = vec![named; STOPPING_NAMED_MAX];
-    let bytes = postcard::to_stdvec(&StopProgress { status, tasks, told: signalled, named }).unwrap();
+    let bytes = postcard::to_vec(&StopProgress { status, tasks, told: signalled, named }).unwrap();
     assert!(bytes.len() < PAYLOAD_BYTES_MAX / 64, "{}", bytes.len());
 }
 
@@ -203,7 +203,7 @@ fn largest_task_pages_and_details_fit_a_reply() {
         OperationReply::EndedTasks { tasks: vec![ended; ENDED_TASKS_PAGE_MAX], more: true },
         OperationReply::Task(Some(details)),
     ] {
-        let bytes = postcard::to_stdvec(&reply).unwrap().len();
+        let bytes = postcard::to_vec(&reply).unwrap().len();
         assert!(bytes < PAYLOAD_BYTES_MAX, "{bytes}");
     }
 }

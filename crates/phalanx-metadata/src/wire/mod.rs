@@ -147,7 +147,7 @@ impl Message {
     /// Encodes the message into at most [`MESSAGE_BYTES_MAX`] bytes.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        let bytes = postcard::to_extend(self, vec![WIRE_VERSION]);
+        let bytes = postcard::serialize_with_flavor(self, vec![WIRE_VERSION]);
         bytes.expect("postcard can encode every field of a message").into()
     }
 

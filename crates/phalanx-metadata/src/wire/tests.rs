@@ -104,10 +104,10 @@ proptest! {
     #[test]
     fn encoded_sizes_are_within_their_bounds(record in record(), version in 0..VERSION_MAX, origin in boot()) {
         let key = Key::new(Table::new("jobs").unwrap(), "a").unwrap();
-        let bytes = postcard::to_stdvec(&WireRecord::new(version, &key, &record, &origin)).unwrap();
+        let bytes = postcard::to_vec(&WireRecord::new(version, &key, &record, &origin)).unwrap();
         prop_assert!(bytes.len() <= WireRecord::bytes_max(&key, &record));
         let empty = Delta { origin, from: version, to: u64::MAX, head: u64::MAX, watermark: u64::MAX, records: vec![] };
-        prop_assert!(postcard::to_stdvec(&empty).unwrap().len() + 4 <= Delta::bytes_empty());
+        prop_assert!(postcard::to_vec(&empty).unwrap().len() + 4 <= Delta::bytes_empty());
     }
 }
 

@@ -71,7 +71,7 @@ macro_rules! message {
     ($($type:ident),*) => {$(
         impl $type {
             pub(crate) fn encode(&self) -> Bytes {
-                postcard::to_extend(self, vec![FORMAT])
+                postcard::serialize_with_flavor(self, vec![FORMAT])
                     .expect("the message contains only bytes and strings, which always encode")
                     .into()
             }

@@ -76,7 +76,7 @@ async fn query_oldest(link: Link) -> Option<Release> {
 
 /// Answers a stream to [`OLDEST_RELEASE`].
 pub(crate) async fn send_oldest(release: Release, mut stream: Stream) {
-    let body = postcard::to_stdvec(&release).expect("numbers always encode").into();
+    let body = postcard::to_vec(&release).expect("numbers always encode").into();
     if stream.sink.send(&[Frame { kind: SERVICE_FRAME, body }]).await.is_ok() {
         stream.sink.finish();
     }

@@ -38,7 +38,7 @@ impl MetricsError {
 }
 
 fn encode(families: &[MetricFamily]) -> Bytes {
-    postcard::to_extend(families, vec![FORMAT])
+    postcard::serialize_with_flavor(families, vec![FORMAT])
         .expect("metrics contain only numbers and strings, which always encode")
         .into()
 }

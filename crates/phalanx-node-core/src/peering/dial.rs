@@ -207,7 +207,7 @@ impl Dial for WorkerDial {
     }
 
     fn keep_owner(&self, owner: &Standby) {
-        let Ok(bytes) = postcard::to_stdvec(owner) else { return };
+        let Ok(bytes) = postcard::to_vec(owner) else { return };
         // Do not rewrite the record if the owner is unchanged.
         if self.stored_owner().replace(bytes.clone()).as_ref() != Some(&bytes) {
             self.storing.put(stored::OWNER, bytes);

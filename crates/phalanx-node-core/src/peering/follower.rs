@@ -50,7 +50,7 @@ pub(crate) struct Bookmark {
 impl Bookmark {
     fn read(store: &dyn Store) -> Result<Self, StoreError> {
         let Some(bytes) = store.read(stored::BOOKMARK)? else { return Ok(Self::default()) };
-        postcard::from_bytes(&bytes).map_err(|error| StoreError(error.into()))
+        postcard::from_bytes(&bytes).map_err(|_| StoreError("a stored record is malformed".into()))
     }
 }
 
@@ -199,7 +199,7 @@ pub(crate) fn close_if_open(link: &Link) {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_stdvec(value).expect("numbers and addresses always encode")
+    postcard::to_vec(value).expect("numbers and addresses always encode")
 }
 
 pub(crate) async fn send(stream: &mut Stream, message: &(impl Serialize + Sync)) -> Option<()> {

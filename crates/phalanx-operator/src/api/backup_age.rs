@@ -16,7 +16,7 @@ const KEY: &str = "backup\0";
 const FORMAT: u8 = 1;
 
 fn encode(saved_ms: u64, max_age_ms: u64) -> Vec<u8> {
-    postcard::to_extend(&(saved_ms, max_age_ms), vec![FORMAT]).expect("numbers always encode")
+    postcard::serialize_with_flavor(&(saved_ms, max_age_ms), vec![FORMAT]).expect("numbers always encode")
 }
 
 fn decode(value: &[u8]) -> Option<(u64, u64)> {

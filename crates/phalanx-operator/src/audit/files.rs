@@ -99,7 +99,7 @@ impl Files {
         let number = numbers(directory)?.last().copied().unwrap_or(1);
         let file = open(directory, number)?;
         let mut length = file.metadata()?.len();
-        let mut last = [b'\n'];
+        let mut last = *b"\n";
         if length > 0 {
             file.read_exact_at(&mut last, length - 1)?;
         }

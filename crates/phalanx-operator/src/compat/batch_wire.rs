@@ -79,7 +79,7 @@ impl Peer {
     fn encode(self, message: &impl Serialize) -> Result<Bytes, WireError> {
         match self.reads_fields {
             true => wire::encode(VERSION, message, REPLY_BYTES_MAX),
-            false => wire::frame(VERSION, postcard::to_stdvec(message).map_err(Into::into), REPLY_BYTES_MAX),
+            false => wire::frame(VERSION, postcard::to_vec(message).map_err(Into::into), REPLY_BYTES_MAX),
         }
     }
 }

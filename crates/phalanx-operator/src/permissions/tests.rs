@@ -344,7 +344,7 @@ fn only_reading_a_containers_output_needs_less_than_its_class() {
     use phalanx_drivers::docker::Ask;
 
     let task = "c@1#1".parse::<phalanx::TaskId>().unwrap();
-    let of = |request: Ask| call_requirement("docker", &postcard::to_stdvec(&request).unwrap().into());
+    let of = |request: Ask| call_requirement("docker", &postcard::to_vec(&request).unwrap().into());
     assert_eq!(of(Ask::Stats(task.clone())), Requirement::Class("docker".to_owned()));
     assert_eq!(of(Ask::Output { task, from: 0, wait_ms: 0 }), Requirement::Output("docker".to_owned()));
 }
@@ -352,7 +352,7 @@ fn only_reading_a_containers_output_needs_less_than_its_class() {
 #[test]
 fn each_call_maps_to_a_permission() {
     let class = |name: &str| Requirement::Class(name.to_owned());
-    let body = |value: &Bytes| Bytes::from(postcard::to_stdvec(value).unwrap());
+    let body = |value: &Bytes| Bytes::from(postcard::to_vec(value).unwrap());
     let of = |class: &str, body: &Bytes| call_requirement(class, body);
     assert_eq!(of("process", &Bytes::new()), Requirement::Output("process".to_owned()));
     assert_eq!(of("phalanx.topics", &Bytes::new()), ADMIN, "an internal class of the nodes");

@@ -239,7 +239,7 @@ async fn batch_runs_with_an_unknown_optional_field_but_not_with_a_critical_one()
     let batches = batches_of(&cluster, "ann", Permissions::new(OperatorRole::Run)).await;
     let mut spec = Box::new(Spec::new("later".to_owned(), ClassId { name: "repeat".into(), version: 1 }));
     spec.fields.set(&UnknownField::<false>).unwrap();
-    let item = Item::new(vec![postcard::to_stdvec(&("a", 2_u32)).unwrap().into()], None);
+    let item = Item::new(vec![postcard::to_vec(&("a", 2_u32)).unwrap().into()], None);
     let (items, start) = (Items::List(vec![item]), Some(Start { is_open: false }));
     batches.call(Request::Create { id: BatchId(1), spec: spec.clone(), items, start }).await.unwrap();
     assert_eq!(batches.attach::<Repeat>("later").await.unwrap().outputs().await.unwrap(), ["aa"]);

@@ -233,14 +233,14 @@ mod tests {
         let zone: LabelPath = "zone".parse().unwrap();
         let built = Preferences::new(Ranking::Pack(Metric::Cpu)).prefer("gpu && !spot".parse().unwrap(), 40);
         let built = built.unwrap().spread_over(zone.clone(), Some(3)).unwrap().ranked(7);
-        let bytes = postcard::to_stdvec(&built).unwrap();
+        let bytes = postcard::to_vec(&built).unwrap();
         assert_eq!(postcard::from_bytes::<Preferences>(&bytes), Ok(built));
 
         let spreads = vec![Spread { label: zone, tasks_max: None }; Preferences::SPREADS_MAX + 1];
         let ranking = Ranking::Random;
         let affinities = Vec::new();
         let unchecked = Unchecked { ranking, affinities, spreads, ranked_max: 1 };
-        let bytes = postcard::to_stdvec(&unchecked).unwrap();
+        let bytes = postcard::to_vec(&unchecked).unwrap();
         assert!(postcard::from_bytes::<Preferences>(&bytes).is_err());
     }
 }

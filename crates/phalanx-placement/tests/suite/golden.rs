@@ -29,7 +29,7 @@ fn digest(placement: &Placement) -> u64 {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for partition in (0..=u16::MAX).map(Partition) {
         let text = placement.owner(partition).as_ref().map(line).unwrap_or_default();
-        for byte in text.bytes().chain([b'\n']) {
+        for byte in text.bytes().chain(*b"\n") {
             hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
         }
     }

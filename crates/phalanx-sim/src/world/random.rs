@@ -50,7 +50,7 @@ fn draw(bytes: &mut [u8]) {
 /// keys derived from the seed.
 pub(crate) fn tls(seed: u64) -> TlsProvider {
     TLS_RANDOM.set(stream(seed, "tls"));
-    let ring = rustls::crypto::ring::default_provider();
+    let ring = phalanx_base::crypto::provider();
     TlsProvider::new(CryptoProvider { secure_random: &Seeded, kx_groups: vec![&Seeded], ..ring })
 }
 

@@ -88,9 +88,9 @@ fn any_spec() -> impl Strategy<Value = JobSpec> {
 proptest! {
     #[test]
     fn specs_and_records_round_trip(job in any_spec(), record in record()) {
-        let bytes = postcard::to_stdvec(&job).unwrap();
+        let bytes = postcard::to_vec(&job).unwrap();
         prop_assert_eq!(postcard::from_bytes::<JobSpec>(&bytes), Ok(job));
-        let bytes = postcard::to_stdvec(&record).unwrap();
+        let bytes = postcard::to_vec(&record).unwrap();
         prop_assert_eq!(postcard::from_bytes::<InstanceRecord>(&bytes), Ok(record));
     }
 
@@ -100,7 +100,7 @@ proptest! {
         if let Ok(job) = postcard::from_bytes::<JobSpec>(&bytes) {
             let _ = job.check();
         }
-        let mut corrupted = postcard::to_stdvec(&job).unwrap();
+        let mut corrupted = postcard::to_vec(&job).unwrap();
         let index = cut % corrupted.len();
         corrupted[index] ^= 1 << (cut % 8);
         if let Ok(job) = postcard::from_bytes::<JobSpec>(&corrupted) {
@@ -123,7 +123,7 @@ proptest! {
             }
             let view = world.supervisor.job(&name).unwrap();
             for record in view.records().filter(|record| record.instance == instance) {
-                let length = postcard::to_stdvec(record).unwrap().len();
+                let length = postcard::to_vec(record).unwrap().len();
                 prop_assert!(length < 16 << 10, "{length}");
             }
         }

@@ -15,7 +15,6 @@ use prost::Message;
 use reqwest::Url;
 use reqwest::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use reqwest::redirect::Policy;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -149,7 +148,7 @@ impl Client {
                 roots = certificates(&path)?;
             }
         }
-        let tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let tls = ClientConfig::builder_with_provider(Arc::new(phalanx_base::crypto::provider()))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots);
         let mut tls = match client_identity {

@@ -70,7 +70,8 @@ pub(super) fn write(metadata: &mut Metadata, now: Now, key: &Key, value: Bytes) 
         metadata.set(now.at, now.unix_ms, &part, [&[PART], bytes].concat().into())?;
     }
     let manifest = Manifest { slot, count, hash: blake3::hash(&value).into() };
-    let manifest = postcard::to_extend(&manifest, vec![MANIFEST]).expect("a manifest always serializes");
+    let manifest =
+        postcard::serialize_with_flavor(&manifest, vec![MANIFEST]).expect("a manifest always serializes");
     metadata.set(now.at, now.unix_ms, key, manifest.into()).map(drop)
 }
 

@@ -30,7 +30,8 @@ pub(super) fn encode(now: Now, message: &Message) -> Bytes {
         properties: message.properties.clone(),
     };
     let buffer = Vec::with_capacity(message.bytes());
-    let mut bytes = postcard::to_extend(&head, buffer).expect("strings, bytes and integers always serialize");
+    let mut bytes =
+        postcard::serialize_with_flavor(&head, buffer).expect("strings, bytes and integers always serialize");
     bytes.extend_from_slice(&message.payload);
     bytes.into()
 }

@@ -59,7 +59,7 @@ impl Hello {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, vec![HELLO])
+        let mut bytes = postcard::serialize_with_flavor(self, vec![HELLO])
             .expect("postcard can always serialize the numbers and short strings of a hello");
         self.introduction.write(self.certificate.as_ref(), &mut bytes);
         bytes
@@ -83,7 +83,7 @@ pub(crate) enum Verdict {
 
 impl Verdict {
     pub(crate) fn encode(self) -> Vec<u8> {
-        postcard::to_extend(&self, vec![VERDICT])
+        postcard::serialize_with_flavor(&self, vec![VERDICT])
             .expect("postcard can always serialize the numbers of a verdict")
     }
 }

@@ -147,7 +147,7 @@ impl Certificate {
     /// control nodes' key, covers these bytes together with a label.
     pub(super) fn fields(&self) -> Result<Vec<u8>, CertificateError> {
         self.check()?;
-        postcard::to_extend(self, vec![FORMAT_VERSION]).map_err(|_| CertificateError::Malformed)
+        postcard::serialize_with_flavor(self, vec![FORMAT_VERSION]).map_err(|_| CertificateError::Malformed)
     }
 }
 

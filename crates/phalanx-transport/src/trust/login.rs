@@ -191,7 +191,7 @@ impl Login {
             seed: *self.key.0,
             addresses: self.addresses.clone(),
         };
-        let bytes = postcard::to_stdvec(&stored).map(Zeroizing::new);
+        let bytes = postcard::to_vec(&stored).map(Zeroizing::new);
         zeroize::Zeroize::zeroize(&mut stored.seed);
         text::encode(
             self.prefix(),

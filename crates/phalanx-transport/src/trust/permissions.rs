@@ -234,7 +234,7 @@ mod tests {
         let logs = Permissions::new(OperatorRole::Logs);
         assert_eq!((logs.right(), logs.classes(), &*logs.to_string()), (OperatorRole::Logs, None, "logs"));
         assert!(logs.may_read_all_logs() && !logs.may_run("process") && !logs.may_run(LOGS_CLASS));
-        assert_eq!(postcard::to_extend(&logs, Vec::new()).unwrap(), b"\x01\x01\x01\x0cphalanx.logs");
+        assert_eq!(postcard::to_vec(&logs).unwrap(), b"\x01\x01\x01\x0cphalanx.logs");
         assert!(!Permissions::new(OperatorRole::Read).may_read_all_logs());
         assert!(!Permissions::for_classes(OperatorRole::Run, ["process"]).unwrap().may_read_all_logs());
     }

@@ -160,7 +160,7 @@ impl InputList<'_> {
 
     /// Appends a file and its age. A worker of 0.1.13 ignores the age.
     async fn add(&mut self, file: NamedFile, age: u32) -> Result<(), BatchError> {
-        let entry = postcard::to_extend(&(file, age), Vec::new()).map_err(BatchError::invalid)?;
+        let entry = postcard::to_vec(&(file, age)).map_err(BatchError::invalid)?;
         let entry = [&(entry.len() as u32).to_le_bytes()[..], &entry].concat();
         self.writer.write(&entry).await.map_err(BatchError::unavailable)
     }

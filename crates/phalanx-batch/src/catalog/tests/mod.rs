@@ -189,8 +189,7 @@ async fn submit_pipeline(catalog: &Catalog, id: BatchId) -> Vec<BatchId> {
     let step = |name: &str, after: &[&str], each: Option<&str>| {
         let words = vec![Word(vec![if after.is_empty() { Piece::In } else { Piece::Inputs }])];
         let mut spec = Spec::new(String::new(), ClassId { name: "process".into(), version: 1 });
-        spec.template =
-            postcard::to_extend(&Command { words, ..Command::default() }, Vec::new()).unwrap().into();
+        spec.template = postcard::to_vec(&Command { words, ..Command::default() }).unwrap().into();
         let after = after.iter().map(ToString::to_string).collect();
         StepPlan { name: name.to_owned(), after, each: each.map(Into::into), spec }
     };

@@ -42,8 +42,8 @@ fn profile(keys: &SecretValues) -> &[u8] {
 /// Returns the content that stands for one version of an object, also in the cache key of its item.
 fn handle_of(location: &str, Object { key, len, version }: &Object) -> Content {
     let identity = match version {
-        Version::Etag(etag) => postcard::to_allocvec(&(location, key, etag)),
-        Version::Modified(seconds) => postcard::to_allocvec(&(location, key, "", seconds)),
+        Version::Etag(etag) => postcard::to_vec(&(location, key, etag)),
+        Version::Modified(seconds) => postcard::to_vec(&(location, key, "", seconds)),
     };
     let hash = blake3::derive_key("phalanx s3 object 1", &identity.unwrap_or_default());
     Content::external(*len, std::array::from_fn(|at| hash[at]))

@@ -516,7 +516,8 @@ impl Bridge {
     /// Returns the pieces of one of a batch's uploads, or none if there is no such upload.
     async fn upload(&self, from: &Connection, id: BatchId, path: &str) -> Result<Vec<Bytes>, BatchError> {
         let status = self.batches.status(id, Duration::ZERO).await?;
-        let Command { uploads, .. } = postcard::from_bytes(&status.spec.template).map_err(invalid)?;
+        let Command { uploads, .. } = postcard::from_bytes(&status.spec.template)
+            .map_err(|_| invalid("the batch has no valid command"))?;
         let content = uploads.into_iter().find(|it| it.path == path).map(|it| it.content).unwrap_or_default();
         load(from, id, &content).await
     }
@@ -583,7 +584,7 @@ impl Bridge {
         let secrets = settings.secrets.iter().map(|(variable, source)| SecretRef::new(variable, source));
         let defaults = Spec::new(settings.name, ClassId { name: CLASS.into(), version: 1 });
         let mut spec = Box::new(Spec {
-            template: postcard::to_extend(&command, Vec::new()).map_err(invalid)?.into(),
+            template: postcard::to_vec(&command).map_err(invalid)?.into(),
             needs: settings.needs.parse().map_err(invalid)?,
             lease: is_leased.then_some(LEASE),
             max_running: settings.max_running,

@@ -15,7 +15,7 @@ use crate::staging::part::Part;
 use crate::staging::source::{SourceOptions, input_path};
 
 fn add(digest: &mut Hasher, value: impl Serialize) {
-    digest.update(&postcard::to_extend(&value, Vec::new()).unwrap_or_default());
+    digest.update(&postcard::to_vec(&value).unwrap_or_default());
 }
 
 fn shortened(digest: &Hasher) -> [u8; 16] {

@@ -239,7 +239,7 @@ impl Manifest {
 
     /// Serializes the manifest for sending.
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(&self.entries).unwrap_or_default()
+        postcard::to_vec(&self.entries).unwrap_or_default()
     }
 
     /// Deserializes and validates a manifest. The entry limit is checked before any entry is decoded.

@@ -52,7 +52,7 @@ pub(super) struct ReadRequest {
 impl ReadRequest {
     fn to_note(self) -> Vec<u8> {
         let mut note = vec![NOTE_VERSION];
-        note.extend(postcard::to_stdvec(&self).unwrap_or_default());
+        note.extend(postcard::to_vec(&self).unwrap_or_default());
         note
     }
 
@@ -85,6 +85,6 @@ mod tests {
             (None, None, None)
         );
         let end = End { exit: Exit::Signal(9), stdout_bytes: 300, stderr_bytes: 1 };
-        assert_eq!(postcard::to_stdvec(&end).unwrap(), [1, 18, 0xac, 0x02, 1]);
+        assert_eq!(postcard::to_vec(&end).unwrap(), [1, 18, 0xac, 0x02, 1]);
     }
 }

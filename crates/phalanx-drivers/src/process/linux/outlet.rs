@@ -37,7 +37,7 @@ impl Outlet {
     /// Writes the final record, which holds the program's exit status, and closes the pipe.
     pub(super) fn end(&self, ended: &Ended) {
         let &Ended { exit, stdout_bytes, stderr_bytes, .. } = ended;
-        let end = postcard::to_stdvec(&End { exit, stdout_bytes, stderr_bytes }).unwrap_or_default();
+        let end = postcard::to_vec(&End { exit, stdout_bytes, stderr_bytes }).unwrap_or_default();
         let mut pipe = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         write(&mut pipe, &record(Kind::End, &end));
         *pipe = None;

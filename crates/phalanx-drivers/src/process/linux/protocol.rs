@@ -209,7 +209,7 @@ impl Ended {
 
 /// Encodes a message as a length-prefixed frame.
 pub(super) fn encode<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
-    let body = postcard::to_stdvec(message).map_err(io::Error::other)?;
+    let body = postcard::to_vec(message).map_err(io::Error::other)?;
     let length = u32::try_from(body.len()).ok().filter(|_| body.len() <= FRAME_BYTES_MAX);
     let length = length.ok_or_else(|| io::Error::other("the message exceeds the maximum frame size"))?;
     Ok([&length.to_le_bytes()[..], &body].concat())
@@ -243,7 +243,7 @@ pub(super) fn take<T: DeserializeOwned>(buffer: &mut BytesMut) -> io::Result<Opt
 /// Decodes a message. Trailing fields that an older writer did not know become `None`, `false` or empty.
 pub(super) fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
     let padded = |_| postcard::from_bytes(&[body, &[0; ADDED_BYTES_MAX]].concat());
-    postcard::from_bytes(body).or_else(padded).map_err(io::Error::other)
+    postcard::from_bytes(body).or_else(padded).map_err(|_| io::Error::other("a message is malformed"))
 }
 
 fn frame_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {

@@ -61,7 +61,7 @@ impl Record {
     /// Writes the record atomically. It is not synced, because no program survives a machine failure.
     pub(super) fn write(&self, directory: &Path) -> io::Result<()> {
         let mut bytes = vec![VERSION];
-        bytes.extend(postcard::to_stdvec(self).map_err(io::Error::other)?);
+        bytes.extend(postcard::to_vec(self).map_err(io::Error::other)?);
         let temporary = directory.join("kept.new");
         private::create(&temporary)?.write_all(&bytes)?;
         fs::rename(temporary, directory.join(KEPT))

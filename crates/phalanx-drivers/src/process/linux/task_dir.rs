@@ -98,7 +98,7 @@ pub(super) fn write_end(directory: &Path, ended: &Ended) -> io::Result<()> {
     // Truncating first would release the reserved space.
     let file = private::options().write(true).create(true).truncate(false).open(&temporary)?;
     let overwrite = |ended: &Ended| {
-        let bytes = postcard::to_stdvec(ended).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(ended).map_err(io::Error::other)?;
         file.write_all_at(&bytes, 0)?;
         file.set_len(bytes.len() as u64)
     };

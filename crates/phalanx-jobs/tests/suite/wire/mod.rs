@@ -143,7 +143,7 @@ fn each_kind_and_each_reason_is_recorded() {
         assert!(recorded().iter().any(|frame| frame.kind == rule.kind as u8), "{:?}", rule.kind);
     }
     let mut tags: Vec<String> =
-        samples::reasons().iter().map(|reason| hex(&postcard::to_stdvec(reason).unwrap()[..1])).collect();
+        samples::reasons().iter().map(|reason| hex(&postcard::to_vec(reason).unwrap()[..1])).collect();
     tags.dedup();
     assert_eq!(tags.len(), 25, "the samples should contain every reason, in wire order");
     assert!(

@@ -229,6 +229,6 @@ mod tests {
         let at = |revision, serial| Position { revision, serial };
         let assigned = [(boot, [(5, at(6, 7))].into())].into();
         let progress = Progress { cursor: at(1, 2), ticket: 3, assigned, returned: [at(8, 9)].into() };
-        assert_eq!(postcard::to_stdvec(&progress).unwrap(), bytes);
+        assert_eq!(postcard::to_vec(&progress).unwrap(), bytes);
     }
 }

@@ -232,7 +232,7 @@ pub(super) fn chunk_key(number: u64) -> String {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_extend(value, vec![FORMAT_VERSION])
+    postcard::serialize_with_flavor(value, vec![FORMAT_VERSION])
         .expect("integers, bytes and strings always serialize")
         .into()
 }

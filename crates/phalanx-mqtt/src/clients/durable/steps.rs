@@ -93,7 +93,7 @@ impl Durable {
         {
             return Step { will_of: Some(Box::new(record.clone())), record: Some(record), action };
         }
-        Step::new(Some(record).filter(|_| !is_over), action)
+        Step::new((!is_over).then_some(record), action)
     }
 
     /// Plans the write of a session that has no connection to this process, if this node is responsible.

@@ -143,7 +143,7 @@ pub(crate) struct WireDelivery {
 }
 
 pub(crate) fn encode(message: &impl Serialize) -> Bytes {
-    let bytes = postcard::to_extend(message, vec![FORMAT_VERSION]);
+    let bytes = postcard::serialize_with_flavor(message, vec![FORMAT_VERSION]);
     bytes.expect("integers, bytes and strings always serialize").into()
 }
 

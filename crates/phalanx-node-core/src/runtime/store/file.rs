@@ -138,7 +138,7 @@ impl FileStore {
     /// or is in use by another process.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
         let open_file = |path: &Path| {
-            let file = FileBackend::new(permissions::open(path)?).map_err(io::Error::other)?;
+            let file = FileBackend::new(permissions::open(path)?);
             Ok(Box::new(file) as Box<dyn StorageBackend>)
         };
         Ok(Self::with_opener(path.as_ref(), Box::new(open_file))?)

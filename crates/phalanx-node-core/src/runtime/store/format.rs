@@ -85,7 +85,7 @@ fn save_copy(source: &WriteTransaction, path: &Path) -> Result<(), Error> {
     let file = permissions::open(&partial)?;
     // An interrupted attempt may have left the file behind.
     file.set_len(0)?;
-    let database = Database::builder().create_with_backend(FileBackend::new(file)?)?;
+    let database = Database::builder().create_with_backend(FileBackend::new(file))?;
     let transaction = database.begin_write()?;
     let mut copy = transaction.open_table(VALUES_1)?;
     for row in source.open_table(VALUES_1)?.iter()? {

@@ -47,10 +47,10 @@ impl HeldFile {
         self.1.as_ref().is_some_and(|reserve| reserve.release_for(error))
     }
 
-    fn retry_if_full(&self, write: impl Fn() -> io::Result<()>) -> io::Result<()> {
+    fn retry_if_full(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
         loop {
             match write() {
-                Err(error) if self.frees_space_for(&error) => {}
+                Err(BackendError::Io(error)) if self.frees_space_for(&error) => {}
                 result => return result,
             }
         }
@@ -76,7 +76,7 @@ impl HeldFile {
 
     /// Truncates the file to zero length.
     pub(super) fn clear(&self) -> io::Result<()> {
-        self.0.file.set_len(0)
+        Ok(self.0.file.set_len(0)?)
     }
 }
 
@@ -103,33 +103,34 @@ impl Drop for Inner {
 }
 
 impl StorageBackend for HeldFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.0.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.0.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.retry_if_full(|| self.0.file.set_len(len))
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         // A second sync could succeed although the data is lost, so the space serves the reopened database.
-        self.0.file.sync_data().inspect_err(|error| {
+        let synced = self.0.file.sync_data().map_err(io::Error::from).inspect_err(|error| {
             self.frees_space_for(error);
             if let Some(path) = &self.0.path {
                 evict_from_page_cache(path);
             }
-        })
+        });
+        Ok(synced?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.retry_if_full(|| self.0.file.write(offset, data))
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         Ok(())
     }
 

@@ -52,7 +52,7 @@ impl ServiceFiles {
         let backend: Box<dyn StorageBackend> = match &path {
             Some(path) => {
                 let file = permissions::create_durably(path).map_err(at(path))?;
-                Box::new(FileBackend::new(file).map_err(io::Error::other)?)
+                Box::new(FileBackend::new(file))
             }
             None => Box::new(self.blocks(self.take_slot(number)?)?),
         };
@@ -111,7 +111,7 @@ impl ServiceFiles {
             return file_system(directory).or_else(|| file_system(directory.parent()?));
         }
         let lengths = (0..self.slots().ok()?.len()).map(|slot| self.blocks(slot)?.len());
-        let used = lengths.sum::<io::Result<u64>>().ok()?;
+        let used = lengths.sum::<Result<u64, _>>().ok()?;
         let capacity = self.store.file_capacity();
         Some((capacity.saturating_sub(used), capacity))
     }
@@ -119,11 +119,13 @@ impl ServiceFiles {
     /// Returns the file in each slot. A store cannot delete values, so files reuse the names of removed ones.
     fn slots(&self) -> io::Result<Vec<Option<u64>>> {
         let bytes = self.store.read(&self.name).map_err(io::Error::other)?;
-        bytes.map_or(Ok(Vec::new()), |bytes| postcard::from_bytes(&bytes).map_err(io::Error::other))
+        bytes.map_or(Ok(Vec::new()), |bytes| {
+            postcard::from_bytes(&bytes).map_err(|_| io::Error::other("the list of files is malformed"))
+        })
     }
 
     fn write_slots(&self, slots: &[Option<u64>]) -> io::Result<()> {
-        let bytes = postcard::to_allocvec(slots).map_err(io::Error::other)?;
+        let bytes = postcard::to_vec(slots).map_err(io::Error::other)?;
         self.store.write(&self.name, &bytes).map_err(io::Error::other)
     }
 

@@ -7,8 +7,8 @@ use std::{fmt, io};
 
 use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::internal::Disk;
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::held_file::HeldFile;
 use super::{Store, file, permissions};
@@ -29,9 +29,7 @@ impl StateDisk {
 
     fn file_at(&self, path: Option<PathBuf>, name: &str) -> io::Result<HeldFile> {
         let backend: Box<dyn StorageBackend> = match &path {
-            Some(path) => Box::new(
-                FileBackend::new(permissions::open(path).map_err(at(path))?).map_err(io::Error::other)?,
-            ),
+            Some(path) => Box::new(FileBackend::new(permissions::open(path).map_err(at(path))?)),
             None => Box::new(Blocks::open(self.0.clone(), name.to_owned())?),
         };
         Ok(HeldFile::new(backend, path).with_reserve(self.0.state_path()))
@@ -75,7 +73,7 @@ impl Disk for StateDisk {
     fn set_aside(&self) -> io::Result<()> {
         match self.0.state_path() {
             Some(path) => file::move_aside(&path).map(drop),
-            None => self.file().and_then(|file| file.clear().and_then(|()| file.sync_data())),
+            None => self.file().and_then(|file| file.clear().and_then(|()| Ok(file.sync_data()?))),
         }
     }
 
@@ -86,7 +84,7 @@ impl Disk for StateDisk {
         };
         let (partial, path) = (state.with_added_extension("partial"), state.with_added_extension(name));
         let saved = permissions::open(&partial)
-            .and_then(|file| fill(&FileBackend::new(file).map_err(io::Error::other)?, bytes))
+            .and_then(|file| fill(&FileBackend::new(file), bytes))
             .and_then(|()| std::fs::rename(&partial, &path));
         // A partial file would keep a full disk full.
         saved.inspect_err(|_| drop(std::fs::remove_file(&partial))).map_err(at(&path))?;
@@ -169,14 +167,14 @@ fn pieces(offset: u64, length: usize) -> impl Iterator<Item = (u64, usize, std::
 }
 
 impl StorageBackend for Blocks {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         Ok(self.unsynced().length)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         let unsynced = self.unsynced();
         if offset + out.len() as u64 > unsynced.length {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
         }
         for (number, start, part) in pieces(offset, out.len()) {
             out[part.clone()].copy_from_slice(&self.block(&unsynced, number)?[start..][..part.len()]);
@@ -184,7 +182,7 @@ impl StorageBackend for Blocks {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let mut unsynced = self.unsynced();
         for (number, start, part) in pieces(offset, data.len()) {
             let mut block = self.block(&unsynced, number)?;
@@ -195,7 +193,7 @@ impl StorageBackend for Blocks {
         Ok(())
     }
 
-    fn set_len(&self, length: u64) -> io::Result<()> {
+    fn set_len(&self, length: u64) -> Result<(), BackendError> {
         let mut unsynced = self.unsynced();
         // A store cannot delete a value, so the blocks that are cut off become empty.
         for (number, start, _) in pieces(length, unsynced.length.saturating_sub(length) as usize) {
@@ -206,7 +204,7 @@ impl StorageBackend for Blocks {
         Ok(())
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut unsynced = self.unsynced();
         // In this order, no block beyond the stored length is ever non-empty.
         if unsynced.length > unsynced.stored_length {

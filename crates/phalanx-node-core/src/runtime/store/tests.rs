@@ -11,7 +11,9 @@ use std::sync::{Arc, LazyLock};
 
 use proptest::prelude::*;
 use redb::backends::{FileBackend, InMemoryBackend};
-use redb::{BackendError, Database, ReadableDatabase, StorageBackend, TableDefinition, TableError};
+use redb::{
+    BackendError, Database, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition, TableError,
+};
 
 use super::file::{FileStore, FileStoreError};
 use super::{MemoryStore, Store, StoreError};
@@ -83,38 +85,38 @@ impl FaultyBackend {
         self.check()?;
         let decrement =
             |remaining| if remaining == UNLIMITED { Some(remaining) } else { u32::checked_sub(remaining, 1) };
-        let taken = self.disk.remaining_ops.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement);
+        let taken = self.disk.remaining_ops.try_update(Ordering::Relaxed, Ordering::Relaxed, decrement);
         taken.map(drop).map_err(|_| io::ErrorKind::StorageFull.into())
     }
 }
 
 impl StorageBackend for FaultyBackend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.check()?;
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.check()?;
         self.file.read(offset, out)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.consume_op()?;
         self.file.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         self.consume_op()?;
         self.file.sync_data()
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.consume_op()?;
         self.file.write(offset, data)
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -194,7 +196,7 @@ fn store_stays_locked_while_disk_is_full() {
     let file = path.clone();
     let store = disk.store(&path, move || {
         let file = fs::File::options().read(true).write(true).create(true).truncate(false).open(&file);
-        Arc::new(FileBackend::new(file.unwrap()).unwrap())
+        Arc::new(FileBackend::new(file.unwrap()))
     });
     store.write("a", b"1").unwrap();
     disk.set_remaining_ops(20);
@@ -275,7 +277,7 @@ fn partially_created_store_is_recreated() {
         disk.set_remaining_ops(remaining_ops);
         let open = move |_: &Path| {
             let file = fs::File::options().read(true).write(true).create(true).truncate(false).open(&file)?;
-            let file = Arc::new(FileBackend::new(file).unwrap());
+            let file = Arc::new(FileBackend::new(file));
             Ok(Box::new(FaultyBackend { file, disk: disk.clone(), number: 0 }) as Box<dyn StorageBackend>)
         };
         // Creation may or may not succeed before the disk fills up.

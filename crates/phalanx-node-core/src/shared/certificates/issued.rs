@@ -67,7 +67,7 @@ pub(super) struct Issued {
 }
 
 pub(super) fn encode(value: &impl Serialize) -> Bytes {
-    postcard::to_stdvec(value).expect("claims are made of numbers and strings, which always encode").into()
+    postcard::to_vec(value).expect("claims are made of numbers and strings, which always encode").into()
 }
 
 /// Whether a token or an invitation is accepted.

@@ -216,11 +216,11 @@ impl Record {
 
     pub(super) fn encode(&self) -> Bytes {
         let bytes = if self.terms != Terms::default() {
-            postcard::to_extend(&(self, &self.origin, self.terms), vec![FORMAT])
+            postcard::serialize_with_flavor(&(self, &self.origin, self.terms), vec![FORMAT])
         } else if self.origin == Origin::default() {
-            postcard::to_extend(self, vec![FORMAT])
+            postcard::serialize_with_flavor(self, vec![FORMAT])
         } else {
-            postcard::to_extend(&(self, &self.origin), vec![FORMAT])
+            postcard::serialize_with_flavor(&(self, &self.origin), vec![FORMAT])
         };
         bytes.expect("a record is made of numbers and strings, which always encode").into()
     }

@@ -67,7 +67,7 @@ impl Certificates {
     ) -> Result<(String, OperatorToken), CertificateChangeError> {
         let until_unix_ms = self.until(life.min(Self::TOKEN_LIFE_MAX));
         let token = OperatorToken { name: name.clone(), rights: permissions, issued_unix_ms, until_unix_ms };
-        let mut bytes = postcard::to_stdvec(&token).map_err(|_| CertificateError::Malformed)?;
+        let mut bytes = postcard::to_vec(&token).map_err(|_| CertificateError::Malformed)?;
         let seal = self.credential.seal(&self.cluster).map_err(CertificateError::from)?;
         let sealed = seal.seal(&[LABEL, &bytes].concat()).ok_or(CertificateError::NoKey)?;
         bytes.extend_from_slice(&sealed);
@@ -94,7 +94,6 @@ impl Certificates {
 
     /// Returns a function that reports whether the node's secrets have changed since it was last called.
     #[doc(hidden)]
-    #[must_use]
     pub fn watch_secrets(&self) -> Box<dyn FnMut() -> bool + Send> {
         let mut changes = self.credential.changes();
         // An exhausted task budget must not hide a change.

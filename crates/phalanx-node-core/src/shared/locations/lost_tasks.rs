@@ -52,7 +52,9 @@ impl Record {
         }
 
         let stored: Stored = callers.into_iter().collect();
-        postcard::to_extend(&stored, vec![FORMAT]).expect("names and numbers always encode").into()
+        postcard::serialize_with_flavor(&stored, vec![FORMAT])
+            .expect("names and numbers always encode")
+            .into()
     }
 
     fn decode(bytes: &[u8], written_unix_ms: u64) -> Option<Self> {

@@ -94,7 +94,7 @@ fn with_earlier(address: Bytes, earlier: &[Order]) -> Bytes {
     let start = if address.is_empty() { vec![NO_ADDRESS] } else { address.into() };
     let earlier: Vec<(u64, u64)> =
         earlier.iter().map(|Order(generation, fence)| (*generation, *fence)).collect();
-    postcard::to_extend(&earlier, start).expect("numbers always encode").into()
+    postcard::serialize_with_flavor(&earlier, start).expect("numbers always encode").into()
 }
 
 impl From<Entry<'_>> for Location {
@@ -452,7 +452,7 @@ impl Records {
                 HostedChange::Began(worker) => {
                     let order = order_of(worker.generation, worker.fence);
                     let address =
-                        address_of(&worker.node).and_then(|address| postcard::to_stdvec(&address).ok());
+                        address_of(&worker.node).and_then(|address| postcard::to_vec(&address).ok());
                     let value = Some(address.map(Bytes::from).unwrap_or_default());
                     writes.push(Ordered { key: key_of(&worker.node), order, value });
                 }

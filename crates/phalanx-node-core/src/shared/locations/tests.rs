@@ -259,7 +259,7 @@ fn pending_removals_are_capped() {
 
 #[test]
 fn earlier_grants_follow_the_address_that_older_versions_read() {
-    let address = postcard::to_stdvec(&SocketAddr::from(([10, 0, 0, 1], 7))).unwrap();
+    let address = postcard::to_vec(&SocketAddr::from(([10, 0, 0, 1], 7))).unwrap();
     let with_address = with_earlier(address.into(), &[Order(5, 2)]);
     assert_eq!(with_address, [0, 10, 0, 0, 1, 7, 1, 5, 2][..]);
     assert!(postcard::from_bytes::<SocketAddr>(&with_address).is_ok());

@@ -42,7 +42,7 @@ const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 const ANNOUNCED_MAX: usize = 1_024;
 
 fn encode(release: Release) -> Vec<u8> {
-    postcard::to_stdvec(&(FORMAT, release)).expect("numbers always encode")
+    postcard::to_vec(&(FORMAT, release)).expect("numbers always encode")
 }
 
 fn decode(value: &[u8]) -> Option<Release> {

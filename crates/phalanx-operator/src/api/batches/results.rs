@@ -109,7 +109,6 @@ impl OutputReader {
     }
 
     /// Streams the verified bytes at these offsets. The bytes before them are read and discarded.
-    #[must_use]
     pub fn read(self, range: Range<u64>) -> BoxStream<'static, Result<Bytes, ApiError>> {
         let (sender, mut receiver) = mpsc::channel(1);
         // The task owns the store that the stream borrows, and ends once the receiver is dropped.

@@ -382,7 +382,7 @@ mod tests {
         ledger.pending[0].error = Some(DeliveryError { summary: "s".to_owned(), details: "d".to_owned() });
 
         let stored = b"\x01a\x07\x07\x01\x02\x03\x01\x01c\x01n\x01\x01i\x01k\x01n\0\x01t\x01\x01s\x01d";
-        assert_eq!(postcard::to_stdvec(&ledger).unwrap(), stored);
+        assert_eq!(postcard::to_vec(&ledger).unwrap(), stored);
         assert_eq!(postcard::from_bytes::<Ledger>(stored).unwrap(), ledger);
     }
 

@@ -38,7 +38,7 @@ fn now_ms(control: &Control) -> u64 {
 }
 
 fn encode(ledger: &Ledger) -> Vec<u8> {
-    postcard::to_extend(ledger, vec![FORMAT]).expect("numbers and strings always encode")
+    postcard::serialize_with_flavor(ledger, vec![FORMAT]).expect("numbers and strings always encode")
 }
 
 fn decode(value: &[u8]) -> Option<Ledger> {

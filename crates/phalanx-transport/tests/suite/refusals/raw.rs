@@ -33,7 +33,7 @@ impl RawEndpoint {
     }
 
     pub(crate) fn with_alpn(alpn: &[u8]) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(phalanx_base::crypto::provider());
         let listen = "127.0.0.1:0".parse().unwrap();
         let mut endpoint = Endpoint::server(server(&provider, alpn), listen).unwrap();
         endpoint.set_default_client_config(client(provider, alpn));
@@ -128,12 +128,12 @@ fn client(provider: Arc<CryptoProvider>, alpn: &[u8]) -> ClientConfig {
 
 /// Returns a TLS client configuration for dialling over TCP.
 pub(crate) fn tls_client(alpn: &[u8]) -> Arc<rustls::ClientConfig> {
-    Arc::new(client_tls(Arc::new(rustls::crypto::ring::default_provider()), alpn))
+    Arc::new(client_tls(Arc::new(phalanx_base::crypto::provider()), alpn))
 }
 
 /// Returns a TLS server configuration for listening on TCP.
 pub(crate) fn tls_server(alpn: &[u8]) -> Arc<rustls::ServerConfig> {
-    Arc::new(server_tls(&Arc::new(rustls::crypto::ring::default_provider()), alpn))
+    Arc::new(server_tls(&Arc::new(phalanx_base::crypto::provider()), alpn))
 }
 
 fn client_tls(provider: Arc<CryptoProvider>, alpn: &[u8]) -> rustls::ClientConfig {

@@ -355,7 +355,7 @@ fn finish_items(
         let mut is_fresh = false;
         if let Some((tree, input)) = program {
             let exited = tree.wait_for_leader().and_then(|status| {
-                let out = Some(&*workspace.out).filter(|_| status.success() || workspace.is_pool);
+                let out = (status.success() || workspace.is_pool).then_some(&*workspace.out);
                 let straggler = background.wait(out, workspace.is_pool);
                 // Asking the kernel first saves a scan of `/proc` for most items.
                 if has_children() && !sweep() {

@@ -348,7 +348,7 @@ fn open(policy: &Policy) -> io::Result<Directory> {
 }
 
 fn path(policy: &Policy, kind: &str, key: &impl serde::Serialize) -> PathBuf {
-    let hash = blake3::hash(&postcard::to_extend(key, Vec::new()).expect("a vector has no size limit"));
+    let hash = blake3::hash(&postcard::to_vec(key).expect("a vector has no size limit"));
     directory(policy).join(format!("{kind}-{:.32}", hash.to_hex().as_str()))
 }
 
