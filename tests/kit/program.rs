@@ -27,7 +27,7 @@ pub fn program() -> PathBuf {
 
     let locate = || {
         let test = std::env::current_exe().expect("the test executable's path should be available");
-        let directory = test.parent().and_then(Path::parent).expect("tests should be in target/PROFILE/deps");
+        let directory = test.ancestors().nth(5).expect("tests should be in PROFILE/build/PACKAGE/HASH/out");
         build(directory).map(|()| directory.join("phalanx"))
     };
     PROGRAM.get_or_init(locate).clone().unwrap_or_else(|error| panic!("cannot build phalanx: {error}"))
