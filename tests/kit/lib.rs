@@ -33,3 +33,7 @@ pub use relay::Relay;
 pub use shared::shared;
 pub use story::{Story, StoryHandler, StoryRequest, StoryTask};
 pub use wait::{DEADLINE, first, known_result, soon, until, within};
+
+// Only the test `released` uses the simulator, but a dev-dependency cannot be optional.
+#[cfg(feature = "released")]
+use phalanx_sim as _;

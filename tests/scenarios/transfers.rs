@@ -1,7 +1,6 @@
 //! Transfers to a task: the worker counts and hashes the bytes that arrive, and both ends get an error if the
 //! transfer fails.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
@@ -58,7 +57,7 @@ async fn two_transfers_to_one_task_run_concurrently() {
         let tail = Bytes::from(first[MEGABYTE..].to_vec());
         let wait = stream::once(async move {
             let _ = second_done.await;
-            Ok::<Bytes, Infallible>(tail)
+            Ok::<Bytes, !>(tail)
         });
         let chunks = stream::iter([Ok(head)]).chain(wait);
         let (one, two) = soon("both transfers complete", async {
@@ -108,7 +107,7 @@ async fn task_gets_error_when_sender_fails_or_is_dropped() {
         let first = Bytes::from(content(9, 4 * MEGABYTE));
         let rest = stream::once(async move {
             let _ = begun.send(());
-            std::future::pending::<Result<Bytes, Infallible>>().await
+            std::future::pending::<Result<Bytes, !>>().await
         });
         let chunks = stream::iter([Ok(first)]).chain(rest);
         tokio::select! {
@@ -143,7 +142,7 @@ async fn transfer_to_moved_worker_arrives_once() {
         let polled = AtomicUsize::new(0);
         let chunks = stream::iter((0..4).map(|number| content(number, MEGABYTE))).map(|chunk| {
             polled.fetch_add(1, Ordering::Relaxed);
-            Ok::<Bytes, Infallible>(chunk.into())
+            Ok::<Bytes, !>(chunk.into())
         });
         let sent = soon("the transfer completes", task.send(chunks)).await.unwrap();
         assert_eq!((sent.bytes, polled.into_inner()), (4 << 20, 4));
@@ -164,7 +163,7 @@ async fn task_gets_error_when_sending_control_node_is_lost() {
     let first = Bytes::from(content(9, 4 * MEGABYTE));
     let rest = stream::once(async move {
         let _ = begun.send(());
-        std::future::pending::<Result<Bytes, Infallible>>().await
+        std::future::pending::<Result<Bytes, !>>().await
     });
     let sending = tokio::spawn({
         let task = task.clone();

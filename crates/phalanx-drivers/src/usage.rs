@@ -1,6 +1,5 @@
 //! Measures the CPU and memory usage of a running program or container, and reports it to the worker.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ pub(crate) struct Sample {
 }
 
 /// A future that reports a task's usage until it is dropped.
-pub(crate) type Reporter<'a> = Pin<Box<dyn Future<Output = Infallible> + Send + 'a>>;
+pub(crate) type Reporter<'a> = Pin<Box<dyn Future<Output = !> + Send + 'a>>;
 
 /// Returns a future that periodically calls `sample`. If that fails or hangs, the usage becomes unknown.
 pub(crate) fn reporter<'a, C: JobClass, F: Future<Output = Option<Sample>> + Send>(

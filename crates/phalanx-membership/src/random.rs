@@ -3,8 +3,6 @@
 //! Gossip needs well-distributed numbers, not unpredictable ones. A seeded run must replay identically on
 //! every platform and with every dependency version, so the generator is implemented here.
 
-use std::convert::Infallible;
-
 use rand_core::TryRng;
 
 /// SplitMix64 (Steele, Lea, Flood: Fast Splittable Pseudorandom Number Generators, OOPSLA 2014).
@@ -30,17 +28,17 @@ impl Random {
 }
 
 impl TryRng for Random {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         Ok((self.next() >> 32) as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(self.next())
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         for chunk in bytes.chunks_mut(8) {
             let block = self.next().to_le_bytes();
             for (byte, random) in chunk.iter_mut().zip(block) {

@@ -1,6 +1,5 @@
 //! Server-sent event streams, with one line of JSON per message and keep-alive comments while idle.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::Body;
@@ -72,7 +71,7 @@ pub(crate) fn send(
                 return None;
             }
         }
-        Some((Ok::<_, Infallible>(Bytes::from(text)), (messages, session, permit, check_at)))
+        Some((Ok::<_, !>(Bytes::from(text)), (messages, session, permit, check_at)))
     });
     let headers = [
         (header::CONTENT_TYPE, "text/event-stream"),

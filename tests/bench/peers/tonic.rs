@@ -1,7 +1,6 @@
 //! The gRPC baseline: unary calls over a pool of TLS channels, using tonic. The code mirrors what tonic would
 //! generate, so that the build does not need `protoc`.
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -55,10 +54,10 @@ struct EchoServer;
 
 impl Service<http::Request<Body>> for EchoServer {
     type Response = http::Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Self::Response, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Self::Response, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

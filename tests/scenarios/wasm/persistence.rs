@@ -1,6 +1,5 @@
 //! Pushed modules survive a restart, and an interrupted push leaves nothing behind.
 
-use std::convert::Infallible;
 use std::fs;
 
 use bytes::Bytes;
@@ -54,7 +53,7 @@ async fn interrupted_push_leaves_nothing() {
         let first = source.slice(..3 << 20);
         let rest = stream::once(async move {
             let _ = begun.send(());
-            std::future::pending::<Result<Bytes, Infallible>>().await
+            std::future::pending::<Result<Bytes, !>>().await
         });
         tokio::select! {
             biased;

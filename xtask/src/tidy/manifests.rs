@@ -69,7 +69,9 @@ fn check_package(package: &Layout<'_>) -> Vec<Violation> {
         }
         _ => {}
     }
-    if value(package.manifest, "lints", "workspace") != Some("true") {
+    // A package cannot both inherit lints and allow one, and this one has no code besides its unused dependencies.
+    let has_code = package.name != "workspace-hack";
+    if has_code && value(package.manifest, "lints", "workspace") != Some("true") {
         messages.push("`[lints] workspace = true` is missing: all packages use the same lints".to_owned());
     }
     let location = format!("{}/Cargo.toml", package.directory);

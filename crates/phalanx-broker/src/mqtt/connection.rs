@@ -1,6 +1,5 @@
 //! One MQTT client's connection: authenticates the client, then forwards its packets to the service.
 
-use std::convert::Infallible;
 use std::fmt::Display;
 use std::future::pending;
 use std::io;
@@ -139,12 +138,7 @@ impl Acceptor {
     }
 
     /// Notifies the service if a client gives up while it waits for its session.
-    async fn watch_pending(
-        &self,
-        connection: ConnectionId,
-        client: String,
-        incoming: &mut Incoming,
-    ) -> Infallible {
+    async fn watch_pending(&self, connection: ConnectionId, client: String, incoming: &mut Incoming) -> ! {
         if incoming.is_abandoned().await {
             let _ = self.inbox.send(Input::Abandoned(connection, client).into()).await;
         }

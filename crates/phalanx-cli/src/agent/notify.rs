@@ -1,6 +1,5 @@
 //! Delivers the cluster's notices with the program in the key `notify`.
 
-use std::convert::Infallible;
 use std::path::Path;
 
 use futures_util::future::BoxFuture;
@@ -26,7 +25,7 @@ pub(super) fn check(path: Option<&Path>) -> Result<(), Failure> {
     )))
 }
 
-pub(super) async fn run(node: &Operated, path: Option<&Path>) -> Infallible {
+pub(super) async fn run(node: &Operated, path: Option<&Path>) -> ! {
     let (Operated::Control(control), Some(path)) = (node, path) else { std::future::pending::<!>().await };
 
     if let Err(failure) = check(Some(path)) {

@@ -1,6 +1,5 @@
 //! Stores the setting `enforce-ownership` in the cluster state, so that no control node can lack it.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use phalanx_operator::Operated;
@@ -9,7 +8,7 @@ use tokio::time::sleep;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Writes `false` once. Writes `true` again whenever it is lost, such as to a restore or to another node's `false`.
-pub(super) async fn maintain(node: &Operated, setting: Option<bool>) -> Infallible {
+pub(super) async fn maintain(node: &Operated, setting: Option<bool>) -> ! {
     if let (Operated::Control(control), Some(is_enforced)) = (node, setting) {
         let (certificates, mut status) = (control.certificates(), control.records().status());
         while status.wait_for(|status| status.has_quorum).await.is_ok() {

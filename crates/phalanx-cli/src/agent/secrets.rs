@@ -1,7 +1,6 @@
 //! Watches the node's secret file and reloads it when it changes, so that a cluster's secret can be rotated
 //! without a restart.
 
-use std::convert::Infallible;
 use std::fs;
 use std::future::pending;
 use std::os::unix::fs::MetadataExt;
@@ -57,7 +56,7 @@ impl SecretFile {
     /// Reloads the secret file whenever it changes. If loading fails, the node keeps its current secrets and
     /// retries every second, even if the file appears unchanged. The retries are needed because a repair such
     /// as `chown` does not change the file's [`Fingerprint`].
-    pub(super) async fn follow(mut self, node: &Node) -> Infallible {
+    pub(super) async fn follow(mut self, node: &Node) -> ! {
         let Some(path) = self.source.file().map(Path::to_owned) else { pending::<!>().await };
         let mut seen = self.last_read;
         loop {

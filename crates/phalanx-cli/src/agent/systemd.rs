@@ -5,7 +5,6 @@
 //! (systemd.service(5), `Type=notify`). The cluster may be unreachable for days, so `READY=1` does not depend
 //! on the node's state. Without a service manager, these functions do nothing.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use phalanx_operator::Operated;
@@ -48,7 +47,7 @@ pub(super) fn stopping(reason: &str) {
 /// Keeps extending the service's stop timeout, because a job's `stop-grace` may exceed `TimeoutStopSec`. The
 /// shutdown is still bounded: each of its steps has its own time limit, and an agent that hangs completely
 /// sends no more extensions.
-pub(super) async fn extend_stop_timeout() -> Infallible {
+pub(super) async fn extend_stop_timeout() -> ! {
     loop {
         sleep(EXTENSION_INTERVAL).await;
         notify(&[NotifyState::ExtendTimeoutUsec(EXTENSION_USEC)]);

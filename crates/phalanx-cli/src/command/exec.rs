@@ -1,6 +1,5 @@
 //! `phalanx exec`: runs a program on a worker as if it were local.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use clap::Args;
@@ -89,7 +88,7 @@ impl Arguments {
 }
 
 /// Resizes the program's terminal whenever the local terminal is resized.
-async fn follow_size(terminal: Option<&mut Terminal>, program: &Program) -> Infallible {
+async fn follow_size(terminal: Option<&mut Terminal>, program: &Program) -> ! {
     let Some(terminal) = terminal else { std::future::pending::<!>().await };
     loop {
         let size = terminal.resized().await;

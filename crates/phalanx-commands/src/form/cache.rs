@@ -1,6 +1,5 @@
 //! The setting that turns the result cache on.
 
-use std::convert::Infallible;
 use std::str::FromStr;
 
 use phalanx_batch::internal::CacheSalt;
@@ -18,9 +17,9 @@ pub enum CacheSetting {
 }
 
 impl FromStr for CacheSetting {
-    type Err = Infallible;
+    type Err = !;
 
-    fn from_str(text: &str) -> Result<Self, Infallible> {
+    fn from_str(text: &str) -> Result<Self, !> {
         Ok(match &*text.to_ascii_lowercase() {
             "true" | "yes" | "on" => Self::Switch(true),
             "false" | "no" | "off" | "0" => Self::Switch(false),

@@ -68,8 +68,7 @@ pub struct Source {
     pub columns: Vec<String>,
     /// The number of values of each item.
     pub width: usize,
-    /// The directory of the files to send. Each item has a relative name, and a placeholder for the content. See
-    /// [`input_path`].
+    /// The directory of the files to send. Each item has a relative name, and a placeholder for the content.
     pub root: Option<PathBuf>,
     /// The directory and the selection of `--each`, if its files are sent.
     pub directory: Option<InputDirectory>,

@@ -2,7 +2,6 @@
 //!
 //! openraft reaches its runtime through static functions. They find the node through a task-local [`Scope`].
 
-use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::sync::Arc;
 use std::time::Duration;
@@ -131,17 +130,17 @@ impl AsyncRuntime for Runtime {
 pub(super) struct Random(Scope);
 
 impl rand_core::TryRng for Random {
-    type Error = Infallible;
+    type Error = !;
 
-    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+    fn try_next_u32(&mut self) -> Result<u32, !> {
         self.try_next_u64().map(|bits| bits as u32)
     }
 
-    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+    fn try_next_u64(&mut self) -> Result<u64, !> {
         Ok(self.0.0.entropy.bits64())
     }
 
-    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
         self.0.0.entropy.fill(bytes);
         Ok(())
     }

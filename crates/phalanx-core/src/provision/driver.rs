@@ -6,7 +6,6 @@
 //! forgotten in a failover.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -109,7 +108,7 @@ pub(super) fn run<'a>(
     position: usize,
     prefixes: &'a [String],
     problems: &'a Problems,
-) -> BoxFuture<'a, Infallible> {
+) -> BoxFuture<'a, !> {
     let WorkerKind { provider, has_status, drainer, limits, workers } = kind;
     let traits = Traits { has_status, is_temporary: workers.is_temporary };
     let has_several = prefixes.len() > 1;
@@ -165,7 +164,7 @@ impl Drop for Provisioner<'_> {
 }
 
 impl Provisioner<'_> {
-    async fn serve(mut self, mut drained: mpsc::UnboundedReceiver<Drained>) -> Infallible {
+    async fn serve(mut self, mut drained: mpsc::UnboundedReceiver<Drained>) -> ! {
         let mut forgotten = self.control.subscribe_forgotten();
         let mut wanted = self.control.batch_supply().wanted();
         let mut surveys = interval(SURVEY_INTERVAL);

@@ -101,7 +101,7 @@ pub async fn load<E: Display>(
 ///
 /// Same as [`load`].
 pub async fn load_bytes(worker: &WorkerHandle, archive: impl Into<Bytes>) -> Result<Vec<String>, ImageError> {
-    let chunk: Result<Bytes, std::convert::Infallible> = Ok(archive.into());
+    let chunk: Result<Bytes, !> = Ok(archive.into());
     load(worker, stream::iter([chunk])).await
 }
 

@@ -1,6 +1,5 @@
 //! Health checks for a running container: a command inside it, or a probe of a host port.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::pin;
 use std::time::Duration;
@@ -151,7 +150,7 @@ impl HealthChecker<'_> {
     }
 
     /// Sends the stop signal, then kills the container after the grace period. Never returns.
-    async fn stop(&self) -> Infallible {
+    async fn stop(&self) -> ! {
         // If the signal is not delivered, the container is still killed below.
         let _ = self.control.kill(&self.control.stop_signal).await;
         sleep(GRACE).await;

@@ -8,7 +8,6 @@
     allow(dead_code, reason = "the process driver has the entry point of helper processes")
 )]
 
-use std::convert::Infallible;
 use std::future::pending;
 use std::io::{self, Read};
 use std::path::Path;
@@ -90,7 +89,7 @@ impl<'a> Watchdog<'a> {
     }
 
     /// Counts the timeout from now, and forwards each renewal of the lease.
-    pub(super) async fn follow(&mut self) -> Infallible {
+    pub(super) async fn follow(&mut self) -> ! {
         let started_ms = now_ms();
         loop {
             match (self.send(started_ms).await, self.task) {

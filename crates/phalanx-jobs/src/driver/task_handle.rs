@@ -403,7 +403,7 @@ impl<C: JobClass> TaskHandle<C> {
     /// # Errors
     /// Fails like [`TaskHandle::send`].
     pub async fn send_bytes(&self, bytes: impl Into<Bytes>) -> Result<Receipt, TransferError> {
-        let chunk: Result<Bytes, std::convert::Infallible> = Ok(bytes.into());
+        let chunk: Result<Bytes, !> = Ok(bytes.into());
         self.send(stream::iter([chunk])).await
     }
 

@@ -1,7 +1,5 @@
 //! The postcard encoding of messages.
 
-use std::convert::Infallible;
-
 use bytes::Bytes;
 use postcard::SerializerError;
 use serde::Serialize;
@@ -14,7 +12,7 @@ use super::{DecodeError, Frame, Kind};
 const SMALL_BYTES: usize = 512;
 
 /// Serializes a value with postcard.
-pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, SerializerError<Infallible, Infallible>> {
+pub(crate) fn to_bytes<T: Serialize>(value: &T) -> Result<Bytes, SerializerError<!, !>> {
     let mut small = [0; SMALL_BYTES];
     match postcard::to_slice(value, &mut small) {
         Ok(bytes) => Ok(Bytes::copy_from_slice(bytes)),

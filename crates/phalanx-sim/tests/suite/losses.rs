@@ -2,7 +2,6 @@
 //! The result must arrive as soon as the worker's owner detects the loss, or when the caller's retry timeout
 //! expires.
 
-use std::convert::Infallible;
 use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +141,7 @@ impl CallKind {
             Self::Send => {
                 let chunks = futures_util::stream::once(async {
                     sleep(WORK / 2).await;
-                    Ok::<_, Infallible>(Bytes::from_static(b"late"))
+                    Ok::<_, !>(Bytes::from_static(b"late"))
                 });
                 describe(task.send(chunks).await)
             }

@@ -1,7 +1,6 @@
 //! The MQTT workload of one order. Publishers wait for earlier messages to arrive before sending more, so
 //! that no broker has to drop any.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -176,7 +175,7 @@ impl Traffic {
     }
 
     /// Receives messages and acknowledges those with an ID, until the connection fails.
-    pub(super) async fn receive(self: Arc<Self>, connection: Connection) -> Result<Infallible, Failure> {
+    pub(super) async fn receive(self: Arc<Self>, connection: Connection) -> Result<!, Failure> {
         let mut stream = connection.lock_owned().await;
         let mut incoming = Incoming::new(MESSAGES_BYTES);
         let (mut arrived, mut answers) = (Vec::new(), Vec::new());

@@ -1,7 +1,6 @@
 //! The control node process, which is the client in Phalanx's benchmarks.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -122,7 +121,7 @@ impl ControlClient {
     async fn bulk(&self, bytes: u64) -> Result<Measurement, Failure> {
         let task = self.start_receiver().await?;
         let begin = Instant::now();
-        let receipt = task.send(stream::iter(self.content.chunks(bytes).map(Ok::<_, Infallible>))).await?;
+        let receipt = task.send(stream::iter(self.content.chunks(bytes).map(Ok::<_, !>))).await?;
         let seconds = begin.elapsed().as_secs_f64();
         task.stop(GRACE).await?;
         if receipt.bytes != bytes {

@@ -3,7 +3,6 @@
 //! An unnamed batch ends with the bridge, so a copy on the control nodes would not make its items more durable.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -195,7 +194,7 @@ impl HeldItems {
         // A transfer hashes each piece before it sends any of it.
         let starts = (0..bytes.len()).step_by(CHUNK_BYTES_MAX);
         let pieces = starts.map(|start| bytes.slice(start..bytes.len().min(start + CHUNK_BYTES_MAX)));
-        task.send(stream::iter(pieces.map(Ok::<_, Infallible>))).await?;
+        task.send(stream::iter(pieces.map(Ok::<_, !>))).await?;
         Ok(())
     }
 }

@@ -265,7 +265,7 @@ async fn watch(
 }
 
 /// Samples a container's usage at growing intervals. The daemon has no numbers after the exit.
-async fn measure(control: &ContainerControl, item: &ItemRun) -> std::convert::Infallible {
+async fn measure(control: &ContainerControl, item: &ItemRun) -> ! {
     let mut interval = FIRST_SAMPLE * 5;
     loop {
         sleep(interval).await;

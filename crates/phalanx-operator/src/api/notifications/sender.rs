@@ -4,7 +4,6 @@
 //! They run concurrently, so that notices are still recorded while the program hangs during a delivery.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt, pending};
@@ -39,7 +38,7 @@ struct Sender {
 
 /// Records and delivers notices while this node is the sender, and takes over that role when necessary. `cx` must have the
 /// role `admin`.
-pub fn send_notices(control: Control, cx: Context, program: Program) -> BoxFuture<'static, Infallible> {
+pub fn send_notices(control: Control, cx: Context, program: Program) -> BoxFuture<'static, !> {
     Box::pin(async move {
         let sender = Sender { control, cx, program };
         tokio::select! {
@@ -59,7 +58,7 @@ impl Sender {
         (ledger.sender == *self.control.id()).then_some(ledger)
     }
 
-    async fn record_ends(&self) -> Infallible {
+    async fn record_ends(&self) -> ! {
         let mut usable_at = Instant::now();
         // The start of the outage that has been reported, in Unix milliseconds.
         let mut reported = None;
@@ -127,7 +126,7 @@ impl Sender {
         update(control, record).await.map(drop)
     }
 
-    async fn record_findings(&self) -> Infallible {
+    async fn record_findings(&self) -> ! {
         let mut first_seen = BTreeMap::new();
         loop {
             sleep(DIAGNOSIS_INTERVAL).await;
@@ -180,7 +179,7 @@ impl Sender {
         update(&self.control, record).await.map(drop)
     }
 
-    async fn deliver(&self) -> Infallible {
+    async fn deliver(&self) -> ! {
         // The time of each failed notice's next attempt, and its backoff.
         let mut retries = BTreeMap::<String, (Instant, Duration)>::new();
         loop {

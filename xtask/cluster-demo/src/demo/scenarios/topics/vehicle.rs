@@ -5,7 +5,6 @@
 //! Unacknowledged messages are not resent.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -99,7 +98,7 @@ impl Journey {
         address: SocketAddr,
         fleet: &watch::Receiver<Fleet>,
         parent: &mpsc::Sender<NodeMessage>,
-    ) -> io::Result<Infallible> {
+    ) -> io::Result<!> {
         let mut stream = TcpStream::connect(address).await?;
         let mut output = mqtt::connect(&self.who, KEEP_ALIVE_SECONDS);
         let (mut input, mut received_at) = (BytesMut::new(), Instant::now());
