@@ -166,8 +166,8 @@ impl Compactor {
         let [pages_end, mut items_end] = archive.starts();
         if archive.floors[0] < pages_end {
             // The inputs of expired items are deleted before their pages. The sweep spares those of the other items.
-            let expired = catalog.expired_items(id, &stored).await?;
-            items_end = expired.iter().last().map_or(items_end, |last| last.end.max(items_end));
+            let spent = catalog.spent_items(id, &stored).await?;
+            items_end = spent.iter().last().map_or(items_end, |last| last.end.max(items_end));
         }
         for (series, end) in Series::ALL.into_iter().zip([pages_end, items_end]) {
             let positions = archive.floors[series as usize]..end;

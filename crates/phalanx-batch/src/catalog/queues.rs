@@ -89,6 +89,11 @@ impl Catalog {
         Ok(self.expired_checkpoint(id, stored).await?.tally.in_round(&stored.entry.header).into_done())
     }
 
+    /// Returns the expired items that no retry can run again, and whose inputs are therefore unused.
+    pub(super) async fn spent_items(&self, id: BatchId, stored: &Stored) -> Result<Ranges, BatchError> {
+        Ok(self.expired_checkpoint(id, stored).await?.tally.in_round(&stored.entry.header).into_settled())
+    }
+
     /// Counts the time that has `elapsed` since the archive's clock showed `clock_ms`.
     pub(super) async fn tick(&self, id: BatchId, clock_ms: u64, elapsed: Duration) -> Result<(), BatchError> {
         let before = self.get(id)?;

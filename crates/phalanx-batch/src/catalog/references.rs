@@ -124,7 +124,7 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    /// Like [`add_pages`](Self::add_pages), without the inputs of expired items. The pages of such items stay for as long
+    /// Like [`add_pages`](Self::add_pages), without the inputs of spent items. The pages of such items stay for as long
     /// as an older item has no result, and that item may be waiting for the space.
     pub(super) async fn add_live_pages(
         &mut self,
@@ -132,11 +132,11 @@ impl<'a> References<'a> {
         positions: Range<u64>,
         with_files: bool,
     ) -> Result<(), BatchError> {
-        let mut expired = Ranges::default();
+        let mut spent = Ranges::default();
         if series == Series::Items && with_files && self.stored.entry.header.expired.pages > 0 {
-            expired = self.catalog.expired_items(self.id, self.stored).await?;
+            spent = self.catalog.spent_items(self.id, self.stored).await?;
         }
-        self.add_pages(series, positions, with_files, &expired).await
+        self.add_pages(series, positions, with_files, &spent).await
     }
 
     /// Adds pages and their contents, except for the inputs of the `skipped` items. The files that steps pass to each

@@ -72,12 +72,9 @@ impl Group {
 
     /// Returns whether the items of a step are the files of a released one.
     pub(crate) fn has_released_input(&self, stored: &Stored) -> bool {
-        stored
-            .root
-            .spec
-            .step
-            .iter()
-            .any(|step| step.each.iter().any(|name| self.is_released(step.id_of(name))))
+        let spec = &stored.root.spec;
+        let Some(step) = &spec.step else { return false };
+        step.each.iter().chain(&spec.joined_steps()).any(|name| self.is_released(step.id_of(name)))
     }
 }
 

@@ -48,6 +48,8 @@ pub(crate) struct ResultCache {
     pub(crate) store: Arc<dyn ResultStore>,
     pub(crate) scope: ResultScope,
     pub(crate) refresh: Option<RefreshId>,
+    /// Whether the batch runs items that have a valid entry.
+    pub(crate) replaces_entries: bool,
 }
 
 impl ResultCache {
@@ -133,6 +135,12 @@ impl ResultCache {
                 // Without the field, the item only runs once more.
                 let _ = entry.end.fields.set(refresh);
             }
+        }
+
+        // A full store refuses the new result, and must not return the replaced one afterwards.
+        if self.replaces_entries {
+            let removals = entries.iter().map(|(key, _)| (*key, Bytes::new()));
+            self.store.write(&self.scope, removals.collect()).await;
         }
 
         let kept = self.store.keep(&self.scope, entries.iter().map(|(_, entry)| &entry.end).collect()).await;

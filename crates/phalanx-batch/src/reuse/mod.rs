@@ -62,7 +62,7 @@ pub trait ResultStore: Send + Sync {
         keys: Vec<ResultKey>,
     ) -> BoxFuture<'a, Vec<Option<StoredResult>>>;
 
-    /// Adds or replaces entries.
+    /// Adds or replaces entries. An empty entry removes the earlier one, which must work on a full disk.
     fn write<'a>(&'a self, scope: &'a ResultScope, entries: Vec<(ResultKey, Bytes)>) -> BoxFuture<'a, ()>;
 
     /// Adds the files of a batch's results to the store. Returns for each result whether it is complete there.

@@ -19,7 +19,9 @@ use crate::model::entry::Entry;
 use crate::model::error::BatchError;
 use crate::model::feature;
 use crate::model::storage::CacheUsage;
-use crate::reuse::{ResultCache, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents};
+use crate::reuse::{
+    Refresh, ResultCache, ResultKey, ResultScope, ResultStore, StoredResult, stored_contents,
+};
 
 /// The size of the chunks that the nodes verify for one request.
 const LINK_BYTES: u64 = 32 << 20;
@@ -35,7 +37,8 @@ impl Files {
         let chunks = self.union([holder].into_iter().chain(entry.template).collect());
         let store = self.result_store.get().cloned().unwrap_or_else(|| Arc::new(self.clone()));
         let refresh = entry.header.spec.fields.get().ok().flatten();
-        ResultCache { store, scope: ResultScope { batch, chunks, holder, owner }, refresh }
+        let replaces_entries = refresh.is_some() || entry.header.spec.has::<Refresh>();
+        ResultCache { store, scope: ResultScope { batch, chunks, holder, owner }, refresh, replaces_entries }
     }
 
     /// Returns the size of the cache of one user, or of each.

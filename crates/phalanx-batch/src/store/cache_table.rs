@@ -48,7 +48,12 @@ impl Disk {
                 Ok(CacheReply::Entries(entries))
             }
             CacheRequest::Write(holder, group, entries) => {
-                self.check_space(entries.iter().map(|(_, entry)| entry.len() as u64).sum())?;
+                // Empty entries only hide earlier ones, and may use the reserve.
+                let bytes = entries.iter().map(|(_, entry)| entry.len() as u64).sum();
+                if bytes > 0 {
+                    self.check_space(bytes)?;
+                }
+
                 self.changed(holder, []);
                 self.with(holder, &Record { group, ..Record::default() }, |it| {
                     it.add_cache_entries(&entries)

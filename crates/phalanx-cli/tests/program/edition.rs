@@ -8,6 +8,7 @@ use std::process::Stdio;
 use rustix::process::Signal;
 
 use crate::agents::{CommandOutput, TestEnv, eventually};
+use crate::workers::Cluster;
 
 pub(crate) struct Project(pub(crate) TestEnv);
 
@@ -238,4 +239,22 @@ fn tree_keeps_its_privacy_and_moves_aside_with_its_empty_directories() {
     project.run("--edition 2027 --strict --out out touch {out} ::: x").exits_with(0);
     assert_eq!(project.list("out/.replaced/x"), "keys refs sub");
     project.run("--edition 2027 --strict --upload lib --out lib touch {out} ::: x").exits_with(2);
+}
+
+#[test]
+fn temporary_step_is_deleted_although_it_is_not_the_first_of_a_join() {
+    let file = r#"edition = 2028
+        name = "p"
+        [steps]
+        small = { range = "1..1", script = 'echo small > "$out"' }
+        raw = { range = "1..1", temporary = true, script = 'head -c 1000000 /dev/urandom > "$out"' }
+        sum = { join = ["small", "raw"], script = 'cat "$indir"/*/* | wc -c' }
+    "#;
+    let project = Project::new(&[("p.toml", file)]);
+    let cluster = Cluster::start_with_bash(&project.0);
+    assert_eq!(cluster.cli(&["run", "-f", "p.toml"]).exits_with(0).out.trim(), "1000006");
+
+    eventually("the files of `raw` are deleted", || {
+        cluster.cli(&["batch", "describe", "p", "-o", "json"]).json()["storage"].is_null()
+    });
 }

@@ -231,8 +231,11 @@ fn repeated_command_takes_over_or_follows_only_its_own_batch() {
     cluster.cli(&["batch", "wait", "copy"]).exits_with(0);
     assert!(submit("--each elsewhere --out out").exits_with(1).err.contains("batch rm copy"));
 
-    // A run that the cluster refuses leaves the finished batch alone.
+    // A dry run, or a run that the cluster refuses, leaves the finished batch alone.
     submit("--each in --out out --gpu 9").exits_with(1);
+    submit("--each in --dry-run").exits_with(0);
+    submit("--each in --dry-run --cache").exits_with(0);
+    submit("--each elsewhere --dry-run").exits_with(1);
     cluster.cli(&["batch", "wait", "copy"]).exits_with(0);
 
     submit("--each in --out out").exits_with(0);

@@ -237,8 +237,17 @@ impl ResultStore for LocalCache {
     fn write<'a>(&'a self, _: &'a ResultScope, entries: Vec<(ResultKey, Bytes)>) -> BoxFuture<'a, ()> {
         Box::pin(self.unblocked(move |Self { directory, .. }| {
             for (key, bytes) in entries {
-                let reserved = directory.reserve(bytes.len() as u64);
-                if let Err(error) = reserved.and_then(|()| fs::write(directory.path(ENTRIES, &key), bytes)) {
+                let path = directory.path(ENTRIES, &key);
+                let written = if bytes.is_empty() {
+                    fs::remove_file(path).or_else(|error| match error.kind() {
+                        io::ErrorKind::NotFound => Ok(()),
+                        _ => Err(error),
+                    })
+                } else {
+                    directory.reserve(bytes.len() as u64).and_then(|()| fs::write(path, bytes))
+                };
+
+                if let Err(error) = written {
                     directory.warn(&error);
                 }
             }

@@ -220,8 +220,8 @@ impl JobHandler<Count> for Counter {
     }
 }
 
-/// Runs the item of `batch` again with a refresh, which the builder does not offer. Returns its result.
-async fn refresh(control: &Control, batch: &Batch<Count>) -> Vec<u64> {
+/// Submits a refresh of `batch` without items, which the builder does not offer.
+async fn refresh(control: &Control, batch: &Batch<Count>) -> Batch<Count> {
     let batches = control.batches();
     let mut spec = batches.find(batch.name()).await.unwrap().spec;
     spec.name = "refresh".to_owned();
@@ -235,7 +235,11 @@ async fn refresh(control: &Control, batch: &Batch<Count>) -> Vec<u64> {
         .await
         .unwrap();
 
-    let refreshing = Batch::<Count>::new(batches, id, "refresh".to_owned());
+    Batch::new(batches, id, "refresh".to_owned())
+}
+
+/// Runs the one item of a refresh, and returns its result.
+async fn finish(refreshing: Batch<Count>) -> Vec<u64> {
     refreshing.add([()]).await.unwrap();
     refreshing.close().await.unwrap();
     refreshing.outputs().await.unwrap()
@@ -255,8 +259,28 @@ fn refresh_replaces_a_result_that_was_cached_while_the_clock_was_ahead() {
         let stale = first.outputs().await.unwrap();
         cluster.sleep(40 * SECOND).await;
 
-        let fresh = refresh(&control, &first).await;
+        let fresh = finish(refresh(&control, &first).await).await;
         assert_ne!(fresh, stale);
         assert_eq!(run_cached().await.outputs().await.unwrap(), fresh);
+    });
+}
+
+#[test]
+fn refresh_on_a_full_disk_does_not_leave_the_replaced_result_in_the_cache() {
+    let counter = Counter::default();
+    let sim = crate::cluster().controls(1).workers(1).seeds(1);
+    sim.worker(move |builder, _| builder.job::<Count>(counter.clone())).run(async |cluster| {
+        let control = start(&cluster).await;
+        let run_cached = async || control.batch::<Count>([()]).cache("").submit().await.unwrap();
+        let first = run_cached().await;
+        let stale = first.outputs().await.unwrap();
+
+        let refreshing = refresh(&control, &first).await;
+        cluster.world.machine("control-1").disk.lock().file_capacity = Some(0);
+        finish(refreshing).await;
+
+        cluster.world.machine("control-1").disk.lock().file_capacity = None;
+        cluster.sleep(30 * SECOND).await;
+        assert_ne!(run_cached().await.outputs().await.unwrap(), stale);
     });
 }

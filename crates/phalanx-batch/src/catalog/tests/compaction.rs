@@ -217,6 +217,23 @@ async fn sweep_waits_for_no_older_item_and_a_result_without_its_files_is_not_rec
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn expired_failure_keeps_its_input_for_as_long_as_a_retry_can_reopen_it() {
+    let mut queue = Queue::start(0).await;
+    let store = queue.catalog.0.files.store(QUEUE, None);
+    let input = Content::write(&*store, &vec![1; 300_000]).await.unwrap();
+
+    let items = vec![Item::new(Vec::new(), None), Item::new(Vec::new(), Some(input.clone()))];
+    queue.catalog.add_page(QUEUE, 1, &Items::List(items), true).await.unwrap();
+    queue.record(1, end(true)).await;
+    queue.pass(20).await;
+    assert!(input.read(&*store).await.is_ok());
+
+    queue.record(0, end(false)).await;
+    queue.pass(20).await;
+    assert!(input.read(&*store).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn finished_batch_expires_after_its_retention() {
     let queue = Queue::start(0).await;
     queue.catalog.change(QUEUE, Change::Close).await.unwrap();

@@ -149,6 +149,14 @@ impl Tally {
         self.done
     }
 
+    /// Returns the items that have a result, without the failures that a retry can reopen.
+    pub(crate) fn into_settled(mut self) -> Ranges {
+        for run in self.failed.0.runs() {
+            self.done.remove(run);
+        }
+        self.done
+    }
+
     /// Returns the lowest index without a result.
     pub(crate) fn first_open(&self) -> u64 {
         self.done.iter().next().filter(|range| range.start == 0).map_or(0, |range| range.end)

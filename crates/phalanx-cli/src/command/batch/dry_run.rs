@@ -11,15 +11,17 @@ use serde_json::{Value, json};
 use super::connection::Connection;
 use super::login_node::use_login_context;
 use super::views::{file_totals, quote};
-use super::{forecast, warnings};
+use super::{earlier_batches, forecast, warnings};
 use crate::exit::Failure;
 use crate::output::{Format, print_json_while_read, print_while_read};
 use crate::target::Target;
 
-/// Checks a batch or the steps of a pipeline, and prints their commands.
+/// Checks a batch or the steps of a pipeline, and prints their commands. The real command would take the
+/// `repeatable_name` over from its earlier run.
 pub(super) async fn run(
     target: &Target,
     definition: &Definition,
+    repeatable_name: Option<&str>,
     mut parts: Vec<Part>,
     format: Format,
 ) -> Result<(), Failure> {
@@ -27,6 +29,9 @@ pub(super) async fn run(
     let opened = Connection::open(target).await;
     if let Ok(connection) = &opened {
         use_login_context(target, connection, &mut parts).await?;
+        if let Some(name) = repeatable_name {
+            earlier_batches::avoid_repeated(connection, name, definition, &mut parts).await?;
+        }
     }
     let checked = match opened {
         Ok(connection) if !is_open && parts.iter().any(|part| part.spec.is_cached()) => {

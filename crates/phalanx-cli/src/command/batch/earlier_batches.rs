@@ -46,9 +46,48 @@ pub(super) async fn take_over(
     connection: &Connection,
     name: &str,
     definition: &Definition,
-    provenance: Provenance,
-    parts: &[Part],
+    parts: &mut [Part],
 ) -> Result<Option<Status>, BatchError> {
+    let Some(status) = find_repeated(connection, name, definition, parts).await? else { return Ok(None) };
+    if !status.state.is_finished() {
+        return Ok(Some(status));
+    }
+
+    for part in parts.iter() {
+        connection.batches.check(renamed(&part.spec, &format!("check-{}", parts[0].id))).await?;
+    }
+    connection.batches.persistent().change(status.id, Change::Remove).await?;
+    errln!("removed the earlier batch {name} and its stored results");
+    Ok(None)
+}
+
+/// Gives the parts of a dry run another name, if the real command would take their own over.
+pub(super) async fn avoid_repeated(
+    connection: &Connection,
+    name: &str,
+    definition: &Definition,
+    parts: &mut [Part],
+) -> Result<(), BatchError> {
+    if find_repeated(connection, name, definition, parts).await?.is_some() {
+        let unused = format!("check-{}", parts[0].id);
+        for part in parts {
+            part.spec = renamed(&part.spec, &unused);
+        }
+    }
+    Ok(())
+}
+
+/// Records their provenance in `parts`, and returns the batch that an earlier run of the same command has submitted. Fails if
+/// that batch can be neither followed nor replaced.
+async fn find_repeated(
+    connection: &Connection,
+    name: &str,
+    definition: &Definition,
+    parts: &mut [Part],
+) -> Result<Option<Status>, BatchError> {
+    let provenance = definition.provenance(parts).await?;
+    parts[0].spec.fields.set(&provenance).map_err(|error| BatchError::new(BatchErrorKind::Invalid, error))?;
+
     let Some(status) = find_own(connection, name).await? else { return Ok(None) };
     let earlier = status.parts()[0].spec.fields.get::<Provenance>().ok().flatten();
     if earlier.is_none_or(|earlier| earlier.source != provenance.source) {
@@ -78,12 +117,7 @@ pub(super) async fn take_over(
         return Err(name_conflict(name, &problem));
     }
 
-    for part in parts {
-        connection.batches.check(renamed(&part.spec, &format!("check-{}", parts[0].id))).await?;
-    }
-    connection.batches.persistent().change(status.id, Change::Remove).await?;
-    errln!("removed the earlier batch {name} and its stored results");
-    Ok(None)
+    Ok(Some(status))
 }
 
 /// Returns a spec whose batch or pipeline has another name.

@@ -346,8 +346,10 @@ impl Run {
             Box::pin(local.start_workers(&self.target, &parts)).await?;
         }
         let refreshes = self.attach_refreshes(definition, &mut parts)?;
+        let is_repeatable = form.has_edition_2028() && form.name.as_ref() == Some(&name) && !self.local;
         if self.dry_run {
-            return dry_run::run(&self.target, definition, parts, self.format.output).await;
+            let name = is_repeatable.then_some(&*name);
+            return dry_run::run(&self.target, definition, name, parts, self.format.output).await;
         }
 
         let connection = Connection::open(&self.target).await?;
@@ -361,9 +363,11 @@ impl Run {
         let key_inputs =
             Vec::from_iter(parts.iter().filter_map(|part| KeyInputs::of(definition, part, self.local)));
 
-        let is_repeatable = form.has_edition_2028() && form.name.as_ref() == Some(&name) && !self.local;
-        let running =
-            if is_repeatable { claim_name(&connection, definition, &name, &mut parts).await? } else { None };
+        let running = if is_repeatable {
+            earlier_batches::take_over(&connection, &name, definition, &mut parts).await?
+        } else {
+            None
+        };
         let stream = parts[0].stream.take();
         let objects = parts[0].source.objects.take();
 
@@ -621,19 +625,6 @@ impl Run {
         };
         Ok(earlier_files::report(&report, out, directory.side_directory(), rules))
     }
-}
-
-/// Marks `parts` so that a repeated command recognizes them, and takes over the name from an earlier run of this one. Returns that
-/// run's batch if it has not finished.
-async fn claim_name(
-    connection: &Connection,
-    definition: &Definition,
-    name: &str,
-    parts: &mut [Part],
-) -> Result<Option<Status>, Failure> {
-    let provenance = definition.provenance(parts).await?;
-    parts[0].spec.fields.set(&provenance).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok(earlier_batches::take_over(connection, name, definition, provenance, parts).await?)
 }
 
 /// Runs `following` while the rest of a pipe is added to the batch. After an invalid item, the earlier ones still finish.

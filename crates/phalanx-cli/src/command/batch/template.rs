@@ -40,7 +40,7 @@ pub(crate) async fn apply_schedule(
     let is_listed = parts.iter().any(|part| part.spec.listed_directory().is_some());
     if definition.form.dry_run {
         print_ticks(&timetable, format.output)?;
-        return dry_run::run(target, definition, parts, format.output).await;
+        return dry_run::run(target, definition, None, parts, format.output).await;
     }
 
     let connection = Connection::open(target).await?;
