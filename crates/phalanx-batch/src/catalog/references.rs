@@ -241,7 +241,7 @@ impl<'a> References<'a> {
     async fn add(&mut self, content: &Content) -> Result<(), BatchError> {
         match *content {
             Content::Inline(_) => {}
-            Content::Stored { .. } if content.is_external() => {}
+            Content::Stored { .. } if !self.catalog.0.files.is_in_chunks(content) => {}
             Content::Stored { len, hash } if len <= CHUNK_BYTES as u64 => _ = self.chunks.insert(hash),
             Content::Stored { hash, .. } => {
                 self.chunks.insert(hash);

@@ -55,6 +55,11 @@ pub trait ResultStore: Send + Sync {
         Box::pin(async { Some(Vec::new()) })
     }
 
+    /// Returns whether the store serves a file of a running batch itself, so that the batch has no chunks for it.
+    fn serves(&self, _content: &Content) -> bool {
+        false
+    }
+
     /// Returns the entries of the first `keys`, up to a size limit. The list is empty if the store is unavailable.
     fn read<'a>(
         &'a self,

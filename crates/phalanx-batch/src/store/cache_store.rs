@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt};
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, ContentError, ItemEnd};
+use phalanx_jobs::items::{
+    BatchId, CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ItemEnd, Location,
+};
 
 use super::Files;
 use super::cache_table::{CacheReply, CacheRequest};
@@ -30,6 +32,12 @@ impl Files {
     /// Makes this node keep cached results in `store`. Only the first call counts.
     pub(crate) fn set_result_store(&self, store: Arc<dyn ResultStore>) {
         self.result_store.get_or_init(|| store);
+    }
+
+    /// Returns whether the bytes of a file are in chunks, and not inline, in place or in a local run's directory.
+    pub(crate) fn is_in_chunks(&self, content: &Content) -> bool {
+        let is_served = self.result_store.get().is_some_and(|store| store.serves(content));
+        matches!(content.location(), Location::Chunks(_)) && !is_served
     }
 
     pub(crate) fn result_cache(&self, batch: BatchId, entry: &Entry) -> ResultCache {

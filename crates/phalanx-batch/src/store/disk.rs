@@ -107,7 +107,7 @@ pub(super) struct Disk {
     /// The limit of a storage worker.
     bytes_max: Option<u64>,
     /// The size of the last commit that was refused, since space was last freed.
-    refused_bytes: u64,
+    pub(super) refused_bytes: u64,
     shares: Shares,
     may_upgrade: MayUpgrade,
     pub(super) links: Links,

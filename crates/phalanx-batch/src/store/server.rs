@@ -305,7 +305,12 @@ fn measure(disk: &mut Disk, holders: &[BatchId]) -> Reply {
 }
 
 fn probe_ample(disk: &mut Disk) -> Result<Reply, String> {
-    if disk.scarce_space(0)?.is_some() { Err("its space is scarce".to_owned()) } else { Ok(Reply::Done) }
+    // A disk with a little free space may still refuse every chunk.
+    if disk.scarce_space(disk.refused_bytes)?.is_some() {
+        Err("its space is scarce".to_owned())
+    } else {
+        Ok(Reply::Done)
+    }
 }
 
 fn clear(disk: &mut Disk) -> Result<Reply, String> {

@@ -61,7 +61,8 @@ impl Project {
     fn assert_views_show(&self, problem: Option<&str>) {
         let listed = self.cli("batch ls -o json").json();
         let described = self.cli("batch describe t -o json").json();
-        let awaited = self.cli("batch wait t -o json").exits_with(problem.is_some().into()).json();
+        let awaited = self.cli("batch wait t -o json").exits_with(problem.is_some().into());
+        let awaited = serde_json::from_str(&awaited.out).unwrap();
         for view in [&listed[0], &described, &awaited] {
             assert_eq!(view["file_problem"].as_str(), problem);
         }
@@ -138,9 +139,11 @@ fn repeated_result_is_not_passed_to_the_next_step_again() {
     assert!(project.has_finding());
     assert_eq!(project.cli("batch ls -o json").json()[0]["steps"][0]["file_problem"], "lost");
 
-    for _ in 0..2 {
+    // The first retry makes only the input of the other lost result again.
+    for code in [1, 0] {
         project.cli("batch retry p").exits_with(0);
-        assert_eq!(project.cli("batch wait p -o json").exits_with(0).json()["succeeded"], 6);
+        project.cli("batch wait p").exits_with(code);
+        assert_eq!(project.cli("batch describe p -o json").json()["succeeded"], 6);
     }
     project.cli("batch get p second").exits_with(0);
     assert_eq!(project.read("second/digits/b"), "2".repeat(FILE_BYTES));

@@ -13,6 +13,24 @@ fn read(env: &TestEnv, path: &str) -> String {
 }
 
 #[test]
+fn local_pipeline_saves_files_after_a_temporary_step_is_released() {
+    let mut env = TestEnv::new();
+    env.variables = vec![("XDG_CACHE_HOME", env.path("cache").display().to_string())];
+    let steps = r#"[steps]
+        scratch = { range = "1..1", temporary = true, command = ["echo", "{}"] }
+        copy = { each = "scratch", command = ["cat", "{in}"] }
+        last = { after = "copy", range = "1..1", command = ["sh", "-c", "seq 99999 > $0", "{out}"] }"#;
+    env.write("steps.toml", steps).unwrap();
+
+    for flags in ["--out plain", "--out cached --cache"] {
+        run(&env, &format!("batch run --local -f steps.toml {flags}")).exits_with(0);
+    }
+    for path in ["plain/last/1", "cached/last/1"] {
+        assert_eq!(read(&env, path).lines().count(), 99_999);
+    }
+}
+
+#[test]
 fn local_pipeline_keeps_earlier_steps_unless_they_are_temporary() {
     let mut env = TestEnv::new();
     env.variables = vec![("XDG_CACHE_HOME", env.path("cache").display().to_string())];

@@ -217,6 +217,10 @@ impl ResultStore for LocalCache {
         }))
     }
 
+    fn serves(&self, content: &Content) -> bool {
+        self.files.entry(content).is_some()
+    }
+
     fn read<'a>(
         &'a self,
         _: &'a ResultScope,
