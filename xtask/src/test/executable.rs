@@ -130,7 +130,8 @@ impl Executable {
 
     /// Returns the path of the `phalanx` executable that was built with these tests, which are in `deps`.
     fn program(&self) -> PathBuf {
-        self.path.parent().unwrap_or(&self.path).with_file_name("phalanx")
+        // A test is in PROFILE/build/PACKAGE/HASH/out.
+        self.path.ancestors().nth(5).unwrap_or(&self.path).join("phalanx")
     }
 }
 

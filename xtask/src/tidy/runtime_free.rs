@@ -73,8 +73,8 @@ mod tests {
     #[test]
     fn real_cargo_tree_output_is_parsed() {
         let workspace = Workspace::load().expect("the tests run inside the workspace");
-        let tree = tree(&workspace, "xtask").expect("cargo tree succeeds");
-        assert_eq!(chain_to("serde_json", &tree), Some(vec!["xtask", "serde_json"]));
+        let tree = tree(&workspace, "phalanx-base").expect("cargo tree succeeds");
+        assert_eq!(chain_to("humantime", &tree), Some(vec!["phalanx-base", "humantime"]));
         assert_eq!(chain_to(RUNTIME, &tree), None);
     }
 }
