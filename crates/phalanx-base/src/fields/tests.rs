@@ -87,7 +87,8 @@ proptest! {
             Some((false, value)) => record(&Field::<2, false>(value)),
         });
         let (records, old): (Vec<Record<1>>, _) = (records.collect(), vec![7_u8; fields.len()]);
-        let (bytes, released) = (encode(&records).unwrap(), postcard::to_vec(&old).unwrap());
+        let bytes = encode(&records).unwrap();
+        let released = postcard::to_vec(&old).unwrap();
         let is_readable = !records.iter().any(|record| record.1.has_critical());
         prop_assert_eq!(bytes == released, fields.iter().all(Option::is_none));
         prop_assert_eq!(&encode_view(&records).unwrap(), &released);
