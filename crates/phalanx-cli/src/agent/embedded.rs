@@ -132,10 +132,10 @@ impl Embedded {
     /// Makes a running cluster without `files` keep cached results in the user's cache directory.
     pub(crate) async fn open_cache(&self) -> Result<(), Failure> {
         if let Some((Node::Control(control), _)) = &*self.node.lock().await {
-            let files = Arc::new(LocalFiles::hashing(Some(
-                phalanx_commands::local_files::CacheDirectory::open(crate::output::warn)?,
-            )));
-            LocalCache::of(&files).into_iter().for_each(|cache| control.set_result_store(Arc::new(cache)));
+            let directory = phalanx_commands::local_files::CacheDirectory::open(crate::output::warn)?;
+            if let Some(cache) = LocalCache::beside_store(directory) {
+                control.set_result_store(Arc::new(cache));
+            }
         }
         Ok(())
     }

@@ -70,17 +70,29 @@ pub struct LocalCache {
     directory: Arc<CacheDirectory>,
     /// Whether other machines run the items. Their programs may differ, so their results have other keys.
     is_remote: bool,
+    /// Whether the run reads its files from `files`, and not from the node's store.
+    bypasses_store: bool,
 }
 
 impl LocalCache {
     /// Returns `None` unless the run has a cache.
     pub fn of(files: &Arc<LocalFiles>) -> Option<Self> {
-        Some(Self { directory: files.cache.clone()?, files: files.clone(), is_remote: false })
+        Some(Self {
+            directory: files.cache.clone()?,
+            files: files.clone(),
+            is_remote: false,
+            bypasses_store: true,
+        })
+    }
+
+    /// Returns the cache of a run on this machine, all of whose files pass through the node's store.
+    pub fn beside_store(directory: CacheDirectory) -> Option<Self> {
+        Some(Self { bypasses_store: false, ..Self::of(&Arc::new(LocalFiles::hashing(Some(directory))))? })
     }
 
     /// Returns the cache of a run on other machines, all of whose files pass through the node's store.
     pub fn remote(directory: CacheDirectory) -> Option<Self> {
-        Some(Self { is_remote: true, ..Self::of(&Arc::new(LocalFiles::hashing(Some(directory))))? })
+        Some(Self { is_remote: true, ..Self::beside_store(directory)? })
     }
 
     /// Keeps an output in the cache. Returns `None` if the cache cannot take it. Blocks.
@@ -218,7 +230,7 @@ impl ResultStore for LocalCache {
     }
 
     fn serves(&self, content: &Content) -> bool {
-        self.files.entry(content).is_some()
+        self.bypasses_store && self.files.entry(content).is_some()
     }
 
     fn read<'a>(

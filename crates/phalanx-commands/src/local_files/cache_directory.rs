@@ -81,7 +81,7 @@ impl CacheDirectory {
         })
     }
 
-    fn at(root: &Path, bytes_max: Option<u64>, warn: fn(&str)) -> io::Result<Self> {
+    pub(super) fn at(root: &Path, bytes_max: Option<u64>, warn: fn(&str)) -> io::Result<Self> {
         for name in [ENTRIES, FILES, RUNS] {
             DirBuilder::new().recursive(true).mode(0o700).create(root.join(name))?;
         }

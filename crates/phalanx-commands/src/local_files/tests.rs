@@ -2,11 +2,13 @@
 
 use std::fs::{self, File};
 use std::path::Path;
+use std::sync::Arc;
 
 use futures_util::{FutureExt, StreamExt};
+use phalanx_batch::internal::ResultStore;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, ItemEnd};
 
-use super::{LocalFiles, Use};
+use super::{CacheDirectory, LocalCache, LocalFiles, Use};
 
 fn start(root: &Path) -> LocalFiles {
     let files = LocalFiles::default();
@@ -55,4 +57,18 @@ fn items_wait_for_a_slow_reader_but_not_for_their_turn() {
     assert!(next.now_or_never().is_some() && files.entry(&end.output).is_some());
     claims.release(batch, Use::Print, 5);
     assert!(files.entry(&end.output).is_none());
+}
+
+#[test]
+fn cache_serves_a_file_only_to_a_run_that_bypasses_the_store() {
+    let root = tempfile::tempdir().unwrap();
+    let directory = || CacheDirectory::at(root.path(), Some(1 << 20), |_| ()).unwrap();
+    let serves = |cache: Option<LocalCache>| {
+        let cache = cache.unwrap();
+        cache.serves(&cache.add(None, 0..0, b"output").unwrap())
+    };
+
+    assert!(serves(LocalCache::of(&Arc::new(LocalFiles::hashing(Some(directory()))))));
+    assert!(!serves(LocalCache::beside_store(directory())));
+    assert!(!serves(LocalCache::remote(directory())));
 }
