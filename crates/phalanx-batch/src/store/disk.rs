@@ -29,7 +29,7 @@ use super::links::Links;
 use super::pack::Pack;
 use super::release::Watch;
 use super::salvage::{PAGE_BYTES, chunks_at};
-use super::shares::{AMPLE_BYTES, Entries, Shares};
+use super::shares::{AMPLE_BYTES, Entries, HolderSizes, Shares};
 use crate::compat::{self, DAMAGED, FULL};
 
 /// The value in the node's store that is not empty while a storage worker refuses writes.
@@ -133,6 +133,7 @@ pub(super) type Concerns = BTreeSet<(BatchId, Concern)>;
 #[derive(Clone, Default)]
 pub(super) struct Signals {
     pub(super) entries: Entries,
+    pub(super) sizes: HolderSizes,
     /// Changes when a put finds little space on this node.
     pub(super) scarcity: watch::Sender<()>,
     /// The concerns that this node has yet to send to the audit.
@@ -213,7 +214,7 @@ impl Disk {
             files: files("chunks"),
             packs: Arc::new(files("packs")),
             replacements: files("salvaged"),
-            shares: Shares::new(&store, signals.entries.clone()),
+            shares: Shares::new(&store, signals.entries.clone(), signals.sizes.clone()),
             store,
             batches: None,
             open: VecDeque::new(),
@@ -399,10 +400,16 @@ impl Disk {
 
     /// Checks that the files which were just used still exist. Must precede the acknowledgement of a write.
     pub(super) fn confirm(&mut self) -> Result<(), String> {
-        match std::mem::take(&mut self.used).into_iter().filter(|id| self.detect_loss(*id, true)).count() {
-            0 => Ok(()),
-            _ => Err("its files were deleted or truncated during the write".to_owned()),
+        let mut has_losses = false;
+        for holder in std::mem::take(&mut self.used) {
+            self.signals.sizes.forget(holder);
+            has_losses |= self.detect_loss(holder, true);
         }
+
+        if has_losses {
+            return Err("its files were deleted or truncated during the write".to_owned());
+        }
+        Ok(())
     }
 
     /// Does one step of a scrub, which discards corrupt chunks so that repair replaces them.
@@ -577,7 +584,6 @@ impl Disk {
     /// Must be called before chunks are added to a holder.
     pub(super) fn changed<'a>(&mut self, batch: BatchId, added: impl IntoIterator<Item = &'a ChunkHash>) {
         self.usages.remove(&batch);
-        self.shares.sizes.remove(&batch);
         self.links.changed(batch, added);
     }
 
@@ -801,9 +807,9 @@ impl Disk {
         self.suspects.remove(&batch);
         self.signals.corrupted.send_if_modified(|corrupted| corrupted.remove(&batch));
         self.refused_bytes = 0;
-        self.shares.sizes.clear();
         let removed =
             [&*self.packs, &self.files, &self.replacements].iter().try_for_each(|it| it.remove(batch.0));
+        self.signals.sizes.forget(batch);
         removed.map_err(|it| self.failed(format!("cannot delete chunks: {it}")))?;
         self.batches()?.remove(&batch);
         self.links.doomed.remove(&batch);

@@ -437,7 +437,8 @@ impl Files {
         if let Some(store) = self.node_store.upgrade().filter(|store| store.state_path().is_some())
             && let Ok(permit) = self.measuring.clone().try_acquire_owned()
         {
-            let shares = Shares::new(&store, self.replicas.local.signals.entries.clone());
+            let signals = &self.replicas.local.signals;
+            let shares = Shares::new(&store, signals.entries.clone(), signals.sizes.clone());
             let (summary, mut changes) = (self.summary.clone(), self.summary.subscribe());
             self.replicas.spawn.spawn_brief(Box::new(move || {
                 let measured = shares.summary().unwrap_or_else(|| summary.borrow().clone());

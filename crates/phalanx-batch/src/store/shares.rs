@@ -2,7 +2,7 @@
 //! largest user is held back first, and one user alone can take eight ninths.
 
 use std::cmp::Reverse;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use phalanx_base::sorted::{SharedSort, SortedMap};
 use phalanx_jobs::items::BatchId;
@@ -23,12 +23,26 @@ const OTHER: &str = "(other)";
 /// The batches, which only a control node knows.
 pub(super) type Entries = Arc<OnceLock<watch::Receiver<SortedMap<BatchId, Entry>>>>;
 
+/// The sizes of the holders that were not used since they were measured. The disk's task and the metrics share them.
+#[derive(Clone, Default)]
+pub(super) struct HolderSizes(Arc<Mutex<SortedMap<BatchId, u64>>>);
+
+impl HolderSizes {
+    fn lock(&self) -> MutexGuard<'_, SortedMap<BatchId, u64>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Must be called after a holder's files may have changed.
+    pub(super) fn forget(&self, holder: BatchId) {
+        self.lock().remove(&holder);
+    }
+}
+
 /// The disk space of each user's holders. The methods block.
 pub(super) struct Shares {
     files: [ServiceFiles; 3],
     entries: Entries,
-    /// The sizes of the holders that have not changed since they were measured.
-    pub(super) sizes: SortedMap<BatchId, u64>,
+    sizes: HolderSizes,
 }
 
 /// The usage of the largest users, and the space for all files.
@@ -39,14 +53,15 @@ pub(super) struct Summary {
 }
 
 impl Shares {
-    pub(super) fn new(store: &Arc<dyn Store>, entries: Entries) -> Self {
+    pub(super) fn new(store: &Arc<dyn Store>, entries: Entries, sizes: HolderSizes) -> Self {
         let files = ["chunks", "packs", "salvaged"].map(|name| ServiceFiles::new(store.clone(), name));
-        Self { files, entries, sizes: SortedMap::new() }
+        Self { files, entries, sizes }
     }
 
-    pub(super) fn size(&mut self, holder: BatchId) -> u64 {
+    pub(super) fn size(&self, holder: BatchId) -> u64 {
         let measure = || self.files.iter().filter_map(|files| files.allocated(holder.0)).sum();
-        *self.sizes.entry(holder).or_insert_with(measure)
+        // The lock is held during the measurement, so that a concurrent write cannot be missed.
+        *self.sizes.lock().entry(holder).or_insert_with(measure)
     }
 
     fn owners(&self) -> SortedMap<BatchId, String> {
@@ -55,7 +70,7 @@ impl Shares {
     }
 
     /// Checks a write to `holder` that would leave `free` bytes for files.
-    pub(super) fn check(&mut self, holder: BatchId, free: u64) -> Result<(), String> {
+    pub(super) fn check(&self, holder: BatchId, free: u64) -> Result<(), String> {
         let owners = self.owners();
         let Some(user) = owners.get(&holder) else { return Ok(()) };
         let used: u64 = owners.iter().filter(|it| it.1 == user).map(|(id, _)| self.size(*id)).sum();
@@ -66,7 +81,7 @@ impl Shares {
     }
 
     /// Returns `None` if the disk cannot be measured.
-    pub(super) fn summary(mut self) -> Option<Summary> {
+    pub(super) fn summary(self) -> Option<Summary> {
         let (owners, mut all) = (self.owners(), SortedMap::<&str, u64>::new());
         for holder in self.files[0].list().ok()?.into_iter().map(BatchId) {
             *all.entry(owners.get(&holder).map_or(OTHER, String::as_str)).or_default() += self.size(holder);
