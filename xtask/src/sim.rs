@@ -23,6 +23,7 @@ struct TestedMutant {
 }
 
 const MQTT_CLIENTS: &str = "--package phalanx-mqtt --test clients";
+const BATCH: &str = "--package phalanx-batch --lib";
 const CONSENSUS: &str = "--package phalanx-consensus --lib";
 const DATA: &str = "--package phalanx-data --lib";
 const JOBS: &str = "--package phalanx-jobs --lib";
@@ -113,8 +114,8 @@ const IN_TESTS: &[TestedMutant] = &[
     },
     TestedMutant {
         name: "unseen-holder-kept",
-        target: SIMULATED_DISKS,
-        tests: &["tests::files::collection_keeps_exactly_the_referenced_files"],
+        target: BATCH,
+        tests: &["store::tests::chunks_of_a_batch_that_never_appears_are_deleted_after_a_grace_period"],
     },
     TestedMutant {
         name: "surplus-copies-kept",
@@ -139,7 +140,7 @@ const IN_TESTS: &[TestedMutant] = &[
     TestedMutant {
         name: "result-not-kept",
         target: SIMULATED_DISKS,
-        tests: &["tests::retention::expiry_makes_room_for_held_items_and_the_cluster_then_rests"],
+        tests: &["tests::retention::queue_goes_on_after_its_incomplete_outputs_have_filled_the_disk"],
     },
     TestedMutant {
         name: "absent-nodes-not-counted",

@@ -249,7 +249,7 @@ impl Catalog {
             && chunks.len() < limits.1
             && let Some((id, stored)) = group.members.get(cursor.member)
         {
-            let mut references = References { catalog: self, id: *id, stored, chunks };
+            let mut references = References::new(self, *id, stored, chunks);
             let Some((series, live, with_files)) = references.live_pages(group).get(cursor.series).cloned()
             else {
                 references.add_unpaged().await?;

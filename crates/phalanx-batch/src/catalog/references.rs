@@ -6,7 +6,7 @@ use std::ops::Range;
 use futures_util::TryStreamExt;
 use phalanx_base::sorted::SortedSet;
 use phalanx_jobs::items::{
-    BatchId, CHUNK_BYTES, ChunkHash, Content, ItemEnd, NamedFile, TreeEntry, read_tree,
+    BatchId, CHUNK_BYTES, ChunkHash, Content, ContentError, ItemEnd, NamedFile, TreeEntry, read_tree,
 };
 
 use super::archive::Series;
@@ -21,13 +21,36 @@ use crate::model::{ItemResult, Items, Spec};
 
 /// Adds the chunks of one batch to a set.
 pub(super) struct References<'a> {
-    pub(super) catalog: &'a Catalog,
-    pub(super) id: BatchId,
-    pub(super) stored: &'a Stored,
-    pub(super) chunks: &'a mut SortedSet<ChunkHash>,
+    catalog: &'a Catalog,
+    id: BatchId,
+    stored: &'a Stored,
+    chunks: &'a mut SortedSet<ChunkHash>,
+    skips_losses: bool,
 }
 
 impl<'a> References<'a> {
+    pub(super) fn new(
+        catalog: &'a Catalog,
+        id: BatchId,
+        stored: &'a Stored,
+        chunks: &'a mut SortedSet<ChunkHash>,
+    ) -> Self {
+        Self { catalog, id, stored, chunks, skips_losses: false }
+    }
+
+    /// Goes on after a lost chunk of a file or of a list of files. No reader can reach the chunks that only it names.
+    pub(super) fn skipping_losses(self) -> Self {
+        Self { skips_losses: true, ..self }
+    }
+
+    /// Returns the outcome of a listing whose read from `store` has failed.
+    fn failed(&self, store: &TreeStore<'_>, error: ContentError) -> Result<(), BatchError> {
+        if self.skips_losses && store.has_lost_chunk() {
+            return Ok(());
+        }
+        Err(store.explain(error))
+    }
+
     fn store(&self) -> TreeStore<'a> {
         TreeStore::new(&self.catalog.0.files, self.id, &self.stored.root.spec)
     }
@@ -116,7 +139,7 @@ impl<'a> References<'a> {
                 contents.push(file.content);
             }
         };
-        visit_inputs(inputs, &store, select).await.map_err(|error| store.explain(error))?;
+        visit_inputs(inputs, &store, select).await.or_else(|error| self.failed(&store, error))?;
 
         for content in &contents {
             self.add(content).await?;
@@ -210,7 +233,7 @@ impl<'a> References<'a> {
         self.add_files(&end).await?;
         end.files.clear();
         let store = self.store();
-        end.load_partial_files(&store).await.map_err(|error| store.explain(error))?;
+        end.load_partial_files(&store).await.or_else(|error| self.failed(&store, error))?;
         self.add_files(&end).await
     }
 
@@ -229,12 +252,14 @@ impl<'a> References<'a> {
 
         let store = self.store();
         let mut entries = read_tree(tree, &store);
-        while let Some(entry) = entries.try_next().await.map_err(|error| store.explain(error))? {
-            if let TreeEntry::File(file, _) = entry {
-                self.add(&file.content).await?;
+        loop {
+            match entries.try_next().await {
+                Ok(Some(TreeEntry::File(file, _))) => self.add(&file.content).await?,
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(()),
+                Err(error) => return self.failed(&store, error),
             }
         }
-        Ok(())
     }
 
     /// Adds a content's root chunk before it reads that, so that the set has the chunk whose absence causes an error.
@@ -246,7 +271,10 @@ impl<'a> References<'a> {
             Content::Stored { hash, .. } => {
                 self.chunks.insert(hash);
                 let store = self.store();
-                self.chunks.extend(content.chunks(&store).await.map_err(|error| store.explain(error))?);
+                match content.chunks(&store).await {
+                    Ok(chunks) => self.chunks.extend(chunks),
+                    Err(error) => return self.failed(&store, error),
+                }
             }
         }
         Ok(())

@@ -44,7 +44,7 @@ struct Search<'a> {
 
 impl Search<'_> {
     fn references<'a>(&'a self, chunks: &'a mut SortedSet<ChunkHash>) -> References<'a> {
-        References { catalog: self.catalog, id: self.id, stored: self.stored, chunks }
+        References::new(self.catalog, self.id, self.stored, chunks)
     }
 
     async fn lost_among(&self, chunks: SortedSet<ChunkHash>) -> Result<SortedSet<ChunkHash>, BatchError> {

@@ -9,8 +9,9 @@
 //! item runs again.
 //!
 //! Nothing is stored about a sweep. The chunks that it misses, because it is interrupted or their node is down, become
-//! *orphans*. The audit requests a *search* for them whenever a node has started. An orphan may also belong to an upload, so
-//! it stays for a while, unless a search has found it and space gets scarce.
+//! *orphans*. The audit requests a *search* for them whenever a node has started, and a scheduler does if incomplete outputs
+//! have filled the disks. An orphan may also belong to an upload, so it stays for a while, unless a search has found it and
+//! space gets scarce.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -46,9 +47,9 @@ const IDLE_ORPHAN_LIFETIME: Duration = Duration::from_secs(3_600);
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Group {
-    /// Returns whether files of the batch or pipeline have expired, or were released.
+    /// Returns whether a sweep may delete files: a queue's retention has begun to count, or a step was released.
     pub(super) fn has_sweeps(&self) -> bool {
-        self.members.iter().any(|(id, it)| it.archive.expired.pages > 0 || self.is_released(*id))
+        self.members.iter().any(|(id, it)| it.archive.clock_ms > 0 || self.is_released(*id))
     }
 
     /// Returns whether items may refer to chunks from within their payloads, as Python calls do to shared values.
@@ -133,7 +134,7 @@ impl Sweeper {
         if stored.root.spec.data_set.is_some() {
             return Ok(());
         }
-        let mut references = References { catalog, id, stored, chunks: &mut self.garbage };
+        let mut references = References::new(catalog, id, stored, &mut self.garbage).skipping_losses();
         match references.add_pages(series, positions, true, &Ranges::default()).await {
             Err(error) if error.kind() == BatchErrorKind::Unavailable => Err(error),
             // An interrupted predecessor may have deleted a part.
@@ -259,9 +260,34 @@ impl Catalog {
     pub(super) async fn live_chunks(&self, group: &Group) -> Result<SortedSet<ChunkHash>, BatchError> {
         let mut chunks = SortedSet::new();
         for (id, stored) in &group.members {
-            References { catalog: self, id: *id, stored, chunks: &mut chunks }.add_live(group).await?;
+            References::new(self, *id, stored, &mut chunks).skipping_losses().add_live(group).await?;
         }
         Ok(chunks)
+    }
+
+    /// Returns the retention of a batch whose results expire while it runs.
+    pub(crate) fn queue_retention(&self, id: BatchId) -> Option<Duration> {
+        let spec = &self.get(id).ok()?.entry.header.spec;
+        let group = self.group(spec.group_id(id)).ok()?;
+        if !group.is_queue() || group.has_hidden_references() || spec.data_set.is_some() {
+            return None;
+        }
+        spec.retention()
+    }
+
+    /// Has a queue's orphans deleted if space is scarce.
+    pub(crate) async fn request_search(&self, id: BatchId) -> Result<(), BatchError> {
+        // Commits check their files only once the clock of the retention runs, which normally starts with a result.
+        let stored = self.get(id)?;
+        if stored.archive.clock_ms == 0 {
+            self.tick(id, 0, Duration::from_millis(1)).await?;
+        }
+
+        let holder = stored.root.spec.group_id(id);
+        if self.group(holder)?.has_sweeps() {
+            self.0.files.request_search(holder);
+        }
+        Ok(())
     }
 
     async fn begin_watch(&self, group: &Group, now: Instant, is_search: bool) -> Result<Watch, BatchError> {
@@ -316,7 +342,7 @@ impl Catalog {
         }
 
         let mut chunks = SortedSet::new();
-        let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
+        let mut references = References::new(self, id, stored, &mut chunks);
         let listed = references.add_items(items, 0..items.count()).await;
         if self.find_swept(group.id, vec![(chunks, listed)]).await?.is_empty() {
             return Ok(());
@@ -347,7 +373,7 @@ impl Catalog {
         let mut listings = Vec::new();
         for result in results {
             let mut chunks = SortedSet::new();
-            let mut references = References { catalog: self, id, stored, chunks: &mut chunks };
+            let mut references = References::new(self, id, stored, &mut chunks);
             let listed = references.add_attempt(result.end.clone(), true).await;
             listings.push((chunks, listed));
         }

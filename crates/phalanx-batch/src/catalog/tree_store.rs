@@ -27,6 +27,11 @@ impl<'a> TreeStore<'a> {
         Self { files, holder, data_set: None, error: OnceLock::new() }
     }
 
+    /// Returns whether a read has failed because no node has the chunk.
+    pub(super) fn has_lost_chunk(&self) -> bool {
+        self.error.get().is_some_and(|error| error.kind() == BatchErrorKind::Storage)
+    }
+
     /// Returns the cause of a reader's or a writer's error. If no transfer has failed, the tree itself is invalid.
     pub(crate) fn explain(&self, error: ContentError) -> BatchError {
         self.error.get().cloned().unwrap_or_else(|| BatchError::new(BatchErrorKind::Storage, error))

@@ -27,7 +27,7 @@ use super::lookup::look_up;
 use super::protocol::{Call, EXCHANGE_TIMEOUT, Reply, call, encode, has_runner};
 use super::ranges::Ranges;
 use super::scheduler::{
-    Action, Candidate, Checkpoint, Departure, Lookup, Now, Placement, Scheduler, SweptResults,
+    Action, Candidate, Checkpoint, Congestion, Departure, Lookup, Now, Placement, Scheduler, SweptResults,
 };
 use super::supply::Supply;
 use crate::catalog::{Catalog, Claim, Commit, CommitError};
@@ -90,6 +90,7 @@ enum Done {
     Fed(BatchId),
     /// The start of a linearizable read of the claims, and whether it has succeeded.
     Confirmed(Instant, bool),
+    SearchRequested,
     Cancelled,
 }
 
@@ -120,6 +121,7 @@ pub(super) struct Driver {
     refused: BTreeSet<BatchId>,
     /// The results whose files a sweep has deleted, until their batch is claimed again.
     swept: SortedMap<BatchId, SweptResults>,
+    congestions: SortedMap<BatchId, Congestion>,
     cancellations: Vec<Cancellation>,
     /// The list of workers and the time of its next refresh, or `None` during a refresh.
     workers: Option<(WorkerFeed, Instant)>,
@@ -160,6 +162,7 @@ impl Driver {
             feeding: BTreeSet::new(),
             refused: BTreeSet::new(),
             swept: SortedMap::new(),
+            congestions: SortedMap::new(),
             cancellations: Vec::new(),
             workers: Some((WorkerFeed::default(), Instant::now())),
             confirm_at: Instant::now(),
@@ -263,6 +266,7 @@ impl Driver {
         let now = Instant::now();
         self.reclaim_at.retain(|_, at| *at > now);
         self.swept.retain(|id, _| entries.contains_key(id));
+        self.congestions.retain(|id, _| entries.contains_key(id));
         for id in self.scopes.keys().filter(|id| !entries.contains_key(id)).copied().collect::<Vec<_>>() {
             self.drop_batch(id);
         }
@@ -361,6 +365,26 @@ impl Driver {
         }
         let refresh_at = self.workers.as_ref().map(|(_, at)| *at);
         [self.core.poll_timeout(), refresh_at, self.confirm_claims(now.at)].into_iter().flatten().min()
+    }
+
+    /// Has the incomplete outputs of deadlocked queues deleted, and removes the limits that are no longer needed.
+    fn review_congestions(&mut self, now: Instant) {
+        for id in Vec::from_iter(self.scopes.keys().copied()) {
+            let Some(header) = self.core.header(id) else { continue };
+            if !self.files.awaits_space(header.spec.group_id(id)) {
+                if self.congestions.get(&id).is_some_and(|congestion| congestion.has_ended(now)) {
+                    self.congestions.remove(&id);
+                    self.core.set_congestion_limit(id, None);
+                }
+                continue;
+            }
+
+            let Some(retention) = self.catalog.queue_retention(id) else { continue };
+            let congestion = self.congestions.entry(id).or_insert_with(|| Congestion::new(now));
+            if congestion.note_refusal(now, self.core.granted_count(id), retention) {
+                self.work.push(Box::pin(delete_incomplete_outputs(self.catalog.clone(), id)));
+            }
+        }
     }
 
     /// Starts a read of the claims if one is due, and otherwise returns when it is.
@@ -473,6 +497,7 @@ impl Driver {
                 self.core.add(now.at, id, epoch, entry.header, (checkpoint, entry.progress));
                 self.core.set_local_worker(id, &self.me);
                 self.core.set_swept(id, self.swept.remove(&id).unwrap_or_default());
+                self.core.set_congestion_limit(id, self.congestions.get(&id).and_then(Congestion::limit));
                 self.core.handle_secrets(id, |references| self.vault.resolve(references));
                 return true;
             }
@@ -480,7 +505,10 @@ impl Driver {
                 self.core.handle_reply(now, &worker, sequence, reply)
             }
             Done::Exchanged(worker, sequence, None) => self.core.handle_failure(now.at, &worker, sequence),
-            Done::Recorded(id, epoch, _, Ok(pages)) => {
+            Done::Recorded(id, epoch, commit, Ok(pages)) => {
+                if !commit.results.is_empty() {
+                    self.congestions.entry(id).and_modify(Congestion::note_recorded_result);
+                }
                 self.refused.remove(&id);
                 self.core.handle_recorded(now.at, id, epoch, Ok(pages))
             }
@@ -505,6 +533,7 @@ impl Driver {
                 }
                 self.drop_batch(id);
                 self.swept.insert(id, swept);
+                self.congestions.entry(id).and_modify(Congestion::note_swept_result);
                 return true;
             }
             Done::Loaded(id, page) => {
@@ -521,6 +550,7 @@ impl Driver {
             Done::Refreshed(workers, changes) => {
                 self.workers = Some((workers, now.at + REFRESH_INTERVAL));
                 self.core.handle_candidates(changes);
+                self.review_congestions(now.at);
             }
             Done::Confirmed(at, is_confirmed) => {
                 self.is_confirming = false;
@@ -529,7 +559,7 @@ impl Driver {
                 }
             }
             Done::Fed(id) => return self.feeding.remove(&id),
-            Done::Cancelled => {}
+            Done::SearchRequested | Done::Cancelled => {}
         }
         false
     }
@@ -560,6 +590,17 @@ async fn feed(catalog: Catalog, id: BatchId) -> Done {
     }
     sleep(if fed.is_ok() { FEED_INTERVAL } else { RETRY_DELAY }).await;
     Done::Fed(id)
+}
+
+async fn delete_incomplete_outputs(catalog: Catalog, id: BatchId) -> Done {
+    match catalog.request_search(id).await {
+        Ok(()) => {
+            tracing::warn!(batch = %id, "expiry has made no room for a queue's outputs; deleting the incomplete ones, whose items run again")
+        }
+        // The next refusals repeat the request.
+        Err(error) => tracing::debug!(batch = %id, %error, "cannot request a sweep"),
+    }
+    Done::SearchRequested
 }
 
 /// Claims a batch and restores its state, however many tries that takes.

@@ -9,7 +9,7 @@ use phalanx_jobs::items::{BatchId, ChunkHash};
 use tokio::sync::watch;
 
 use super::Files;
-use super::disk::Failure;
+use super::disk::{Concern, Failure};
 use super::replicas::{Replicas, alive};
 use super::server::{PAGE_HASHES, Reply, Request};
 use crate::model::error::BatchError;
@@ -32,7 +32,12 @@ impl Replicas {
 }
 
 impl Files {
-    /// Returns the holders that the audit wants swept. The node that sweeps one removes it.
+    /// Asks the node that sweeps a holder to search it for orphans.
+    pub(crate) fn request_search(&self, holder: BatchId) {
+        self.replicas.local.signals.report(holder, Concern::Garbage);
+    }
+
+    /// Returns the holders for which a search was requested. The node that sweeps one removes it.
     pub(crate) fn sweep_requests(&self) -> &watch::Sender<BTreeSet<BatchId>> {
         &self.replicas.local.signals.unswept
     }

@@ -169,6 +169,45 @@ fn further_seeds_make_room_and_rest() {
     });
 }
 
+job_class! { struct Fill = "fill", version 1 { task: u8 => bytes::Bytes } }
+
+/// Returns an output that takes a third of the space for files, and that differs in every run.
+impl JobHandler<Fill> for Counter {
+    async fn task(&self, _: TaskContext<Fill>, item: u8) -> Result<bytes::Bytes, Nothing> {
+        let run = self.0.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(RUN_TIME).await;
+
+        // The pattern's length does not divide that of a chunk, so the chunks differ too.
+        let pattern = [item, run as u8, 0, 0, 0, 0, 1];
+        Ok(pattern.repeat(1_000_000 / pattern.len()).into())
+    }
+}
+
+#[test]
+fn queue_goes_on_after_its_incomplete_outputs_have_filled_the_disk() {
+    const WORKERS: u8 = 8;
+    let runs = Counter::default();
+    let handler = runs.clone();
+    let sim = crate::cluster().controls(1).workers(WORKERS.into()).seeds(1).worker(move |builder, _| {
+        builder.resources(Resources::new().cores(1.0)).peer_transfers(false).job::<Fill>(handler.clone())
+    });
+
+    sim.run(async |cluster| {
+        let control = start(&cluster).await;
+        cluster.world.machine("control-1").disk.lock().file_capacity = Some(CAPACITY_BYTES);
+        let queue = control.batch::<Fill>(0..WORKERS).queue().retries(0).retention(10 * SECOND);
+        let queue = queue.submit().await.unwrap();
+
+        let mut results = queue.results();
+        for _ in 0..WORKERS {
+            let result = timeout(600 * SECOND, results.next()).await.expect("the queue stays held");
+            let (index, output) = result.unwrap().expect("a recorded result is unreadable");
+            assert_eq!(u64::from(output.unwrap()[0]), index);
+        }
+        assert!(runs.0.load(Ordering::Relaxed) > WORKERS.into(), "no output was left incomplete");
+    });
+}
+
 #[test]
 fn survivors_rest_while_a_node_is_down() {
     sim().seeds(1).run(async |cluster| {

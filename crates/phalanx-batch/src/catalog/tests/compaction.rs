@@ -217,6 +217,21 @@ async fn sweep_waits_for_no_older_item_and_a_result_without_its_files_is_not_rec
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lost_file_does_not_keep_a_sweep_from_deleting_or_sparing_the_others() {
+    let mut queue = Queue::start(0).await;
+    let store = queue.catalog.0.files.store(QUEUE, None);
+    let write = async |byte: u8| Content::write(&*store, &vec![byte; 300_000]).await.unwrap();
+    let lost = Content::Stored { len: 300_000, hash: [7; 32] };
+    let inputs = [lost, write(1).await, write(2).await];
+
+    let items = inputs.iter().map(|file| Item::new(Vec::new(), Some(file.clone())));
+    queue.catalog.add_page(QUEUE, 1, &Items::List(items.collect()), true).await.unwrap();
+    queue.record(2, ItemEnd { output: inputs[1].clone(), ..ItemEnd::default() }).await;
+    queue.pass(20).await;
+    assert!(inputs[1].read(&*store).await.is_ok() && inputs[2].read(&*store).await.is_err());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn expired_failure_keeps_its_input_for_as_long_as_a_retry_can_reopen_it() {
     let mut queue = Queue::start(0).await;
     let store = queue.catalog.0.files.store(QUEUE, None);

@@ -5,6 +5,7 @@
 //! other module is one policy with its own state.
 
 mod batch;
+mod congestion;
 mod estimate;
 mod interruptions;
 mod journal;
@@ -42,6 +43,7 @@ use tokio::time::Instant;
 
 use self::batch::Batch;
 pub(super) use self::batch::{Placement, WorkerPlacement};
+pub(super) use self::congestion::Congestion;
 pub(crate) use self::journal::Checkpoint;
 pub(super) use self::now::Now;
 pub(super) use self::reuse::Lookup;
@@ -231,6 +233,19 @@ impl Scheduler {
     /// Returns the results that a batch discards, for its next claim.
     pub(super) fn take_swept(&mut self, id: BatchId) -> SweptResults {
         self.batches.get_mut(&id).map(|batch| std::mem::take(&mut batch.swept)).unwrap_or_default()
+    }
+
+    /// Returns the number of a batch's items that are granted to workers.
+    pub(super) fn granted_count(&self, id: BatchId) -> u64 {
+        self.batches.get(&id).map_or(0, |batch| batch.consumption().held)
+    }
+
+    /// Sets or removes the limit of a [`Congestion`].
+    pub(super) fn set_congestion_limit(&mut self, id: BatchId, limit: Option<u64>) {
+        if let Some(batch) = self.batches.get_mut(&id) {
+            batch.congestion_limit = limit;
+            self.stirred.insert(id);
+        }
     }
 
     /// Stops scheduling a batch. Its items run on, and the runners keep the unrecorded results.

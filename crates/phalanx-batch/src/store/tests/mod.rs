@@ -406,6 +406,18 @@ fn store_without_a_path_keeps_many_batches_across_a_restart() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn chunks_of_a_batch_that_never_appears_are_deleted_after_a_grace_period() {
+    let (world, nodes) = cluster(1);
+    nodes[0].put(BATCH, chunk(1, 10).0).await.unwrap();
+
+    for (now_ms, is_kept) in [(0, true), (CREATION_GRACE_MS - 1, true), (CREATION_GRACE_MS, false)] {
+        world.now_ms.store(now_ms, SeqCst);
+        collect_once(&nodes[0], world.as_ref()).await;
+        assert_eq!(local_batches(&nodes[0]).await.unwrap().contains(&BATCH), is_kept, "after {now_ms} ms");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn chunks_are_deleted_only_once_the_same_group_confirms_the_removal() {
     let (world, nodes) = cluster(1);
     let is_kept = async || {

@@ -192,6 +192,10 @@ impl Batch {
             reasons.push(normal(format!(
                 "The batch has reached its limit of {max} running items (max-running)."
             )));
+        } else if let Some(max) = self.congestion_limit.filter(|_| self.pool.len() > 0) {
+            reasons.push(normal(format!(
+                "At most {max} items run at a time, because incomplete outputs have filled the disks; add disk space."
+            )));
         }
 
         let (delayed, backing_off) = self.pool.not_due(now);

@@ -262,11 +262,12 @@ impl Batch {
         if !self.is_active() || self.journal.error.is_some() || self.journal.is_backlogged() {
             return 0;
         }
-        match self.header.spec.max_running {
+        let limits = [self.header.spec.max_running.map(u64::from), self.congestion_limit];
+        match limits.into_iter().flatten().min() {
             // A worker that has not reported since the takeover may be running any number of items, so the limit may
             // already be reached.
             Some(_) if self.workers.any_in(WorkerState::Awaited) => 0,
-            Some(max) => u64::from(max).saturating_sub(self.pool.held_count()),
+            Some(max) => max.saturating_sub(self.pool.held_count()),
             None => u64::MAX,
         }
     }

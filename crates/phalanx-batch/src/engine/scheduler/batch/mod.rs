@@ -58,6 +58,8 @@ pub(super) struct Batch {
     secrets: Result<SecretValues, String>,
     pub(super) pages: Pages,
     pub(super) swept: SweptResults,
+    /// The number of items whose outputs the disks are expected to hold at the same time.
+    pub(super) congestion_limit: Option<u64>,
 
     // The three places of an item.
     pool: Pool,
@@ -110,6 +112,7 @@ impl Batch {
             secrets: Ok(SecretValues::default()),
             pages: Pages::default(),
             swept: SweptResults::default(),
+            congestion_limit: None,
             takeover: Takeover::new(fence, is_reopened),
             retries: Retries::resume(spec, &journal.live),
             withdrawals: Withdrawals::new(fence),
