@@ -57,6 +57,8 @@ impl Catalog {
                             tasks.push(Box::pin(self.compact_group(id, owned.clone())));
                         }
                     }
+                    // Another node sweeps the other holders, and finds their remains as orphans.
+                    self.0.remains.send_modify(|remains| remains.retain(|id, _| active.contains(id)));
                     scan_at = None;
                     continue;
                 }

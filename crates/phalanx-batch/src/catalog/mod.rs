@@ -116,6 +116,8 @@ struct Inner {
     nodes: Mutex<archive::NodeCache>,
     /// Locks by the batch's ID, so that this node's concurrent edits of a batch do not fail each other's conditions.
     edits: [Mutex<()>; 16],
+    /// The remaining chunks of each holder's results that were not recorded, until its sweeper takes them.
+    remains: watch::Sender<SortedMap<BatchId, SortedSet<ChunkHash>>>,
     /// The numbers of successes and failures that this node has recorded.
     results: [AtomicU64; 2],
 }
@@ -169,6 +171,7 @@ impl Catalog {
             cache: Cache::start(cx),
             nodes: Mutex::default(),
             edits: Default::default(),
+            remains: watch::Sender::default(),
             results: Default::default(),
         }));
         cx.spawn(catalog.clone().emit_ends(cx.events.clone()));

@@ -167,6 +167,10 @@ impl Sweeper {
             }
         }
 
+        catalog
+            .0
+            .remains
+            .send_modify(|remains| self.garbage.extend(remains.remove(&group.id).unwrap_or_default()));
         if catalog.0.files.sweep_requests().send_if_modified(|requests| requests.remove(&group.id)) {
             self.search_at = Some(now);
         }
@@ -344,7 +348,7 @@ impl Catalog {
         let mut chunks = SortedSet::new();
         let mut references = References::new(self, id, stored, &mut chunks);
         let listed = references.add_items(items, 0..items.count()).await;
-        if self.find_swept(group.id, vec![(chunks, listed)]).await?.is_empty() {
+        if self.find_swept(group.id, &[(chunks, listed)]).await?.is_empty() {
             return Ok(());
         }
 
@@ -378,23 +382,29 @@ impl Catalog {
             listings.push((chunks, listed));
         }
 
-        let swept = self.find_swept(group.id, listings).await?;
+        let swept = self.find_swept(group.id, &listings).await?;
+
+        // The rest of such a result would take the space that the item's next run needs.
+        for position in &swept {
+            let chunks = &listings[*position].0;
+            self.0.remains.send_modify(|remains| remains.entry(group.id).or_default().extend(chunks));
+        }
         Ok(swept.into_iter().map(|position| &results[position]).collect())
     }
 
     /// Exempts chunks from the current sweep. Returns the positions of the `listings` that have lost any.
-    async fn find_swept(&self, holder: BatchId, listings: Vec<Listing>) -> Result<Vec<usize>, BatchError> {
+    async fn find_swept(&self, holder: BatchId, listings: &[Listing]) -> Result<Vec<usize>, BatchError> {
         let all = SortedSet::from_iter(listings.iter().flat_map(|(chunks, _)| chunks).copied());
         let deleted = self.0.files.keep(holder, &Vec::from_iter(all)).await?;
 
         let mut swept = Vec::new();
-        for (position, (chunks, listed)) in listings.into_iter().enumerate() {
+        for (position, (chunks, listed)) in listings.iter().enumerate() {
             // A listing also fails if it needs a deleted chunk. That looks temporary while any node is down.
             let is_lost = listed.as_ref().is_err_and(|error| error.kind() == BatchErrorKind::Storage);
             if is_lost || !chunks.is_disjoint(&deleted) {
                 swept.push(position);
             } else {
-                listed?;
+                listed.clone()?;
             }
         }
         Ok(swept)

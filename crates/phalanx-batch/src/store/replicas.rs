@@ -71,8 +71,12 @@ impl Failures {
     }
 
     fn describe(&self) -> String {
-        let reasons = self.0.iter().take(REPLICAS);
+        // A client prints a reason again whenever its text changes, and the order of replies varies.
+        let mut reasons = Vec::from_iter(&self.0);
+        reasons.shared_sort_by_key(|(node, _)| node);
         reasons
+            .into_iter()
+            .take(REPLICAS)
             .map(|(node, Failure::Disk(why) | Failure::Unreachable(why))| format!("; {node}: {why}"))
             .collect()
     }

@@ -214,6 +214,12 @@ async fn sweep_waits_for_no_older_item_and_a_result_without_its_files_is_not_rec
     late.results[0].end = output;
     let outcome = queue.catalog.record(QUEUE, queue.epoch, &late).await;
     assert!(matches!(outcome, Err(CommitError::Swept(_))), "{outcome:?}");
+
+    // The chunks that such a result still has are deleted as soon as expired ones.
+    late.results[0].end.log = write(3).await;
+    queue.catalog.record(QUEUE, queue.epoch, &late).await.unwrap_err();
+    queue.pass(6).await;
+    assert!(late.results[0].end.log.read(&*store).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -23,7 +23,8 @@ pub(in crate::engine) struct Congestion {
     blocked_since: Option<Instant>,
     /// The number of attempts at the last deletion, until one of them turns out to have lost files.
     affected: Option<u64>,
-    /// How often the outputs of a single attempt were deleted. Its item may be too large for the disks.
+    /// How often the outputs of a single attempt were deleted. That helps against the incomplete outputs of others, but
+    /// not if the item is too large for the disks, so each such deletion doubles the delay of the next.
     single_deletions: u32,
     limit: Option<u64>,
 }
@@ -43,13 +44,10 @@ impl Congestion {
         self.refused_at = now;
         let blocked_since = *self.blocked_since.get_or_insert(now);
 
-        // Only the remains of earlier attempts can be in the way of a single one.
-        if attempts == 0 || (attempts == 1 && self.limit.is_none()) {
-            return false;
-        }
-
         let delay = EXPIRY_PERIODS * retention + EXPIRY_MARGIN;
-        if now - blocked_since < delay.saturating_mul(2_u32.saturating_pow(self.single_deletions)) {
+        if attempts == 0
+            || now - blocked_since < delay.saturating_mul(2_u32.saturating_pow(self.single_deletions))
+        {
             return false;
         }
 
@@ -66,8 +64,8 @@ impl Congestion {
 
     /// Notes that an attempt has lost files. If none does, the disks were full for another reason, and no limit is set.
     pub(in crate::engine) fn note_swept_result(&mut self) {
-        if let Some(attempts) = self.affected.take() {
-            let half = (attempts / 2).max(1);
+        if let Some(attempts @ 2..) = self.affected.take() {
+            let half = attempts / 2;
             self.limit = Some(self.limit.map_or(half, |limit| limit.min(half)));
         }
     }
@@ -97,11 +95,8 @@ mod tests {
     }
 
     #[test]
-    fn single_attempt_keeps_its_output_unless_earlier_ones_were_deleted() {
+    fn only_lost_files_set_a_limit_and_a_single_attempt_is_disturbed_ever_more_rarely() {
         let mut congestion = Congestion::new(Instant::now());
-        assert_eq!(deletions(&mut congestion, 1).first(), None);
-
-        congestion.note_recorded_result();
         assert_eq!(deletions(&mut congestion, 8)[..2], [60, 121]);
         assert_eq!(congestion.limit(), None);
         congestion.note_swept_result();

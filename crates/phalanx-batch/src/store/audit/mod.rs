@@ -82,6 +82,8 @@ struct Agenda {
     suspects: SortedMap<BatchId, bool>,
     /// The holders whose last check had no outcome, each with whether an unreachable node explains that.
     undecided: SortedMap<BatchId, bool>,
+    /// The holders with lost files for which a search was requested. Their checks repeat, and the search must not.
+    searched: BTreeSet<BatchId>,
 }
 
 impl Agenda {

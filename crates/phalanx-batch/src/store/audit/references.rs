@@ -71,7 +71,12 @@ impl Auditor {
             Ok(Audit::Unknown) | Err(_) => false,
         };
 
-        if outcome == Ok(Audit::Complete) && cx.catalog.has_expired_files(holder) {
+        let needs_search = match outcome {
+            Ok(Audit::Complete) => true,
+            Ok(Audit::Missing) => self.agenda.send_if_modified(|agenda| agenda.searched.insert(holder)),
+            _ => false,
+        };
+        if needs_search && cx.catalog.has_expired_files(holder) {
             self.signals().report(holder, Concern::Garbage);
         }
         let is_unavailable = outcome == Ok(Audit::Unknown) && !topology.sites.iter().all(Site::is_reachable);

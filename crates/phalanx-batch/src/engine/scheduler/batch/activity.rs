@@ -194,7 +194,7 @@ impl Batch {
             )));
         } else if let Some(max) = self.congestion_limit.filter(|_| self.pool.len() > 0) {
             reasons.push(normal(format!(
-                "At most {max} items run at a time, because incomplete outputs have filled the disks; add disk space."
+                "The number of running items is limited to {max}, because incomplete outputs have filled the disks; add disk space."
             )));
         }
 
