@@ -16,6 +16,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, FutureExt};
 use phalanx_base::{Address, Boot, Labels, NodeId};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{ClusterState, RecoverError};
@@ -31,7 +32,7 @@ use phalanx_node_core::{
     OperatorCounts, OperatorListener, Ownership, PublishError, ReadyError, SyncState,
 };
 use phalanx_transport::{ClusterId, WireRange};
-use tokio::sync::{broadcast, watch};
+use tokio::sync::{broadcast, oneshot, watch};
 
 use crate::event::event_log::EventLog;
 use crate::event::events::ClusterEvents;
@@ -204,12 +205,29 @@ impl Control {
     /// ends. Dropping the future cancels the client's calls. The client's end of the stream is a
     /// [`Gateway`](phalanx_jobs::Gateway).
     pub async fn serve_gateway(&self, stream: Stream) {
-        self.node.control().service.serve_gateway(stream).await;
+        let service = self.node.control().service.clone();
+        self.run_beside_links(async move { service.serve_gateway(stream).await }.boxed()).await;
     }
 
     /// Like [`serve_gateway`](Self::serve_gateway), but permits only the calls that `guard` allows.
     pub async fn serve_gateway_guarded(&self, stream: Stream, guard: Arc<dyn GatewayGuard>) {
-        self.node.control().service.serve_gateway_guarded(stream, guard).await;
+        let service = self.node.control().service.clone();
+        self.run_beside_links(async move { service.serve_gateway_guarded(stream, guard).await }.boxed())
+            .await;
+    }
+
+    /// Runs a gateway on the node's thread, which saves each call two changes of thread. Dropping the future cancels it.
+    async fn run_beside_links(&self, gateway: BoxFuture<'static, ()>) {
+        // A guard is application code, and may block. The task outlasts the node, so that it delivers the last outcomes.
+        let (mut running, ended) = oneshot::channel::<()>();
+        self.node.environment.spawn.spawn_user(Box::pin(async move {
+            tokio::select! {
+                biased;
+                () = running.closed() => {}
+                () = gateway => {}
+            }
+        }));
+        let _ = ended.await;
     }
 
     /// Like [`worker`](Self::worker), but permits only the calls and transfers that `guard` allows.

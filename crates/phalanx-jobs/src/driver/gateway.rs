@@ -200,6 +200,8 @@ struct ClientDriver {
     inbox: mpsc::Receiver<Input>,
     streams: Streams,
     waiting: SortedMap<u64, oneshot::Sender<GatewayOutcome>>,
+    /// Whether several calls were in flight after the last burst of inputs.
+    has_concurrent_calls: bool,
 }
 
 impl ClientDriver {
@@ -209,7 +211,7 @@ impl ClientDriver {
         // Open the stream now: the server times out waiting for its opening frame, and the first call may
         // come much later.
         streams.open(carrier.id(), Lane::Request);
-        Self { carrier, inbox, streams, waiting: SortedMap::new() }
+        Self { carrier, inbox, streams, waiting: SortedMap::new(), has_concurrent_calls: false }
     }
 
     async fn run(mut self) {
@@ -233,8 +235,8 @@ impl ClientDriver {
         }
 
         // Tokio runs a woken task next, ahead of the other callers that are ready. Let them queue their calls,
-        // which then share one write.
-        if self.inbox.is_empty() {
+        // which then share one write. For a lone caller, the yield would only wake another thread.
+        if self.inbox.is_empty() && self.has_concurrent_calls {
             yield_now().await;
         }
 
@@ -244,6 +246,7 @@ impl ClientDriver {
                 return false;
             }
         }
+        self.has_concurrent_calls = self.waiting.len() > 1;
         true
     }
 

@@ -18,6 +18,7 @@ use phalanx_transport::{
     AdmitAll, Certificate, CloseReason, Credential, Endpoint, EndpointConfig, FrameCaps, FrameReceiver,
     FrameSender, Link, LinkLost, LocalNode, Login, Secret, StreamError,
 };
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, SetOnce, mpsc};
 
 use super::dial_target::resolve_targets;
@@ -25,6 +26,7 @@ use super::follower::Follower;
 use super::operator_requests::{OperatorQuestion, OperatorRequestHandler, REQUESTS_WAITING_MAX};
 use crate::error::{ConnectError, StartError};
 use crate::link::certificate::{CERTIFICATE_INVALID, SECRET_RETIRED};
+use crate::runtime::caller_spawn::CallerSpawn;
 use crate::runtime::environment::Environment;
 use crate::runtime::store::Store;
 use phalanx_adapters::internal::Trust;
@@ -281,7 +283,21 @@ impl Operator {
         credential: impl Into<Credential>,
         addresses: &[Address],
     ) -> Result<Self, OperatorError> {
-        Self::connect_with(cluster, None, &credential.into(), addresses, None).await
+        Self::connect_on(None, cluster, &credential.into(), addresses).await
+    }
+
+    /// Like [`connect_by`](Self::connect_by), but runs the link on `runtime` if there is one, instead of a thread of its own.
+    ///
+    /// # Errors
+    /// Returns the [`OperatorError`] of the last address if none can be reached.
+    #[doc(hidden)]
+    pub async fn connect_on(
+        runtime: Option<&Handle>,
+        cluster: &str,
+        credential: &Credential,
+        addresses: &[Address],
+    ) -> Result<Self, OperatorError> {
+        Self::connect_with(runtime, cluster, None, credential, addresses, None).await
     }
 
     /// Connects with the certificate in `login` to the first control node in `addresses` that responds. If
@@ -296,17 +312,18 @@ impl Operator {
     pub async fn connect_as(login: &Login, addresses: &[Address]) -> Result<Self, OperatorError> {
         let addresses = if addresses.is_empty() { login.addresses() } else { addresses };
         let name = login.passport().name.clone();
-        Self::connect_with(login.cluster(), Some(name), &login.into(), addresses, None).await
+        Self::connect_with(None, login.cluster(), Some(name), &login.into(), addresses, None).await
     }
 
     /// Like [`connect_as`](Self::connect_as), but keeps the login's anchor and the addresses of the control nodes
     /// in `store`, and prefers a node that has that anchor. If `addresses` is empty, the stored ones follow those
-    /// in the login.
+    /// in the login. See [`connect_on`](Self::connect_on) for `runtime`.
     ///
     /// # Errors
     /// Returns an [`OperatorError`] if no address can be reached, or `store` cannot be read.
     #[doc(hidden)]
     pub async fn connect_following(
+        runtime: Option<&Handle>,
         login: &Login,
         addresses: &[Address],
         store: Arc<dyn Store>,
@@ -314,7 +331,8 @@ impl Operator {
         let follower = Follower::of_login(store).map_err(StartError::from)?;
         let connect = async |addresses: &[Address]| {
             let name = Some(login.passport().name.clone());
-            Self::connect_with(login.cluster(), name, &login.into(), addresses, Some(&follower)).await
+            Self::connect_with(runtime, login.cluster(), name, &login.into(), addresses, Some(&follower))
+                .await
         };
         if !addresses.is_empty() {
             return connect(addresses).await;
@@ -355,13 +373,18 @@ impl Operator {
     }
 
     async fn connect_with(
+        runtime: Option<&Handle>,
         cluster: &str,
         name: Option<NodeId>,
         credential: &Credential,
         addresses: &[Address],
         follower: Option<&Follower>,
     ) -> Result<Self, OperatorError> {
-        let environment = Environment::real().map_err(StartError::Runtime)?;
+        let environment = match runtime {
+            Some(runtime) => Environment::real_on(Arc::new(CallerSpawn::new(runtime.clone()))),
+            None => Environment::real().map_err(StartError::Runtime)?,
+        };
+
         // Without a certificate, use a random name, so that each connection has its own identity.
         let node = name.unwrap_or_else(|| NodeId::from_bits(environment.entropy.bits128()));
         let generation = Generation::next(environment.wall_clock.unix_ms(), None, 0);

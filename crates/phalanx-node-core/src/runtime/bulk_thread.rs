@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io;
+use std::sync::OnceLock;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -26,11 +27,23 @@ thread_local! {
     static NEXT_YIELD: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
+/// A [`BulkThread`] that starts on first use.
+#[derive(Default)]
+pub(crate) struct LazyBulkThread(OnceLock<Option<BulkThread>>);
+
+impl LazyBulkThread {
+    /// Returns `None` if the thread cannot start.
+    pub(crate) fn get(&self) -> Option<&BulkThread> {
+        let warn = |error: &io::Error| tracing::warn!(%error, "cannot start the transfer thread; transfers may delay calls");
+        self.0.get_or_init(|| BulkThread::start().inspect_err(warn).ok()).as_ref()
+    }
+}
+
 /// The low-priority thread for transfers. It exits soon after this is dropped.
 pub(crate) struct BulkThread(DedicatedThread);
 
 impl BulkThread {
-    pub(crate) fn start() -> io::Result<Self> {
+    fn start() -> io::Result<Self> {
         DedicatedThread::start("phalanx-bulk", lower_priority).map(Self)
     }
 

@@ -85,7 +85,12 @@ impl Environment {
     /// # Errors
     /// Returns an error if the threads cannot be started.
     pub fn real() -> std::io::Result<Self> {
-        Ok(Self {
+        Ok(Self::real_on(Arc::new(TokioSpawn::new()?)))
+    }
+
+    /// Returns the production environment with another executor.
+    pub(crate) fn real_on(spawn: Arc<dyn Spawn>) -> Self {
+        Self {
             network: Arc::new(TokioNetwork),
             wall_clock: Arc::new(SystemWallClock),
             entropy: Arc::new(SystemEntropy::new()),
@@ -95,11 +100,11 @@ impl Environment {
             #[cfg(not(feature = "dns"))]
             resolver: Arc::new(phalanx_discovery::HostResolver::new()),
             store: Arc::new(MemoryStore::default()),
-            spawn: Arc::new(TokioSpawn::new()?),
+            spawn,
             cores: Self::detect_cores(),
             observer: Arc::new(NoObserver),
             meter: Some(Arc::new(SystemMeter::new())),
-        })
+        }
     }
 
     #[doc(hidden)]

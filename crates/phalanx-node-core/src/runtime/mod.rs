@@ -4,6 +4,7 @@
 //! any component can report a condition to operators with it.
 
 pub(crate) mod bulk_thread;
+pub(crate) mod caller_spawn;
 pub(crate) mod dedicated_thread;
 pub(crate) mod environment;
 pub(crate) mod meter;

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::bulk_thread::BulkThread;
+use super::bulk_thread::LazyBulkThread;
 use super::dedicated_thread::DedicatedThread;
 use super::node_thread::NodeThread;
 
@@ -36,8 +36,7 @@ use super::node_thread::NodeThread;
 /// first use, so that work such as encryption and hashing delays nothing else.
 pub struct TokioSpawn {
     node: NodeThread,
-    /// The thread for transfers, started on first use. `None` if it failed to start.
-    bulk: OnceLock<Option<BulkThread>>,
+    bulk: LazyBulkThread,
     /// The thread for topics, started on first use. `None` if it failed to start.
     topics: OnceLock<Option<DedicatedThread>>,
 }
@@ -50,7 +49,7 @@ impl TokioSpawn {
     /// # Errors
     /// Returns an error if the threads cannot be started.
     pub fn new() -> std::io::Result<Self> {
-        Ok(Self { node: NodeThread::start()?, bulk: OnceLock::new(), topics: OnceLock::new() })
+        Ok(Self { node: NodeThread::start()?, bulk: LazyBulkThread::default(), topics: OnceLock::new() })
     }
 }
 
@@ -60,11 +59,7 @@ impl Spawn for TokioSpawn {
     }
 
     fn spawn_bulk(&self, work: Work) {
-        let start = || {
-            let started = BulkThread::start();
-            started.inspect_err(|error| tracing::warn!(%error, "cannot start the transfer thread; using the node's thread instead")).ok()
-        };
-        match self.bulk.get_or_init(start) {
+        match self.bulk.get() {
             Some(bulk) => bulk.spawn(work),
             None => self.node.spawn(work),
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use phalanx::{Address, Credential, Login, Operator, Store};
+use tokio::runtime::Handle;
 
 use super::error::ConnectError;
 
@@ -10,8 +11,11 @@ use super::error::ConnectError;
 pub(crate) struct Dial {
     pub(super) identity: Identity,
     pub(crate) addresses: Vec<Address>,
+    /// The runtime of the links, unless each has a thread of its own.
+    pub(super) runtime: Option<Handle>,
 }
 
+#[derive(Clone)]
 pub(super) enum Identity {
     /// The cluster's name, and a credential of its control nodes.
     Secret(String, Box<Credential>),
@@ -22,12 +26,13 @@ pub(super) enum Identity {
 impl Dial {
     /// Connects to the first control node at `addresses` that responds.
     pub(crate) async fn connect(&self, addresses: &[Address]) -> Result<Operator, ConnectError> {
+        let runtime = self.runtime.as_ref();
         Ok(match &self.identity {
             Identity::Secret(cluster, credential) => {
-                Operator::connect_by(cluster, Credential::clone(credential), addresses).await?
+                Operator::connect_on(runtime, cluster, credential, addresses).await?
             }
             Identity::Login(login, store) => {
-                Box::pin(Operator::connect_following(login, addresses, store.clone())).await?
+                Box::pin(Operator::connect_following(runtime, login, addresses, store.clone())).await?
             }
         })
     }

@@ -106,7 +106,7 @@ impl Client {
             Identity::Login(login, _) if addresses.is_empty() => login.addresses(),
             _ => addresses,
         };
-        let dial = Arc::new(Dial { addresses: kept.to_vec(), identity });
+        let dial = Arc::new(Dial { addresses: kept.to_vec(), identity, runtime: None });
         Self::connect(Target::Network(dial.connect(addresses).await?, dial)).await
     }
 
@@ -136,6 +136,24 @@ impl Client {
             };
             Ok(Self { channel, target })
         })
+    }
+
+    /// Connects again, with a link that runs on the current tokio runtime instead of a thread of its own. Each call then
+    /// changes threads less often, which raises the rate of calls and cuts their latency.
+    ///
+    /// The link is lost if that runtime is blocked for ten seconds, or shuts down. The new link may lead to another of the
+    /// client's addresses. A client that is not connected over the network is returned unchanged.
+    ///
+    /// # Errors
+    /// Returns a [`ConnectError`] if no node is reachable any more.
+    pub async fn on_current_runtime(self) -> Result<Self, ConnectError> {
+        let Target::Network(_, dial) = &self.target else { return Ok(self) };
+        let dial = Arc::new(Dial {
+            identity: dial.identity.clone(),
+            addresses: dial.addresses.clone(),
+            runtime: Some(tokio::runtime::Handle::current()),
+        });
+        Self::connect(Target::Network(dial.connect(&dial.addresses).await?, dial)).await
     }
 
     /// Opens another connection to the same node, over the same transport.

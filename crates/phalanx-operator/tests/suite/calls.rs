@@ -176,6 +176,18 @@ async fn typed_calls_work_through_any_control_node_over_socket_and_network() {
     }
 }
 
+#[tokio::test]
+async fn typed_calls_work_over_a_link_on_the_current_runtime() {
+    let cluster = Cluster::start().await;
+    let address = cluster.controls[0].local_addr().into();
+    let client = Client::connect_network("media", &cluster.secret, &[address]).await.unwrap();
+    let client = client.on_current_runtime().await.unwrap();
+
+    for calls in [client.calls().await, client.bulk_calls().await] {
+        timeout(2 * TIMEOUT, exercise_calls(&calls.unwrap())).await.unwrap();
+    }
+}
+
 /// A worker tracks at most 1,024 callers, so clients that call through a gateway must not count as separate
 /// callers. Calls from 1,100 clients must all succeed.
 #[tokio::test]
