@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use phalanx_base::NodeId;
@@ -11,6 +12,7 @@ use phalanx_jobs::JobClass;
 use phalanx_jobs::items::BatchId;
 
 use super::builder::{Source, encode_queued_task, encode_tasks};
+use super::push_keys::PushKeys;
 use super::watch::ResultWatch;
 use super::{ALL_ITEMS, Addition, BatchResults, BatchSettings, BatchSummary, Batches, Writer};
 use crate::model::backend::Change;
@@ -46,6 +48,7 @@ pub struct Batch<C> {
     pub(super) id: BatchId,
     name: String,
     pub(super) watch: ResultWatch,
+    pub(super) push_keys: Arc<PushKeys>,
     class: PhantomData<fn() -> C>,
 }
 
@@ -70,7 +73,14 @@ pub struct BatchProgress {
 impl<C> Batch<C> {
     #[doc(hidden)]
     pub fn new(batches: Batches, id: BatchId, name: String) -> Self {
-        Self { batches, id, name, watch: ResultWatch::default(), class: PhantomData }
+        Self {
+            batches,
+            id,
+            name,
+            watch: ResultWatch::default(),
+            push_keys: Arc::default(),
+            class: PhantomData,
+        }
     }
 
     #[doc(hidden)]
@@ -272,7 +282,14 @@ impl Batches {
 
 impl<C> Clone for Batch<C> {
     fn clone(&self) -> Self {
-        Self { watch: self.watch.clone(), ..Self::new(self.batches.clone(), self.id, self.name.clone()) }
+        Self {
+            batches: self.batches.clone(),
+            id: self.id,
+            name: self.name.clone(),
+            watch: self.watch.clone(),
+            push_keys: self.push_keys.clone(),
+            class: PhantomData,
+        }
     }
 }
 

@@ -88,7 +88,7 @@ impl<C: JobClass> Batch<C> {
         PushItem {
             queue: self.clone(),
             item: encode_queued_task::<C>(0, &task),
-            key: self.batches.entropy.bits128(),
+            key: self.push_keys.next(&*self.batches.entropy),
             delay: Duration::ZERO,
         }
     }

@@ -8,6 +8,7 @@ mod chunks;
 mod item;
 mod link;
 mod pipeline;
+mod push_keys;
 mod queue;
 mod quotas;
 mod reader;
