@@ -59,9 +59,10 @@ pub mod internal {
     pub use crate::model::timetable::Timetable;
     pub use crate::model::*;
     pub use crate::output::{
-        Destination, Directory, Finding, FindingKind, Listed, LocalOutputs, Outcome, Output, REPLACED, Rules,
-        STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking, create_side_directory,
-        has_unusable_name, is_kept_aside, is_same_directory, list_outputs, recorded_results, replaced_path,
+        Destination, Directory, FileHashes, FileLookup, Finding, FindingKind, HashKind, Listed, LocalOutputs,
+        Outcome, Output, REPLACED, Rules, STEPS, STEPS_MARKER, SaveError, SaveTime, WholeFile, blocking,
+        create_side_directory, has_unusable_name, is_kept_aside, is_same_directory, list_outputs,
+        recorded_results, replaced_path,
     };
     pub use crate::reuse::{
         CacheSalt, DryRun, ItemKeys, Refresh, RefreshId, ResultKey, ResultScope, ResultStore, StoredResult,

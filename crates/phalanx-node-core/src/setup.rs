@@ -332,6 +332,12 @@ impl NodeContext {
         self.endpoint.credential().clone()
     }
 
+    /// Returns whether the node is the control node of one command, so that the cluster's state ends with its process.
+    #[must_use]
+    pub fn is_scratch_cluster(&self) -> bool {
+        self.identity.role == Role::Control && self.environment.store.is_scratch()
+    }
+
     /// Adds a service to the node. A node has at most one service of each type.
     pub fn add(&mut self, service: impl Service) {
         self.services.push(Box::new(service));

@@ -5,14 +5,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use futures_util::stream::{self, StreamExt};
 use phalanx_base::sorted::SortedSet;
-use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, ContentError};
+use phalanx_jobs::items::{BatchId, ChunkHash, ChunkStore, Content, ContentError};
 use tokio::sync::oneshot;
 
 use super::Batches;
 use crate::model::artifact::HASHES_MAX;
 use crate::model::backend::{Request, Response};
 use crate::model::error::BatchErrorKind;
+
+/// The number of one file's chunks that are linked at once. A node may have to read them to verify them.
+const LINKS_IN_FLIGHT: usize = 64;
 
 /// A store that sends [`Request::Link`] before it puts chunks. Puts that arrive during a request share the next one.
 #[derive(Clone)]
@@ -37,7 +41,7 @@ impl Linker {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn link(&self, hash: ChunkHash) -> bool {
+    async fn link_chunk(&self, hash: ChunkHash) -> bool {
         let (sender, is_linked) = oneshot::channel();
         let was_running = {
             let mut queue = self.queue();
@@ -86,11 +90,37 @@ impl ChunkStore for Linker {
 
     fn put_hashed(&self, hash: ChunkHash, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
         Box::pin(async move {
-            if self.link(hash).await { Ok(()) } else { self.store.put_hashed(hash, chunk).await }
+            if self.link_chunk(hash).await { Ok(()) } else { self.store.put_hashed(hash, chunk).await }
+        })
+    }
+
+    fn link<'a>(&'a self, content: &'a Content) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Ok(hashes) = content.chunks(&LinkingReader(self)).await else { return false };
+            let links = stream::iter(hashes).map(|hash| self.link_chunk(hash));
+            links.buffered(LINKS_IN_FLIGHT).all(std::future::ready).await
         })
     }
 
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
         self.store.get(hash)
+    }
+}
+
+/// Reads the chunks that only another batch has, by linking them first.
+struct LinkingReader<'a>(&'a Linker);
+
+impl ChunkStore for LinkingReader<'_> {
+    fn put(&self, chunk: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
+        self.0.put(chunk)
+    }
+
+    fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
+        Box::pin(async move {
+            if !self.0.link_chunk(hash).await {
+                return Err(ContentError("the cluster does not have the chunk".to_owned()));
+            }
+            self.0.get(hash).await
+        })
     }
 }

@@ -84,6 +84,12 @@ pub(super) enum Search {
     Failed { problem: String, has_silent: bool },
 }
 
+/// Returns whether a worker is ready, and has the class and the labels that a batch needs.
+pub(super) fn is_candidate(node: &ListedNode, spec: &Spec) -> bool {
+    let matches = selector(spec).is_ok_and(|it| it.is_none_or(|selector| selector.matches(&node.labels)));
+    matches && node.status == NodeStatus::Ready && node.classes.contains(&spec.class)
+}
+
 pub(super) async fn find_worker(
     service: &ControlService,
     nodes: &[ListedNode],

@@ -12,10 +12,11 @@ use phalanx_jobs::{CallOptions, ControlService};
 use phalanx_node::internal::ControlContext;
 use phalanx_vault::internal::Vault;
 
-use super::check::{Search, find_worker};
+use super::check::{Search, find_worker, is_candidate};
 use super::protocol::{Call, RunnerClass, encode};
 use crate::catalog::TreeStore;
 use crate::model::error::BatchError;
+use crate::model::route::Place;
 use crate::model::{Spec, feature};
 use crate::routes::{Cluster, ClusterAccess, FoundWorker, ResultSource, RouteCall, Subject};
 use crate::store::Files;
@@ -40,6 +41,25 @@ struct Access {
 
 impl Access {
     async fn find_among(&self, nodes: &[ListedNode], specs: &[Spec]) -> Result<FoundWorker, String> {
+        // A worker remembers the hashes of the files that it has read, so each run of a cached batch prefers the same one.
+        if let Some(spec) = specs.iter().find(|spec| spec.is_cached())
+            && let Place::Shared(settings) = spec.route().results
+        {
+            let score = |node: &&ListedNode| {
+                *blake3::hash(&[&settings.directory, node.node.as_str().as_bytes()].concat()).as_bytes()
+            };
+            let preferred = nodes.iter().filter(|node| is_candidate(node, &specs[0])).min_by_key(score);
+            if let Some(node) = preferred
+                && let Ok(worker) = self.find_first(std::slice::from_ref(node), specs).await
+            {
+                return Ok(worker);
+            }
+        }
+        self.find_first(nodes, specs).await
+    }
+
+    /// Returns the first of `nodes` to respond that it accepts one of `specs`.
+    async fn find_first(&self, nodes: &[ListedNode], specs: &[Spec]) -> Result<FoundWorker, String> {
         let mut first_problem = None;
         for (position, spec) in specs.iter().enumerate() {
             match find_worker(&self.service, nodes, spec).await.map_err(|error| error.to_string())? {

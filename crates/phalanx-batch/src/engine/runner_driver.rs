@@ -70,7 +70,12 @@ pub(crate) fn start_runner(cx: &mut NodeContext, courier: Courier, peers: Arc<Pe
         spawn: cx.spawn.clone(),
         ledger: cx.ledger.clone(),
         cached: SortedMap::new(),
-        routes: WorkerRoutes::new(&cx.jobs, cx.environment.entropy.clone(), cx.spawn.clone()),
+        routes: WorkerRoutes::new(
+            &cx.jobs,
+            cx.environment.entropy.clone(),
+            cx.spawn.clone(),
+            cx.is_scratch_cluster(),
+        ),
     };
     let core = Runner::new(cx.boot.generation, cx.ledger.clone());
     let driver = Driver {

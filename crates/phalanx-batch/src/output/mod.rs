@@ -2,6 +2,7 @@
 
 mod destination;
 mod earlier_files;
+mod file_hashes;
 mod manifest;
 mod names;
 mod newer_files;
@@ -26,11 +27,14 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
-use phalanx_jobs::items::{CHUNK_BYTES, ChunkStore, Content, ContentError, NamedFile, file_name_key};
+use phalanx_jobs::items::{
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, NamedFile, file_name_key,
+};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
+pub use self::file_hashes::{FileHashes, FileLookup, HashKind};
 use self::manifest::Manifest;
 use self::names::{move_to_free, rename_to_new};
 pub(crate) use self::newer_files::{NewerFiles, overtaken_reason};
@@ -39,7 +43,7 @@ pub use self::side_directory::{create_side_directory, recorded_results, replaced
 use self::temporary::{Temporary, TemporaryNames};
 pub use self::verdict::{Finding, FindingKind, Rules};
 use self::whole_file::chunk_hashes;
-pub(crate) use self::whole_file::{HASH_BYTES, check_hash, create_file, edited_output, hash_of};
+pub(crate) use self::whole_file::{HASH_BYTES, check_hash, create_file, edited_output, hash_of, id_of};
 pub use self::whole_file::{WholeFile, blocking};
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::in_place::{DirectoryReport, SavedTotals};
@@ -156,6 +160,8 @@ pub struct Directory {
     /// When the directory was opened, by its file system's clock.
     opened_at: SystemTime,
     local_files: Option<Arc<dyn LocalOutputs>>,
+    /// The hashes of the files that an earlier run has compared with its results.
+    hashes: Option<Arc<FileHashes>>,
     file_system: FileSystem,
     /// The item to which each path belongs. Paths are hashed, because there may be millions.
     owners: RefCell<SortedMap<[u8; 16], Owner>>,
@@ -246,6 +252,7 @@ impl Directory {
             opened_at,
             file_system,
             local_files: None,
+            hashes: None,
             owners: RefCell::default(),
             unsynced: RefCell::default(),
             inputs: SortedSet::new(),
@@ -261,6 +268,11 @@ impl Directory {
     /// Moves outputs into the directory, instead of streaming them.
     pub fn with_local_files(self, local_files: Option<Arc<dyn LocalOutputs>>) -> Self {
         Self { local_files, ..self }
+    }
+
+    /// Compares existing files with results by their known hashes, instead of reading them.
+    pub fn with_hashes(self, hashes: Option<Arc<FileHashes>>) -> Self {
+        Self { hashes, ..self }
     }
 
     /// Returns whether the directory has been deleted or moved since it was opened.
@@ -404,10 +416,7 @@ impl Directory {
         // A repeated download adds no further copy.
         let mut kept = self.first_name().of(name);
         let local = self.find_local(file);
-        if !is_present(self.file_system, &parent, &kept, file, local.as_deref(), attributes)
-            .await
-            .unwrap_or(false)
-        {
+        if !self.is_present(&parent, &kept, file, local.as_deref(), attributes).await.unwrap_or(false) {
             let mut temporary = self.create_for(&parent, file, attributes)?;
             fill(&mut temporary, local, file, file.content.stream(store), attributes).await?;
             kept = move_to_free(
@@ -446,9 +455,8 @@ impl Directory {
         // A file that is already there needs the sync too, because a killed run may have written it.
         self.note_device(parent()?.into())?;
         let local = self.find_local(file);
-        let is_equal = is_present(self.file_system, &parent()?, name, file, local.as_deref(), attributes)
-            .await
-            .unwrap_or(false);
+        let is_equal =
+            self.is_present(&parent()?, name, file, local.as_deref(), attributes).await.unwrap_or(false);
         if is_equal && (self.is_input(&file.path) || self.renew(&parent()?, name)?) {
             return Ok(Written::Unchanged);
         }
@@ -467,6 +475,80 @@ impl Directory {
         let mut temporary = self.create_for(&parent, file, attributes)?;
         fill(&mut temporary, local, file, chunks, attributes).await?;
         self.name(&temporary, &parent, &file.path)
+    }
+
+    /// Returns whether a file has the expected content, and if so, sets its attributes. Never waits for a small file.
+    async fn is_present(
+        &self,
+        parent: &OwnedFd,
+        name: &[u8],
+        expected: &NamedFile,
+        local: Option<&WholeFile>,
+        attributes: FileAttributes,
+    ) -> io::Result<bool> {
+        // Without NONBLOCK, opening a FIFO would wait for a writer.
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let mut file = File::from(openat(parent, name, flags, Mode::empty())?);
+        let metadata = file.metadata()?;
+        let has_modes = self.file_system.stores_executable_bit;
+        let is_executable = metadata.permissions().mode() & 0o100 != 0;
+        if !metadata.is_file()
+            || metadata.len() != expected.content.size()
+            || (has_modes && is_executable != expected.is_executable)
+        {
+            return Ok(false);
+        }
+
+        let is_equal = match (&expected.content, local) {
+            (Content::Inline(expected), _) => {
+                let mut bytes = Vec::new();
+                file.read_to_end(&mut bytes)?;
+                *expected == bytes
+            }
+            (_, Some(local)) if !local.is_named_by_content() => local.equals(&file).await?,
+            (Content::Stored { len, hash }, _) => self.root_hash(&file, *len).await? == *hash,
+        };
+        if !is_equal {
+            return Ok(false);
+        }
+
+        let set_attributes = || {
+            set_time(&file, attributes.modified);
+            if attributes.is_private && has_modes {
+                file.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o700))?;
+            }
+            Ok(true)
+        };
+        match &self.hashes {
+            Some(hashes) if attributes.modified.is_some() || attributes.is_private => {
+                hashes.preserve(&file, set_attributes)
+            }
+            _ => set_attributes(),
+        }
+    }
+
+    /// Returns the hash that a file of `len` bytes has in a chunk store.
+    async fn root_hash(&self, file: &File, len: u64) -> io::Result<ChunkHash> {
+        let lookup = self.hashes.as_ref().map(|hashes| hashes.look_up(file, HashKind::Root)).transpose()?;
+        let lookup = lookup.filter(|lookup| lookup.size() == len);
+        if let Some(hash) = lookup.as_ref().and_then(|lookup| lookup.hash) {
+            return Ok(hash);
+        }
+
+        let mut hashes = Vec::new();
+        for hash in chunk_hashes(file, len) {
+            if !hashes.is_empty() {
+                // Hashing a large file would otherwise keep Ctrl-C from being handled.
+                tokio::task::consume_budget().await;
+            }
+            hashes.push(hash?);
+        }
+
+        let hash = Content::root_hash(hashes).unwrap_or_default();
+        if let Some(lookup) = lookup {
+            lookup.remember(hash, &file.metadata()?);
+        }
+        Ok(hash)
     }
 
     /// Gives a complete file its `path`, whose directory is `parent`. A file that has the path is moved aside.
@@ -667,52 +749,4 @@ fn open_directory(parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
 /// Sets a file's modification time, unless its owner or its file system prevents that.
 fn set_time(file: &File, modified: Option<SystemTime>) {
     drop(modified.map(|time| file.set_modified(time)));
-}
-
-/// Returns whether a file has the expected content, and if so, sets its attributes. Never waits for a small file.
-async fn is_present(
-    file_system: FileSystem,
-    parent: &OwnedFd,
-    name: &[u8],
-    expected: &NamedFile,
-    local: Option<&WholeFile>,
-    attributes: FileAttributes,
-) -> io::Result<bool> {
-    // Without NONBLOCK, opening a FIFO would wait for a writer.
-    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let mut file = File::from(openat(parent, name, flags, Mode::empty())?);
-    let metadata = file.metadata()?;
-    let is_executable = metadata.permissions().mode() & 0o100 != 0;
-    if !metadata.is_file()
-        || metadata.len() != expected.content.size()
-        || (file_system.stores_executable_bit && is_executable != expected.is_executable)
-    {
-        return Ok(false);
-    }
-    let is_equal = if let Content::Inline(expected) = &expected.content {
-        let mut bytes = Vec::new();
-        file.read_to_end(&mut bytes)?;
-        *expected == bytes
-    } else if let Some(local) = local {
-        local.equals(&file).await?
-    } else {
-        let mut hashes = Vec::new();
-        for hash in chunk_hashes(&file, metadata.len()) {
-            if !hashes.is_empty() {
-                // Hashing a large file would otherwise keep Ctrl-C from being handled.
-                tokio::task::consume_budget().await;
-            }
-            hashes.push(hash?);
-        }
-        Content::root_hash(hashes)
-            .is_some_and(|hash| expected.content == Content::Stored { len: metadata.len(), hash })
-    };
-
-    if is_equal {
-        set_time(&file, attributes.modified);
-        if attributes.is_private && file_system.stores_executable_bit {
-            file.set_permissions(fs::Permissions::from_mode(metadata.mode() & 0o700))?;
-        }
-    }
-    Ok(is_equal)
 }

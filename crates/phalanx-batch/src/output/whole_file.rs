@@ -6,10 +6,12 @@ use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, FileId};
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
+
+use super::file_hashes::{FileHashes, HashKind};
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
 const READ_ATTEMPTS: u32 = 5;
@@ -22,12 +24,19 @@ pub struct WholeFile {
     /// Where the file is.
     pub path: PathBuf,
     kind: Kind,
-    /// The hash of each chunk, if the file is named by its content. Every read verifies them.
-    hashes: Option<Vec<ChunkHash>>,
+    /// Set if the file is named by its content. Every read verifies the hashes.
+    hashes: Option<Hashes>,
     version: Version,
 }
 
 phalanx_base::opaque_debug!(WholeFile);
+
+struct Hashes {
+    root: ChunkHash,
+    /// The hash of each chunk. If the root is from a table, the first read computes them.
+    chunks: OnceLock<Vec<ChunkHash>>,
+    table: Option<Arc<FileHashes>>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
@@ -71,8 +80,12 @@ pub(crate) fn chunk_hashes(file: &File, len: u64) -> impl Iterator<Item = io::Re
 
 /// Returns the start of the hash of the first `len` bytes of a file.
 pub(crate) fn hash_of(file: &File, len: u64) -> io::Result<FileId> {
-    let hash = Content::root_hash(chunk_hashes(file, len).collect::<io::Result<_>>()?).unwrap_or_default();
-    Ok(std::array::from_fn(|at| hash[at]))
+    Ok(id_of(Content::root_hash(chunk_hashes(file, len).collect::<io::Result<_>>()?).unwrap_or_default()))
+}
+
+/// Returns the ID of a shared file that is named by its content.
+pub(crate) fn id_of(hash: ChunkHash) -> FileId {
+    std::array::from_fn(|at| hash[at])
 }
 
 /// Fails unless a file still has the bytes that it had when it got its `id`.
@@ -113,12 +126,42 @@ impl WholeFile {
         ))
     }
 
-    /// Reads a file, and also returns the hash that it would have in a chunk store.
-    pub fn hashed(path: &Path) -> io::Result<(Self, ChunkHash)> {
+    /// Refers to a file, and also returns the hash that it would have in a chunk store. Reads it unless `table` has that.
+    pub fn hashed(path: &Path, table: Option<&Arc<FileHashes>>) -> io::Result<(Self, ChunkHash)> {
         let (mut this, file) = Self::open_input(path)?;
-        let hashes = chunk_hashes(&file, this.size()).collect::<io::Result<Vec<_>>>()?;
-        this.hashes = Some(hashes.clone());
-        Ok((this, Content::root_hash(hashes).unwrap_or_default()))
+        let lookup = table.map(|table| table.look_up(&file, HashKind::Root)).transpose()?;
+        let lookup = lookup.filter(|lookup| lookup.size() == this.size());
+
+        let (root, chunks) = match lookup.as_ref().and_then(|lookup| lookup.hash) {
+            Some(root) => (root, OnceLock::new()),
+            None => {
+                let chunks = chunk_hashes(&file, this.size()).collect::<io::Result<Vec<_>>>()?;
+                let root = Content::root_hash(chunks.clone()).unwrap_or_default();
+                if let Some(lookup) = lookup {
+                    lookup.remember(root, &file.metadata()?);
+                }
+                (root, OnceLock::from(chunks))
+            }
+        };
+
+        this.hashes = Some(Hashes { root, chunks, table: table.cloned() });
+        Ok((this, root))
+    }
+
+    /// Returns the expected hash of each chunk. Fails if the file no longer has the root that a table has given it.
+    fn expected_chunks<'a>(&self, hashes: &'a Hashes) -> io::Result<&'a [ChunkHash]> {
+        if let Some(chunks) = hashes.chunks.get() {
+            return Ok(chunks);
+        }
+
+        let file = self.open()?;
+        self.check(&file)?;
+        let chunks = chunk_hashes(&file, self.size()).collect::<io::Result<Vec<_>>>()?;
+        if Content::root_hash(chunks.clone()) != Some(hashes.root) {
+            hashes.table.iter().for_each(|table| table.forget(&file));
+            return Err(self.changed());
+        }
+        Ok(hashes.chunks.get_or_init(|| chunks))
     }
 
     /// Creates `path` from `range` of `file`, followed by `tail`.
@@ -138,6 +181,10 @@ impl WholeFile {
 
         let kind = Kind::Shared(id);
         Ok(Self { path, kind, hashes: None, version: Version::of(&metadata, kind) })
+    }
+
+    pub(super) fn is_named_by_content(&self) -> bool {
+        self.hashes.is_some()
     }
 
     fn is_shared(&self) -> bool {
@@ -202,8 +249,13 @@ impl WholeFile {
     pub fn read(&self, offset: u64) -> io::Result<Vec<u8>> {
         let mut piece = vec![0; (self.size() - offset).min(CHUNK_BYTES as u64) as usize];
         self.read_unchanged(|file| file.read_exact_at(&mut piece, offset))?;
-        let expected = self.hashes.as_ref().map(|hashes| hashes[(offset / CHUNK_BYTES as u64) as usize]);
-        if expected.is_none_or(|hash| blake3::hash(&piece) == hash) { Ok(piece) } else { Err(self.changed()) }
+
+        if let Some(hashes) = &self.hashes
+            && blake3::hash(&piece) != self.expected_chunks(hashes)?[(offset / CHUNK_BYTES as u64) as usize]
+        {
+            return Err(self.changed());
+        }
+        Ok(piece)
     }
 
     /// Copies the file. Without hashes, `copy_file_range` makes a reflink where the file system has them.

@@ -29,9 +29,15 @@ pub(crate) struct WorkerRoutes {
 }
 
 impl WorkerRoutes {
-    pub(crate) fn new(jobs: &JobHandlers, entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
+    /// Creates the routes. With `is_scratch`, no batch outlasts this process.
+    pub(crate) fn new(
+        jobs: &JobHandlers,
+        entropy: Arc<dyn Entropy>,
+        spawn: Arc<dyn Spawn>,
+        is_scratch: bool,
+    ) -> Self {
         Self {
-            sessions: Sessions::new(entropy, spawn.clone()),
+            sessions: Sessions::new(entropy, spawn.clone(), is_scratch),
             stores: SortedMap::new(),
             buckets: bucket::Server::new(jobs.s3().cloned(), spawn),
             local: jobs.local_route().cloned(),

@@ -524,6 +524,11 @@ impl Disk {
         }
     }
 
+    /// Returns `None` if the holder has no pack on a file system.
+    pub(super) fn pack_change_time(&self, holder: BatchId) -> Option<(i64, i64)> {
+        self.packs.change_time(holder.0)
+    }
+
     pub(super) fn is_sealed(&self) -> Result<bool, String> {
         Ok(self.store.read(SEALED).map_err(|it| it.to_string())?.is_some_and(|it| !it.is_empty()))
     }

@@ -25,11 +25,16 @@ const LOADS_MAX: usize = 128;
 /// The holders that may link to each chunk of a target. The key begins with the chunk's end in the pack.
 type Moves = SortedMap<(u64, ChunkHash), Vec<BatchId>>;
 
+/// The seconds and nanoseconds of a file's last change.
+type ChangeTime = (i64, i64);
+
 /// The state in memory, all of which can be rebuilt.
 #[derive(Default)]
 pub(super) struct Links {
     /// The prefixes of each source's hashes, so that a search opens only the holders that are likely to match.
     pub(super) filters: SortedMap<BatchId, SortedSet<u32>>,
+    /// The prefixes of the hashes that links have verified in each target, and the change time of its pack before that.
+    verified: SortedMap<BatchId, (ChangeTime, SortedSet<u32>)>,
     /// The remaining work of the current removal.
     removal: Option<(BatchId, Moves)>,
     /// The holders whose removal has begun. Their indexes may list chunks that are gone.
@@ -78,8 +83,7 @@ impl Disk {
             }
             hashes.retain(|&hash| {
                 let may_match = self.links.filters[&source].contains(&prefix(&hash));
-                let found = may_match.then(|| self.locate(source, hash).ok()?).flatten();
-                let link = found.map(|(other, chunk)| Link { hash, len: chunk.len() as u32, other });
+                let link = if may_match { self.find_intact(source, hash).unwrap_or(None) } else { None };
                 let link = link.filter(|link| link.other != holder);
                 links.extend(link);
                 link.is_none()
@@ -89,6 +93,31 @@ impl Disk {
             self.write_links(holder, &Record { group, ..Record::default() }, links)?;
         }
         Ok(hashes)
+    }
+
+    /// Returns a link to a chunk of `source`, if that is intact.
+    ///
+    /// A rerun links the same chunks again, and reads none of them while their pack is unchanged. The scrub and the readers
+    /// find any later decay of the disk.
+    fn find_intact(&mut self, source: BatchId, hash: ChunkHash) -> Result<Option<Link>, String> {
+        let target = self.unless_ruined(source, |it| it.target(&hash))?.unwrap_or(source);
+        let changed_at = self.pack_change_time(target).filter(|_| !self.links.doomed.contains(&target));
+        if self.links.verified.get(&target).is_some_and(|(at, _)| Some(*at) != changed_at) {
+            self.links.verified.remove(&target);
+        }
+
+        if self.links.verified.get(&target).is_some_and(|(_, prefixes)| prefixes.contains(&prefix(&hash)))
+            && self.missing(target, vec![hash])?.is_empty()
+            && let Some((_, len)) = self.unless_ruined(target, |it| it.extent(&hash))?
+        {
+            return Ok(Some(Link { hash, len, other: target }));
+        }
+
+        let Some((other, chunk)) = self.locate(source, hash)? else { return Ok(None) };
+        if let Some(at) = changed_at.filter(|_| other == target) {
+            self.links.verified.entry(target).or_insert((at, SortedSet::new())).1.insert(prefix(&hash));
+        }
+        Ok(Some(Link { hash, len: chunk.len() as u32, other }))
     }
 
     /// Returns whether this node has the source.
@@ -174,6 +203,7 @@ impl Disk {
         }
         let Some(end) = end.filter(|_| !phalanx_base::planted!("linked-chunks-deleted")) else {
             self.links.filters.remove(&target);
+            self.links.verified.remove(&target);
             self.links.restored.remove(&target);
             return self.delete(target).map(|()| true);
         };

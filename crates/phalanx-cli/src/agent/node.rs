@@ -251,9 +251,9 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
         Failure::failed(format!("cannot create the data directory {}: {error}", directory.display()))
     })?;
     let path = directory.join(STORE);
-    let opened = retry_while_in_use(|| open_store(&path, settings.role), is_in_use).await;
+    let opened = retry_while_in_use(|| open_store(&path, settings), is_in_use).await;
     let environment = environment.with_meter(SystemMeter::for_directory(directory));
-    Ok(environment.with_store(opened.map_err(Failure::failed)?.scratch(settings.is_scratch)))
+    Ok(environment.with_store(opened.map_err(Failure::failed)?))
 }
 
 /// Opens the node's store.
@@ -262,8 +262,11 @@ async fn environment(settings: &Settings) -> Result<Environment, Failure> {
 /// store, and its tasks have their own directories. A control node with a damaged store refuses to start: the
 /// store may be the only copy of the cluster's jobs, so an operator must decide whether to discard it or
 /// restore a backup.
-fn open_store(path: &Path, role: Role) -> Result<FileStore, StoreError> {
-    if role == Role::Control {
+fn open_store(path: &Path, settings: &Settings) -> Result<FileStore, StoreError> {
+    if settings.is_scratch {
+        return FileStore::open_scratch(path);
+    }
+    if settings.role == Role::Control {
         return FileStore::open(path);
     }
     let (store, damaged) = FileStore::open_or_replace(path)?;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::process::Stdio;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rustix::process::Signal;
 
@@ -182,6 +182,69 @@ fn only_what_has_changed_runs() {
         assert_eq!(project.executions(), [4, 0, 0, 0, 0]);
         project.cli("batch cache clear", &[]).exits_with(0);
         assert_eq!(project.executions(), [4, 4, 4, 2, 1]);
+    }
+}
+
+/// Returns the bytes that this process, its children and its agents have read from files.
+fn bytes_read() -> u64 {
+    let tasks = fs::read_dir("/proc/self/task").unwrap();
+    let children =
+        String::from_iter(tasks.flat_map(|task| fs::read_to_string(task?.path().join("children"))));
+    let read = |process| {
+        let counters = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
+        counters.lines().next()?.strip_prefix("rchar: ")?.parse::<u64>().ok()
+    };
+    children.split_whitespace().chain(["self"]).filter_map(read).sum()
+}
+
+#[test]
+fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() {
+    const BYTES: usize = 4_000_000;
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
+    let mut project = Project::new(true);
+    project.cluster = Some(Cluster::start_with_bash(&project.env));
+    fs::create_dir(project.env.path("large")).unwrap();
+    let text = String::from_iter((0..BYTES / 8).map(|line| format!("{line:07}\n")));
+    project.write("large/a", &text);
+
+    // Two outputs of one item also get their times set by every run.
+    let routes = [
+        ("local", "--local"),
+        ("sent", "--socket control-1.sock"),
+        ("shared", "--socket control-1.sock --in-place"),
+    ];
+    let run = |(out, flags): (&str, &str)| {
+        let line = format!("batch run --cache --each large --out {out} {flags} --script");
+        let script = r#"cat "$in" > "$out"; echo > "$out.done""#;
+        project.env.run(&Vec::from_iter(line.split(' ').chain([script]))).exits_with(0);
+    };
+    routes.into_iter().for_each(run);
+
+    // A file is remembered only once it has been unchanged for two seconds.
+    std::thread::sleep(Duration::from_millis(2_100));
+    for route in routes {
+        run(route);
+        let before = bytes_read();
+        run(route);
+        assert!(bytes_read() - before < BYTES as u64 / 2, "{route:?} has read a file");
+    }
+
+    let is_current =
+        |out: &str, text: &str| fs::read_to_string(project.env.path(out).join("a")).unwrap() == text;
+    let edited = text.replacen('0', "x", 1);
+    for route in routes {
+        project.write(&format!("{}/a", route.0), &edited);
+        run(route);
+        assert!(is_current(route.0, &text), "{route:?} has kept an edited result");
+    }
+
+    project.write("large/a", &edited);
+    for route in routes {
+        run(route);
+        assert!(is_current(route.0, &edited), "{route:?} has missed an edited input");
     }
 }
 

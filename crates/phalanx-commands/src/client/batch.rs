@@ -23,6 +23,7 @@ use crate::results::{
 use crate::staging::definition::Definition;
 use crate::staging::directory::{check_step_output, open_directory};
 use crate::staging::in_place::refuse_download;
+use crate::staging::known_hashes::known_hashes;
 use crate::staging::source::{Source, SourceOptions};
 use crate::staging::submission::Appender;
 use crate::staging::uplink::Uplink;
@@ -192,7 +193,9 @@ impl CommandBatch {
                     _ => this.local.check_output(&path)?,
                 }
             }
-            let directory = open_directory(&path)?.tracking_download(&status)?.protecting(&this.local.inputs);
+            let directory =
+                open_directory(&path)?.with_hashes(known_hashes(&status.parts()[0].spec).cloned());
+            let directory = directory.tracking_download(&status)?.protecting(&this.local.inputs);
             save_all(&this.batches, &status, &directory).await
         })
         .await

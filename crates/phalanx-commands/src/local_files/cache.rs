@@ -59,7 +59,7 @@ pub(crate) fn local_context(command: &Command) -> Option<LocalContext> {
             |path: &PathBuf| path.metadata().is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0);
         let path =
             std::env::split_paths(OsStr::from_bytes(&search?)).map(|it| it.join(&name)).find(is_program)?;
-        Some(WholeFile::hashed(&path).ok()?.1)
+        Some(WholeFile::hashed(&path, None).ok()?.1)
     });
     Some(LocalContext { variables, programs })
 }
@@ -107,7 +107,7 @@ impl LocalCache {
     /// Renames a new file in the cache to its hash. Blocks.
     fn publish(&self, temporary: &WholeFile) -> io::Result<Content> {
         self.directory.pin(&temporary.path)?;
-        let (mut entry, hash) = WholeFile::hashed(&temporary.path)?;
+        let (mut entry, hash) = WholeFile::hashed(&temporary.path, None)?;
         entry.path = self.directory.path(FILES, &hash);
         fs::rename(&temporary.path, &entry.path)?;
         Ok(self.files.insert_hashed(hash, entry))
@@ -116,11 +116,19 @@ impl LocalCache {
     /// Pins and verifies a cached file, and makes it a file of the run. Returns whether it is intact. Blocks.
     fn load(&self, content: &Content) -> bool {
         let Content::Stored { hash, .. } = *content else { return true };
+        if self.files.entry(content).is_some() {
+            return true;
+        }
+
         let path = self.directory.path(FILES, &hash);
-        self.files.entry(content).is_some()
-            || self.directory.pin(&path).and_then(|()| WholeFile::hashed(&path)).is_ok_and(
-                |(entry, actual)| actual == hash && self.files.insert_hashed(hash, entry) == *content,
-            )
+        let hashes = &self.directory.hashes;
+        let open = || {
+            // The pin changes the file's times, so it comes last. It fails if the file was evicted meanwhile.
+            let hashed = WholeFile::hashed(&path, Some(hashes))?;
+            hashes.preserve(&File::open(&path)?, || self.directory.pin(&path)).map(|()| hashed)
+        };
+        open()
+            .is_ok_and(|(entry, actual)| actual == hash && self.files.insert_hashed(hash, entry) == *content)
     }
 
     async fn unblocked<T: Default + Send + 'static>(

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `entries/KEY` | a result |
 //! | `files/HASH` | an output |
+//! | `hashes-1` | the hashes of the files that were verified |
 //! | `runs/ID` | nothing. A run locks it, and its time is the run's start |
 //! | `usage` | the size of all entries and files. It is locked during each reservation, pin and eviction |
 //!
@@ -15,12 +16,13 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, Once};
+use std::sync::{Arc, Mutex, Once};
 use std::time::SystemTime;
 
 use phalanx_base::Entropy;
 use phalanx_base::sorted::SharedSort;
 use phalanx_batch::BatchError;
+use phalanx_batch::internal::FileHashes;
 use phalanx_transport::SystemEntropy;
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_NOW, statvfs, utimensat};
 
@@ -34,6 +36,9 @@ pub(super) const ENTRIES: &str = "entries";
 pub(super) const FILES: &str = "files";
 const RUNS: &str = "runs";
 
+/// The name of a [`FileHashes`] table, with the number of its format.
+pub(crate) const HASHES: &str = "hashes-1";
+
 /// How long another machine's run protects files from eviction. Its lock does not show whether it has ended.
 const FOREIGN_RUN_MAX: std::time::Duration = std::time::Duration::from_secs(7 * 24 * 60 * 60);
 
@@ -46,6 +51,8 @@ const RESERVE_BYTES: u64 = 2 << 30;
 pub struct CacheDirectory {
     pub root: PathBuf,
     pub bytes_max: u64,
+    /// The hashes of the files that earlier runs have verified.
+    pub(super) hashes: Arc<FileHashes>,
     usage: Mutex<File>,
     /// Whether an eviction has freed too little, so that another one would only cost time.
     is_exhausted: AtomicBool,
@@ -92,6 +99,7 @@ impl CacheDirectory {
             root: root.to_owned(),
             warn,
             bytes_max: bytes_max.unwrap_or(disk.f_blocks.saturating_mul(disk.f_frsize) / 10),
+            hashes: Arc::new(FileHashes::open(&root.join(HASHES))?),
             usage: Mutex::new(usage),
             is_exhausted: false.into(),
             warning: Once::new(),

@@ -18,7 +18,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub use cache::LocalCache;
 pub(crate) use cache::local_context;
 pub use cache_directory::CacheDirectory;
-pub(crate) use cache_directory::user_cache;
+pub(crate) use cache_directory::{HASHES, user_cache};
 pub use claims::Use;
 pub use machine::machine_tag;
 pub use space::{is_disk_full, space_hint};

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::stream::{self, StreamExt};
 use phalanx_base::Entropy;
 use phalanx_base::sorted::SortedMap;
-use phalanx_batch::internal::{LocalOutputs, WholeFile, blocking};
+use phalanx_batch::internal::{FileHashes, LocalOutputs, WholeFile, blocking};
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, ContentError, Location, Pieces};
 use phalanx_transport::SystemEntropy;
 
@@ -106,10 +106,10 @@ impl LocalFiles {
         Ok(Output { table: self.table.clone(), number, content })
     }
 
-    /// Returns a handle for a file of the user. Only a cached run reads the file. Blocks.
-    pub(crate) fn refer(&self, path: &Path) -> io::Result<Content> {
+    /// Returns a handle for a file of the user. Only a cached run reads the file, unless it is in `hashes`. Blocks.
+    pub(crate) fn refer(&self, path: &Path, hashes: Option<&Arc<FileHashes>>) -> io::Result<Content> {
         if self.hashed.is_some() {
-            let (entry, hash) = WholeFile::hashed(path)?;
+            let (entry, hash) = WholeFile::hashed(path, hashes)?;
             // The user's file may change, so it must not replace an equal output or upload.
             let hash =
                 if self.cache.is_some() { blake3::derive_key("phalanx local input", &hash) } else { hash };

@@ -20,7 +20,7 @@ fn start(root: &Path) -> LocalFiles {
 async fn input_that_changes_while_it_is_read_fails() {
     let (files, input) = (LocalFiles::default(), tempfile::NamedTempFile::new().unwrap());
     input.as_file().set_len(2 * CHUNK_BYTES as u64).unwrap();
-    let mut pieces = files.stream(&files.refer(input.path()).unwrap()).unwrap();
+    let mut pieces = files.stream(&files.refer(input.path(), None).unwrap()).unwrap();
     pieces.next().await.unwrap().unwrap();
     input.as_file().set_len(3 * CHUNK_BYTES as u64).unwrap();
     assert!(pieces.next().await.unwrap().unwrap_err().0.contains("changed while"));

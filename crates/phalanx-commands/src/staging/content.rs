@@ -10,13 +10,14 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, ready};
 use futures_util::stream::{self, LocalBoxStream, Stream, StreamExt, TryStreamExt};
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{InPlace, Items, Spec, origin_of};
+use phalanx_batch::internal::{FileHashes, HashKind, InPlace, Items, Spec, origin_of};
 use phalanx_jobs::items::{
-    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, Item, Origin,
-    transfer_files,
+    CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, ContentWriter, FileId, INLINE_BYTES_MAX, Item,
+    Origin, transfer_files,
 };
 
 use super::file_columns::FileColumns;
+use super::known_hashes::known_hashes;
 use super::source::input_path;
 use crate::error::{invalid, storage_error, transfer_error, unreadable};
 use crate::local_files::LocalFiles;
@@ -27,6 +28,10 @@ pub struct Discard;
 impl ChunkStore for Discard {
     fn put(&self, _: Bytes) -> BoxFuture<'_, Result<(), ContentError>> {
         Box::pin(ready(Ok(())))
+    }
+
+    fn link<'a>(&'a self, _: &'a Content) -> BoxFuture<'a, bool> {
+        Box::pin(ready(true))
     }
 
     fn get(&self, _: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>> {
@@ -55,15 +60,47 @@ pub async fn store_file(store: &dyn ChunkStore, file: File, size: u64) -> io::Re
     writer.finish().await.map_err(io::Error::other)
 }
 
+/// Like [`store_file`], but links a file whose hash is known, and remembers the hash of any other.
+async fn store_unless_known(
+    store: &dyn ChunkStore,
+    hashes: &FileHashes,
+    mut file: File,
+    path: &Path,
+) -> io::Result<Content> {
+    let lookup = hashes.look_up(&file, HashKind::Root)?;
+    if let Some(hash) = lookup.hash.filter(|_| lookup.size() > INLINE_BYTES_MAX as u64) {
+        // Thousands of files may wait for their links.
+        drop(file);
+        let content = Content::Stored { len: lookup.size(), hash };
+        if store.link(&content).await {
+            return Ok(content);
+        }
+        file = File::open(path)?;
+    }
+
+    let content = store_file(store, file, lookup.size()).await?;
+    if let Ok(after) = fs::metadata(path) {
+        lookup.remember(content.digest(), &after);
+    }
+    Ok(content)
+}
+
 /// Stores a file, and returns whether it is executable. Fails if the file changes or vanishes meanwhile.
-pub async fn send_file(store: &dyn ChunkStore, path: &Path) -> Result<(Content, bool), BatchError> {
-    send_or_refer(store, None, path).await
+///
+/// The file is not read if `hashes` has its hash, and the store has its chunks.
+pub async fn send_file(
+    store: &dyn ChunkStore,
+    hashes: Option<&Arc<FileHashes>>,
+    path: &Path,
+) -> Result<(Content, bool), BatchError> {
+    send_or_refer(store, None, hashes, path).await
 }
 
 /// Like [`send_file`], but only refers to the file if the run has `local_files`.
 pub(super) async fn send_or_refer(
     store: &dyn ChunkStore,
     local_files: Option<&Arc<LocalFiles>>,
+    hashes: Option<&Arc<FileHashes>>,
     path: &Path,
 ) -> Result<(Content, bool), BatchError> {
     let unreadable = |error| invalid(unreadable(path, &error));
@@ -76,12 +113,19 @@ pub(super) async fn send_or_refer(
         // A run with a cache hashes the file, which must not keep Ctrl-C from being handled.
         Some(files) if metadata.len() > CHUNK_BYTES as u64 => {
             let files = files.clone();
+            let hashes = hashes.cloned();
             let path = path.to_owned();
-            let content = tokio::task::spawn_blocking(move || files.refer(&path)).await;
+            let content = tokio::task::spawn_blocking(move || files.refer(&path, hashes.as_ref())).await;
             Ok(content.unwrap_or_else(|error| Err(error.into())).map_err(unreadable)?)
         }
-        Some(files) => Ok(files.refer(path).map_err(unreadable)?),
-        None => store_file(store, File::open(path).map_err(unreadable)?, metadata.len()).await,
+        Some(files) => Ok(files.refer(path, hashes).map_err(unreadable)?),
+        None => {
+            let file = File::open(path).map_err(unreadable)?;
+            match hashes {
+                Some(hashes) => store_unless_known(store, hashes, file, path).await,
+                None => store_file(store, file, metadata.len()).await,
+            }
+        }
     };
     let content = content
         .map_err(|error| transfer_error(&format!("cannot upload {}", path.display()), &error.to_string()))?;
@@ -95,7 +139,13 @@ pub(super) async fn send_or_refer(
 
 /// The way in which input files reach their items.
 #[derive(Clone, Copy)]
-pub enum Inputs<'a> {
+pub struct Inputs<'a> {
+    route: InputRoute<'a>,
+    hashes: Option<&'a Arc<FileHashes>>,
+}
+
+#[derive(Clone, Copy)]
+enum InputRoute<'a> {
     /// The files are sent to the store, unless they become the files of a local run.
     Sent(&'a dyn ChunkStore, Option<&'a Arc<LocalFiles>>),
     /// Workers read the files where they are. Only a cached batch needs their hashes.
@@ -111,21 +161,22 @@ pub(super) struct Input {
 
 impl<'a> Inputs<'a> {
     pub fn of(spec: &Spec, store: &'a dyn ChunkStore, local_files: Option<&'a Arc<LocalFiles>>) -> Self {
-        if spec.has::<InPlace>() {
-            Self::InPlace { is_hashed: spec.is_cached() }
+        let route = if spec.has::<InPlace>() {
+            InputRoute::InPlace { is_hashed: spec.is_cached() }
         } else {
-            Self::Sent(store, local_files)
-        }
+            InputRoute::Sent(store, local_files)
+        };
+        Self { route, hashes: known_hashes(spec) }
     }
 
     /// Sends or describes the file that an item's value at `position` names.
     pub(super) async fn add(self, position: u32, path: &Path) -> Result<Input, BatchError> {
-        let is_hashed = match self {
-            Self::Sent(store, local_files) => {
-                let (content, is_executable) = send_or_refer(store, local_files, path).await?;
+        let is_hashed = match self.route {
+            InputRoute::Sent(store, local_files) => {
+                let (content, is_executable) = send_or_refer(store, local_files, self.hashes, path).await?;
                 return Ok(Input { content, is_executable, origin: None });
             }
-            Self::InPlace { is_hashed } => is_hashed,
+            InputRoute::InPlace { is_hashed } => is_hashed,
         };
 
         // The times precede the hash, so that a worker notices any later change.
@@ -135,7 +186,7 @@ impl<'a> Inputs<'a> {
 
         let mut id = FileId::default();
         if is_hashed {
-            let hash = send_file(&Discard, path).await?.0.digest();
+            let hash = send_file(&Discard, self.hashes, path).await?.0.digest();
             id = std::array::from_fn(|at| hash[at]);
         }
         tokio::task::consume_budget().await;
@@ -214,10 +265,10 @@ mod tests {
             let bytes: Vec<u8> = (0..251).cycle().take(len).collect();
             fs::write(&path, &bytes).unwrap();
             assert_eq!(
-                send_file(&Discard, &path).await.unwrap().0,
+                send_file(&Discard, None, &path).await.unwrap().0,
                 Content::write(&Discard, &bytes).await.unwrap()
             );
-            let failure = send_file(&Hook(|| drop(change(&path))), &path).await.unwrap_err();
+            let failure = send_file(&Hook(|| drop(change(&path))), None, &path).await.unwrap_err();
             assert!(failure.to_string().contains(path.to_str().unwrap()), "{failure}");
         }
     }

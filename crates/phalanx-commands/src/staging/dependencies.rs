@@ -11,9 +11,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use blake3::Hasher;
-use phalanx_batch::internal::{CacheSalt, Patterns, Selection, Walk};
+use phalanx_batch::internal::{CacheSalt, FileHashes, HashKind, Patterns, Selection, Walk};
 use serde::{Deserialize, Serialize};
 
+use super::known_hashes::known_hashes;
 use super::part::Part;
 use super::user_records;
 use crate::error::unreadable;
@@ -54,10 +55,11 @@ pub(super) fn attach(
         return Ok(());
     }
 
+    let hashes = known_hashes(&part.spec).map(|hashes| &**hashes);
     let mut digest = Hasher::new();
     digest.update(&postcard::to_vec(&salt).map_err(|error| error.to_string())?);
     for path in &form.local.depends {
-        let dependency = Dependency::read(&directory.join(path), form.upload_exclusions(), out)?;
+        let dependency = Dependency::read(&directory.join(path), form.upload_exclusions(), out, hashes)?;
         digest.update(&dependency.content).update(&dependency.generation.to_le_bytes());
         part.dependencies.push(dependency);
     }
@@ -65,7 +67,12 @@ pub(super) fn attach(
 }
 
 impl Dependency {
-    fn read(path: &Path, exclusions: Vec<String>, out: Option<&Path>) -> Result<Self, String> {
+    fn read(
+        path: &Path,
+        exclusions: Vec<String>,
+        out: Option<&Path>,
+        hashes: Option<&FileHashes>,
+    ) -> Result<Self, String> {
         let path = std::path::absolute(path).map_err(|error| unreadable(path, &error))?;
         // Before the first run, the output directory may not exist, and then cannot be canonicalized.
         let output = out.and_then(|out| out.canonicalize().or_else(|_| std::path::absolute(out)).ok());
@@ -75,7 +82,7 @@ impl Dependency {
 
         let mut this = Self { path, exclusions, output, content: [0; 32], generation: 0, version: [0; 32] };
         this.version = this.digest(hash_version)?;
-        this.content = this.digest(hash_content)?;
+        this.content = this.digest(|path| hash_content(path, hashes))?;
 
         let usage: Usage = user_records::read(&this.record_name()).unwrap_or_default();
         this.generation =
@@ -84,7 +91,7 @@ impl Dependency {
     }
 
     /// Applies `hash` to the file. For a directory, combines the names and the hashes of all its files.
-    fn digest(&self, hash: fn(&Path) -> io::Result<Digest>) -> Result<Digest, String> {
+    fn digest(&self, hash: impl Fn(&Path) -> io::Result<Digest>) -> Result<Digest, String> {
         let hash = |path: &Path| hash(path).map_err(|error| unreadable(path, &error));
         if !self.path.is_dir() {
             return hash(&self.path);
@@ -143,12 +150,23 @@ fn hash_version(path: &Path) -> io::Result<Digest> {
     Ok(blake3::hash(numbers.map(i64::to_le_bytes).as_flattened()).into())
 }
 
-fn hash_content(path: &Path) -> io::Result<Digest> {
+fn hash_content(path: &Path, hashes: Option<&FileHashes>) -> io::Result<Digest> {
     // Reading a pipe or a device may never end.
     if !fs::metadata(path)?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    Ok(Hasher::new().update_reader(File::open(path)?)?.finalize().into())
+
+    let file = File::open(path)?;
+    let lookup = hashes.map(|hashes| hashes.look_up(&file, HashKind::Plain)).transpose()?;
+    if let Some(hash) = lookup.as_ref().and_then(|lookup| lookup.hash) {
+        return Ok(hash);
+    }
+
+    let hash = Hasher::new().update_reader(&file)?.finalize().into();
+    if let Some(lookup) = lookup {
+        lookup.remember(hash, &file.metadata()?);
+    }
+    Ok(hash)
 }
 
 #[cfg(test)]

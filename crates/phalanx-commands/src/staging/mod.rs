@@ -14,6 +14,7 @@ pub mod environment;
 pub mod file_columns;
 pub mod forecast;
 pub mod in_place;
+pub mod known_hashes;
 pub mod last_run;
 pub mod lines;
 mod missing_inputs;

@@ -83,6 +83,16 @@ impl ChunkStore for Store<'_> {
         Box::pin(self.route.put_hashed(hash, chunk).inspect_ok(move |()| self.meter.add_bytes(bytes)))
     }
 
+    fn link<'a>(&'a self, content: &'a Content) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let is_linked = self.route.link(content).await;
+            if is_linked {
+                self.meter.add_bytes(content.size());
+            }
+            is_linked
+        })
+    }
+
     fn read_file(&self, content: &Content) -> Option<Pieces<'static>> {
         self.local_files.as_ref()?.stream(content)
     }

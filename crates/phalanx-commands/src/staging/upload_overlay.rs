@@ -131,7 +131,7 @@ impl Overlay {
 
         let found = find(&self.roots, reserved(&self.command)).map_err(invalid)?;
         warn_of_skipped(&found, warnings).map_err(invalid)?;
-        let mut plan = UploadPlan::hash(found, None).await?;
+        let mut plan = UploadPlan::hash(found, None, None).await?;
         check_reserved(&plan.trees[0], &self.command).map_err(invalid)?;
         merge(&mut plan.trees, self.old).map_err(invalid)?;
         let uploads = plan.write_trees(&Discard).await.map_err(|error| invalid(error.0))?;

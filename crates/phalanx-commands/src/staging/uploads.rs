@@ -9,13 +9,14 @@ use bytes::Bytes;
 use futures_util::{TryStreamExt, stream};
 use phalanx_base::sorted::SortedMap;
 use phalanx_batch::BatchError;
-use phalanx_batch::internal::{PAGE_BYTES_MAX, Patterns, Spec, UploadExclusions};
+use phalanx_batch::internal::{FileHashes, PAGE_BYTES_MAX, Patterns, Spec, UploadExclusions};
 use phalanx_jobs::items::{
     ChunkStore, Command, Content, ContentError, Item, NamedFile, TreeEntry, Uploads, transfer_files,
     write_tree,
 };
 
 use super::content::{Discard, send_file, send_or_refer};
+use super::known_hashes::known_hashes;
 use super::source::SourceOptions;
 use super::upload_paths::{Found, Kind, Root, find};
 use super::warnings::WarningSink;
@@ -49,6 +50,7 @@ pub struct UploadPlan {
     files: Vec<(PathBuf, Content)>,
     /// The batch's reference to the trees. A single file needs none.
     uploads: Option<Uploads>,
+    hashes: Option<Arc<FileHashes>>,
 }
 
 impl UploadPlan {
@@ -91,7 +93,9 @@ impl UploadPlan {
 
             let found = find(&roots, reserved(command))?;
             warn_of_skipped(&found, warnings)?;
-            let mut plan = Self::hash(found, local_files).await.map_err(|error| error.to_string())?;
+            let mut plan = Self::hash(found, local_files, known_hashes(spec))
+                .await
+                .map_err(|error| error.to_string())?;
             if !matches!(plan.trees[0][..], [] | [TreeEntry::File(..)]) {
                 plan.uploads = Some(plan.write_trees(&Discard).await.map_err(|error| error.0)?);
             }
@@ -104,25 +108,28 @@ impl UploadPlan {
     pub async fn hash(
         found: Vec<Found<'_>>,
         local_files: Option<&Arc<LocalFiles>>,
+        hashes: Option<&Arc<FileHashes>>,
     ) -> Result<Self, BatchError> {
         let times = found.iter().filter_map(|it| match it.kind {
             Kind::File { modified } => Some((modified, it.root.is_shared)),
             _ => None,
         });
         let mut ages = spaced_ages(&times.collect::<Vec<_>>()).into_iter();
-        let (mut plan, mut inline_bytes, mut share) = (Self::default(), [0; 2], None);
+        let mut plan = Self { hashes: hashes.cloned(), ..Self::default() };
+        let mut inline_bytes = [0; 2];
+        let mut share = None;
         let mut snapshot_bytes = 0;
         for it in found {
             let (path, tree) = (bytes(&it.name), usize::from(it.root.is_shared));
             plan.trees[tree].push(match &it.kind {
                 Kind::File { .. } => {
                     let (mut content, is_executable) =
-                        send_or_refer(&Discard, local_files, &it.path()).await?;
+                        send_or_refer(&Discard, local_files, hashes, &it.path()).await?;
                     let mut is_handle = local_files.is_some();
                     let allowance = SNAPSHOT_FILE_BYTES_MAX.min(SNAPSHOT_BYTES_MAX - snapshot_bytes);
                     if is_handle && !it.root.is_shared && content.size() <= allowance {
                         snapshot_bytes += content.size();
-                        (content, is_handle) = (send_file(&Discard, &it.path()).await?.0, false);
+                        (content, is_handle) = (send_file(&Discard, hashes, &it.path()).await?.0, false);
                     }
                     inline_bytes[tree] +=
                         if let Content::Inline(bytes) = &content { bytes.len() as u64 } else { 0 };
@@ -223,9 +230,10 @@ impl UploadPlan {
 
     /// Stores the files and the trees. Fails if a file has changed since it was hashed.
     pub async fn send(self, store: &dyn ChunkStore) -> Result<(), BatchError> {
+        let hashes = self.hashes.as_ref();
         let sends = self.files.iter().map(|(path, expected)| {
             (expected.size(), async move {
-                let content = send_file(store, path).await?.0.spill(store).await.map_err(unsent)?;
+                let content = send_file(store, hashes, path).await?.0.spill(store).await.map_err(unsent)?;
                 let changed = || storage_error(format!("{} changed during the upload", path.display()));
                 (content == *expected).then_some(()).ok_or_else(changed)
             })

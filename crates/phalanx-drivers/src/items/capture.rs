@@ -1,5 +1,6 @@
 //! Collects the output of an attempt within its limits, and builds its result.
 
+use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -7,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx_jobs::items::{
-    Cause, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, Keeping, NamedFile, OutputAttributes,
-    WarningKind,
+    CHUNK_BYTES, Cause, Content, ItemEnd, ItemFailure, ItemRun, ItemWarning, Keeping, NamedFile,
+    OutputAttributes, WarningKind,
 };
 
 use super::streams::{LiveStreams, Streams};
@@ -86,24 +87,46 @@ impl Capture {
     }
 
     pub(crate) async fn write(&mut self, stream: Stream, bytes: &[u8]) -> Result<(), ItemFailure> {
-        let remaining = self.bytes_max.saturating_sub(self.len());
+        if let Stream::Stderr = stream {
+            self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
+            self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
+        }
+        self.check_limit(stream, bytes.len() as u64)?;
+
         let spool = &mut self.streams.spools.write().await[stream as usize];
+        spool.write(bytes, &self.directory).await?;
+        self.streams.sizes[stream as usize].store(spool.len(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns whether standard output no longer fits into memory, so that [`splice`](Self::splice) is faster than `write`.
+    pub(crate) fn has_large_output(&self) -> bool {
+        self.streams.sizes()[0] >= CHUNK_BYTES as u64
+    }
+
+    /// Appends `len` bytes that `pipe` has ready to standard output.
+    pub(crate) async fn splice(&mut self, pipe: File, len: u64) -> Result<(), ItemFailure> {
+        self.check_limit(Stream::Stdout, len)?;
+
+        let [spool, _] = &mut *self.streams.spools.write().await;
+        spool.splice(pipe, len, &self.directory).await?;
+        self.streams.sizes[0].store(spool.len(), Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Checks that a stream may grow by `added` bytes.
+    fn check_limit(&self, stream: Stream, added: u64) -> Result<(), ItemFailure> {
         let (name, limit) = match stream {
             Stream::Stdout if self.stdout_file.is_some() => ("output", u64::MAX),
             Stream::Stdout => ("output", STDOUT_BYTES_MAX),
-            Stream::Stderr => {
-                self.tail.extend_from_slice(&bytes[bytes.len().saturating_sub(TAIL_BYTES)..]);
-                self.tail.drain(..self.tail.len().saturating_sub(TAIL_BYTES));
-                ("error", STDERR_BYTES_MAX)
-            }
+            Stream::Stderr => ("error", STDERR_BYTES_MAX),
         };
-        let limit = limit.min(spool.len() + remaining);
-        if spool.len() + bytes.len() as u64 > limit {
+        let len = self.streams.sizes()[stream as usize];
+        let limit = limit.min(len + self.bytes_max.saturating_sub(self.len()));
+        if len + added > limit {
             let message = format!("standard {name} exceeded {limit} bytes: write less, or write to a file");
             return Err(ItemFailure::new(Cause::OutputLimit, &message));
         }
-        spool.write(bytes, &self.directory).await?;
-        self.streams.sizes[stream as usize].store(spool.len(), Ordering::Relaxed);
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! A byte buffer that overflows into a file without a name, so that it vanishes even if the worker is killed.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read, Seek, SeekFrom};
 use std::ops::Range;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
@@ -51,6 +51,22 @@ impl Spool {
         let (buffer, offset) = (std::mem::take(&mut self.buffer), self.file_len);
         self.file_len +=
             blocking(move || file.write_all_at(&buffer, offset).map(|()| buffer.len() as u64)).await?;
+        Ok(())
+    }
+
+    /// Appends `len` bytes that `pipe` has ready. The kernel moves them to the file, without a copy in this process.
+    pub(super) async fn splice(&mut self, pipe: File, len: u64, directory: &Path) -> Result<(), ItemFailure> {
+        if self.file.is_none() || !self.buffer.is_empty() {
+            self.flush(directory).await?;
+        }
+
+        let Some(file) = self.file.clone() else { return Ok(()) };
+        let offset = self.file_len;
+        let append = move || {
+            (&*file).seek(SeekFrom::Start(offset))?;
+            io::copy(&mut pipe.take(len), &mut &*file)
+        };
+        self.file_len += blocking(append).await?;
         Ok(())
     }
 

@@ -72,6 +72,11 @@ pub trait ChunkStore: Send + Sync {
         self.put(chunk)
     }
 
+    /// Stores `_content` without its bytes, if the store has all its chunks from elsewhere. Returns whether it has.
+    fn link<'a>(&'a self, _content: &'a Content) -> BoxFuture<'a, bool> {
+        Box::pin(async { false })
+    }
+
     /// Returns a chunk, which the caller verifies.
     fn get(&self, hash: ChunkHash) -> BoxFuture<'_, Result<Bytes, ContentError>>;
 

@@ -6,8 +6,8 @@ use std::ops::Range;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,12 +17,16 @@ use phalanx_jobs::items::{
     Keeping, Origin, Pieces,
 };
 
-use super::store::SharedStore;
+use super::store::{NewFile, SharedStore};
+use super::syncer::Member;
 use crate::model::Spec;
 use crate::model::in_place::ChangedInput;
 use crate::output::{as_path, blocking};
 use crate::routes::Problem;
 use crate::routes::attempt_store::{ExternalFiles, attach};
+
+/// The number of an attempt's files that stay open until it joins a group.
+const UNSYNCED_MAX: usize = 8;
 
 /// Returns the `Origin` of the input file at the absolute `path`. `position` is the position, among the item's values, of
 /// the value that names the file.
@@ -113,6 +117,7 @@ pub(crate) async fn run_attempt(
     mut run: ItemRun,
     launch: impl FnOnce(ItemRun) -> BoxFuture<'static, Option<ItemEnd>>,
 ) -> Option<ItemEnd> {
+    let member = Member::new(store.clone());
     let origins = Arc::new(run.item.origins());
     let check = {
         let store = store.clone();
@@ -124,7 +129,13 @@ pub(crate) async fn run_attempt(
     }
 
     let chunks = run.store.clone();
-    let outputs = Arc::new(Files { store: store.clone(), has_added: false.into() });
+    let outputs = Arc::new(Files {
+        store: store.clone(),
+        member,
+        frees_slot: run.on_exit.is_some(),
+        unsynced: Mutex::default(),
+        has_added: false.into(),
+    });
     attach(&mut run, outputs.clone());
 
     let mut end = launch(run).await?;
@@ -165,18 +176,17 @@ async fn finish(
         }
     }
 
-    let store = outputs.store.clone();
-    let has_added = outputs.has_added.load(Ordering::Relaxed);
-    let is_cached = spec.is_cached();
-    if !has_added && !is_cached {
+    if outputs.has_added.load(Ordering::Relaxed) {
+        outputs.member.sync(outputs.take_unsynced(), outputs.frees_slot).await?;
+    }
+    if !spec.is_cached() {
         return Ok(());
     }
+
+    let store = outputs.store.clone();
     let has_changed = blocking(move || {
         let _guard = store.as_user()?;
-        if has_added {
-            store.sync()?;
-        }
-        Ok(is_cached && origins.iter().any(|origin| !inspect(origin).is_ok_and(|current| current == *origin)))
+        Ok(origins.iter().any(|origin| !inspect(origin).is_ok_and(|current| current == *origin)))
     });
     if has_changed.await? {
         end.fields.set(&ChangedInput).map_err(io::Error::other)?;
@@ -187,10 +197,34 @@ async fn finish(
 /// The store as one attempt uses it.
 struct Files {
     store: Arc<SharedStore>,
+    member: Member,
+    /// Whether the next item can start while this one's files are synced.
+    frees_slot: bool,
+    unsynced: Mutex<Vec<NewFile>>,
     has_added: AtomicBool,
 }
 
 impl Files {
+    fn take_unsynced(&self) -> Vec<NewFile> {
+        std::mem::take(&mut self.unsynced.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Adds an output to the store. Blocks.
+    fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Content> {
+        let (content, new) = self.store.add(file, range, tail)?;
+        self.has_added.store(true, Ordering::Relaxed);
+
+        let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
+        unsynced.push(new);
+        if unsynced.len() > UNSYNCED_MAX {
+            let files = std::mem::take(&mut *unsynced);
+            drop(unsynced);
+            files.iter().for_each(NewFile::start_writeback);
+            self.store.commit(&files)?;
+        }
+        Ok(content)
+    }
+
     /// Copies `content` from its chunks into a file in the store. Does nothing if the content is inline.
     async fn download(&self, content: &Content, chunks: &dyn ChunkStore) -> io::Result<()> {
         let Some(target) = content.file_id() else { return Ok(()) };
@@ -226,8 +260,7 @@ impl AttemptFiles for Files {
 
     fn keep(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Option<Content>> {
         let _guard = self.store.as_user()?;
-        self.has_added.store(true, Ordering::Relaxed);
-        self.store.add(file, range, tail).map(Some).map_err(|error| self.explain(&error))
+        self.add(file, range, tail).map(Some).map_err(|error| self.explain(&error))
     }
 
     fn stage(&self, content: &Content, target: &File) -> io::Result<bool> {

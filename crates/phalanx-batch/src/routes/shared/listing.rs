@@ -22,7 +22,7 @@ use crate::model::in_place::InputDirectory;
 use crate::model::options::Strict;
 use crate::model::pattern::Patterns;
 use crate::model::{Spec, encoded_len};
-use crate::output::{as_path, hash_of};
+use crate::output::{FileHashes, as_path, id_of};
 use crate::routes::{CALL_BYTES, Cluster, LISTING_BYTES_MAX, Problem, Subject};
 
 /// The total size of the hashed files at which a page ends.
@@ -117,7 +117,7 @@ impl Listing {
         }
         let (root, walk) = state.as_mut().ok_or_else(|| "the worker's listing has ended".to_owned())?;
 
-        let page = next_page(root, walk, request);
+        let page = next_page(root, walk, request, &store.context.hashes);
         if !page.as_ref().is_ok_and(|page| !page.is_last) {
             *state = None;
         }
@@ -135,7 +135,12 @@ fn open(directory: &InputDirectory, output: &Path) -> Result<Walk, String> {
     Walk::new(as_path(&directory.path).to_owned(), selection)
 }
 
-fn next_page(root: &Path, walk: &mut Walk, request: &ListRequest) -> Result<Page, String> {
+fn next_page(
+    root: &Path,
+    walk: &mut Walk,
+    request: &ListRequest,
+    hashes: &FileHashes,
+) -> Result<Page, String> {
     let mut items = Vec::new();
     let mut bytes = 0;
     let mut hashed_bytes = 0;
@@ -149,7 +154,7 @@ fn next_page(root: &Path, walk: &mut Walk, request: &ListRequest) -> Result<Page
         };
 
         let path = root.join(&name);
-        let item = match item_of(name, &path, request.is_hashed) {
+        let item = match item_of(name, &path, request.is_hashed.then_some(hashes)) {
             Ok(item) => item,
             // The file was renamed or deleted after its directory had been read.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -166,11 +171,14 @@ fn next_page(root: &Path, walk: &mut Walk, request: &ListRequest) -> Result<Page
 }
 
 /// Returns the item that a client would submit for the file at `path`, so that both have the same cache key.
-fn item_of(name: PathBuf, path: &Path, is_hashed: bool) -> io::Result<Item> {
+fn item_of(name: PathBuf, path: &Path, hashes: Option<&FileHashes>) -> io::Result<Item> {
     // The times precede the hash, so that an attempt notices any later change.
     let file = File::open(path)?;
     let metadata = file.metadata()?;
-    let id = if is_hashed { hash_of(&file, metadata.len())? } else { FileId::default() };
+    let id = match hashes {
+        Some(hashes) => id_of(hashes.root_hash(&file, metadata.len())?),
+        None => FileId::default(),
+    };
 
     let content = Content::external(metadata.len(), id);
     let mut item = Item::new(vec![name.into_os_string().into_vec().into()], Some(content));

@@ -16,6 +16,7 @@ mod markers;
 mod protocol;
 mod session;
 mod store;
+mod syncer;
 mod user;
 mod walk;
 mod writer;
@@ -39,10 +40,12 @@ use self::protocol::Request;
 pub(crate) use self::protocol::{Call, Response};
 use self::session::SessionHandle;
 pub(crate) use self::store::SharedStore;
+use self::store::StoreContext;
 pub use self::walk::{Selection, Walk};
 pub(super) use self::writer::{DirectoryWriter, clean};
 use super::Problem;
 use crate::model::in_place::InPlace;
+use crate::output::FileHashes;
 
 /// The number of listings that a worker remembers. A control node starts a forgotten one again.
 const LISTINGS_MAX: usize = 64;
@@ -52,8 +55,7 @@ pub(crate) struct Sessions {
     sessions: SortedMap<BatchId, SessionHandle>,
     /// The latest listings with their IDs, from the oldest.
     listings: VecDeque<(u64, Listing)>,
-    entropy: Arc<dyn Entropy>,
-    markers: SeenMarkers,
+    context: StoreContext,
     spawn: Arc<dyn Spawn>,
 }
 
@@ -69,14 +71,10 @@ impl Reply {
 }
 
 impl Sessions {
-    pub(crate) fn new(entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>) -> Self {
-        Self {
-            sessions: SortedMap::new(),
-            listings: VecDeque::new(),
-            entropy,
-            markers: SeenMarkers::default(),
-            spawn,
-        }
+    pub(crate) fn new(entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>, is_scratch: bool) -> Self {
+        let hashes = Arc::new(FileHashes::in_memory());
+        let context = StoreContext { entropy, markers: SeenMarkers::default(), hashes, is_scratch };
+        Self { sessions: SortedMap::new(), listings: VecDeque::new(), context, spawn }
     }
 
     /// Opens the store of a batch or pipeline, or returns why this worker cannot use it.
@@ -86,7 +84,7 @@ impl Sessions {
         group: BatchId,
         launcher: &dyn Launcher,
     ) -> Result<SharedStore, String> {
-        SharedStore::open(settings, group, launcher, self.entropy.clone(), self.markers.clone())
+        SharedStore::open(settings, group, launcher, self.context.clone())
     }
 
     /// Starts to serve a control node's call. `launcher` is the launcher for the batch's class, or `None` if this worker
@@ -101,11 +99,10 @@ impl Sessions {
         let reply = Reply(reply);
         self.sessions.retain(|_, session| !session.has_ended());
 
-        let entropy = self.entropy.clone();
-        let markers = self.markers.clone();
+        let context = self.context.clone();
         let open_store = move || {
             let launcher = launcher.ok_or("the worker does not run the batch's class")?;
-            SharedStore::open(settings, group, &*launcher, entropy, markers)
+            SharedStore::open(settings, group, &*launcher, context)
         };
         match request {
             Request::Open { session, output } => {

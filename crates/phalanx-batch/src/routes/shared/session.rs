@@ -125,9 +125,9 @@ fn open_directory(store: &Arc<SharedStore>, scratch: &Path, below: &str) -> Resu
     let scratch = File::open(scratch).map_err(|error| store.explain(&error))?.into();
     let delegation = Delegation { scratch, umask: store.settings.umask };
     let path = store.settings.path().join(below).components().collect::<PathBuf>();
-    let directory =
-        Directory::open_with(&path, &*store.entropy, Some(delegation)).map_err(|error| error.to_string())?;
-    Ok(directory.with_local_files(Some(store.clone())))
+    let directory = Directory::open_with(&path, &*store.context.entropy, Some(delegation))
+        .map_err(|error| error.to_string())?;
+    Ok(directory.with_local_files(Some(store.clone())).with_hashes(Some(store.context.hashes.clone())))
 }
 
 impl Session {

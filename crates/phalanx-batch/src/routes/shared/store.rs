@@ -10,27 +10,55 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use phalanx_base::Entropy;
-use phalanx_jobs::items::{BatchId, Content, FileId, Launcher, UnixUser};
+use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, FileId, Launcher, UnixUser};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat};
 
 use super::markers::{MarkerState, SeenMarkers};
+use super::syncer::Syncer;
 use super::user::UserGuard;
 use crate::model::in_place::InPlace;
 use crate::output::{
-    HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file, create_private,
-    edited_output, hash_of,
+    FileHashes, HASH_BYTES, LocalOutputs, WholeFile, as_path, check_hash, check_path, create_file,
+    create_private, edited_output, hash_of, id_of,
 };
 use crate::routes::Problem;
+
+/// The state that all stores of a worker share.
+#[derive(Clone)]
+pub(super) struct StoreContext {
+    pub(super) entropy: Arc<dyn Entropy>,
+    pub(super) markers: SeenMarkers,
+    /// The hashes of the inputs and results that this worker has read for cached batches.
+    pub(super) hashes: Arc<FileHashes>,
+    /// Whether the batches end with this process, so that nothing needs a store's names after a power cut.
+    pub(super) is_scratch: bool,
+}
 
 /// The store of one batch or pipeline. Its methods perform blocking I/O.
 pub(crate) struct SharedStore {
     pub(super) settings: InPlace,
     pub(super) path: PathBuf,
-    pub(super) entropy: Arc<dyn Entropy>,
-    markers: SeenMarkers,
+    pub(super) context: StoreContext,
+    pub(super) syncer: Syncer,
     user: Option<UnixUser>,
     /// Whether the directory entries of the store and of the marker have been synced.
     is_durable: AtomicBool,
+}
+
+/// An output that has a temporary name in the store, because its bytes are not durable yet.
+pub(super) struct NewFile {
+    file: File,
+    temporary: FileId,
+    id: FileId,
+}
+
+impl NewFile {
+    /// Makes the kernel begin to write the file, so that the first sync of a group covers all its files.
+    pub(super) fn start_writeback(&self) {
+        // The sync reports any error. Dirty pages stay in the cache despite this advice.
+        #[cfg(target_os = "linux")]
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+    }
 }
 
 fn check_writable(path: &Path) -> io::Result<()> {
@@ -53,12 +81,12 @@ impl SharedStore {
         settings: InPlace,
         group: BatchId,
         launcher: &dyn Launcher,
-        entropy: Arc<dyn Entropy>,
-        markers: SeenMarkers,
+        context: StoreContext,
     ) -> Result<Self, String> {
         let user = launcher.check_output_directory(settings.path())?;
         let path = settings.marker_path().join(group.to_string());
-        let store = Self { settings, path, entropy, markers, user, is_durable: false.into() };
+        let syncer = Syncer::default();
+        let store = Self { settings, path, context, syncer, user, is_durable: false.into() };
         let _guard = store.as_user().map_err(|error| store.explain(&error))?;
 
         // The worker's rules on output directories apply to the canonical path. Check that path too, because a symbolic
@@ -90,7 +118,7 @@ impl SharedStore {
     /// Checks that the worker sees the marker directory that the submitter has created, and can write to it.
     pub(super) fn check_marker(&self) -> Result<(), Problem> {
         let marker = self.settings.marker_path();
-        let reason = match self.markers.inspect(&marker) {
+        let reason = match self.context.markers.inspect(&marker) {
             // The output directory may have been deleted without its side directory.
             Ok(MarkerState::Present) if !self.settings.path().exists() => return Err(Problem::MarkerDeleted),
             Ok(MarkerState::Present) => match check_writable(&marker).and(self.check_output()) {
@@ -146,7 +174,7 @@ impl SharedStore {
     }
 
     fn random_id(&self) -> FileId {
-        let words = [(); 3].map(|()| self.entropy.bits64().to_le_bytes());
+        let words = [(); 3].map(|()| self.context.entropy.bits64().to_le_bytes());
         std::array::from_fn(|at| words[at / 8][at % 8])
     }
 
@@ -180,25 +208,52 @@ impl SharedStore {
         }
     }
 
-    /// Adds an output to the store, and returns its handle. The file is durable after the next [`sync`](Self::sync).
-    pub(super) fn add(&self, file: Option<&File>, range: Range<u64>, tail: &[u8]) -> io::Result<Content> {
+    /// Adds an output to the store, and returns its handle. The handle is valid once the file is [committed](Self::commit).
+    pub(super) fn add(
+        &self,
+        file: Option<&File>,
+        range: Range<u64>,
+        tail: &[u8],
+    ) -> io::Result<(Content, NewFile)> {
         let len = range.end.saturating_sub(range.start) + tail.len() as u64;
-        let (id, file) = self.create(file, range, tail)?;
-        file.sync_data()?;
+        let is_one_chunk_in_memory = range.is_empty() && tail.len() <= CHUNK_BYTES;
+        let (temporary, file) = self.create(file, range, tail)?;
 
-        let mut name = hash_of(&File::open(self.path_of(id))?, len)?;
+        let mut id = if is_one_chunk_in_memory {
+            id_of(blake3::hash(tail).into())
+        } else {
+            hash_of(&File::open(self.path_of(temporary))?, len)?
+        };
         if !self.settings.is_hashed {
             // End the name with random bytes, so that outputs with equal content get separate files. Each of them can
             // then be hard-linked into the output directory.
-            name[HASH_BYTES..].copy_from_slice(&id[HASH_BYTES..]);
+            id[HASH_BYTES..].copy_from_slice(&temporary[HASH_BYTES..]);
         }
-        self.rename(id, name)?;
-        Ok(Content::external(len, name))
+        Ok((Content::external(len, id), NewFile { file, temporary, id }))
+    }
+
+    /// Syncs files, and gives them their names. Those are durable after the next [`sync`](Self::sync).
+    pub(super) fn commit(&self, files: &[NewFile]) -> io::Result<()> {
+        files.iter().try_for_each(|new| new.file.sync_data())?;
+
+        for NewFile { temporary, id, .. } in files {
+            if self.settings.is_hashed {
+                self.rename(*temporary, *id)?;
+            } else {
+                // No other file has this partly random name.
+                fs::rename(self.path_of(*temporary), self.path_of(*id))?;
+            }
+        }
+        Ok(())
     }
 
     /// Syncs the store directory, which makes the entries of the added files durable. The first successful call also
     /// syncs the marker and its parent.
     pub(super) fn sync(&self) -> io::Result<()> {
+        if self.context.is_scratch {
+            return Ok(());
+        }
+
         let levels = if self.is_durable.load(Ordering::Relaxed) { 1 } else { 3 };
         for directory in self.path.ancestors().take(levels) {
             match File::open(directory)?.sync_all() {
@@ -262,12 +317,16 @@ impl SharedStore {
         let metadata = file.metadata()?;
         let len = content.size();
         let expected = content.file_id().ok_or(ErrorKind::InvalidInput)?;
-        if !metadata.is_file() || metadata.len() != len || hash_of(&file, len)? != expected {
+        if !metadata.is_file()
+            || metadata.len() != len
+            || id_of(self.context.hashes.root_hash(&file, len)?) != expected
+        {
             return Err(edited_output());
         }
 
         create_private(&self.path)?;
-        if self.get(content).is_ok() || fs::hard_link(&path, self.path_of(expected)).is_ok() {
+        let link = || fs::hard_link(&path, self.path_of(expected));
+        if self.get(content).is_ok() || self.context.hashes.preserve(&file, link).is_ok() {
             return Ok(());
         }
         let (id, copy) = self.create(Some(&file), 0..len, &[])?;
@@ -275,10 +334,23 @@ impl SharedStore {
         self.rename(id, expected)
     }
 
+    /// Removes the store's links to results, so that their known hashes stay valid. The caller deletes what an error leaves.
+    fn unlink_results(&self) {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        for path in fs::read_dir(&self.path).into_iter().flatten().flatten().map(|entry| entry.path()) {
+            if let Ok(file) = rustix::fs::open(&path, flags, Mode::empty()) {
+                let _ = self.context.hashes.preserve(&file.into(), || fs::remove_file(&path));
+            }
+        }
+    }
+
     /// Deletes the store, and then the marker if `removes_marker` is set.
     pub(super) fn remove(&self, removes_marker: bool) -> Result<(), String> {
         let remove = || {
             let _guard = self.as_user()?;
+            if self.settings.is_hashed {
+                self.unlink_results();
+            }
             remove_tree(&self.path)?;
             if removes_marker { remove_tree(&self.settings.marker_path()) } else { Ok(()) }
         };

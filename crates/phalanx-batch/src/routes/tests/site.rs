@@ -209,7 +209,12 @@ impl Site {
             objects,
             release: Mutex::new(Release::parse(env!("CARGO_PKG_VERSION")).unwrap()),
             out: tempfile::tempdir().unwrap(),
-            worker: Mutex::new(WorkerRoutes::new(&jobs, Arc::new(SystemEntropy::new()), Arc::new(Tokio))),
+            worker: Mutex::new(WorkerRoutes::new(
+                &jobs,
+                Arc::new(SystemEntropy::new()),
+                Arc::new(Tokio),
+                false,
+            )),
         })
     }
 

@@ -167,6 +167,24 @@ async fn corrupt_chunk_is_not_linked_and_counts_as_lost_until_it_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn chunk_that_a_link_has_verified_is_verified_again_once_its_pack_changes() {
+    let machine = Machine::new();
+    let node = machine.start().await;
+    let chunks = put_all(&node, 2, 70_000).await;
+    assert_eq!(link(&node, SECOND, BATCH, &chunks).await, 0);
+
+    // The file system's clock may not have ticked yet, so the byte is flipped an odd number of times until it has.
+    let changed_at = || machine.path("packs", BATCH).metadata().unwrap().modified().unwrap();
+    let before = changed_at();
+    machine.flip("packs", BATCH, 100).await;
+    while changed_at() == before {
+        machine.flip("packs", BATCH, 100).await;
+        machine.flip("packs", BATCH, 100).await;
+    }
+    assert_eq!(link(&node, THIRD, BATCH, &chunks).await, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn format_stays_while_a_node_may_be_downgraded() {
     let (machine, world) = (Machine::new(), Arc::new(World { is_old: true.into(), ..World::default() }));
     let node = world.start(NodeId::new("c1").unwrap(), machine.0.clone(), true);

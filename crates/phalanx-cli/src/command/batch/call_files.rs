@@ -1,19 +1,19 @@
 //! The files and directories that Python calls take and write. They use the transfers of commands.
 
 use std::ffi::OsStr;
-use std::fs::{self, Metadata};
+use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use phalanx::{BatchError, BatchErrorKind};
-use phalanx::{SystemWallClock, WallClock};
 use phalanx_base::sorted::{Entry, SortedMap};
-use phalanx_batch::internal::{Destination, Directory, Output, SaveError, SaveTime, list_outputs};
+use phalanx_batch::internal::{
+    Destination, Directory, FileHashes, Output, SaveError, SaveTime, list_outputs,
+};
 use phalanx_commands::staging::content::{Discard, send_file};
 use phalanx_commands::staging::directory::open_directory;
 use phalanx_commands::staging::upload_paths::{Kind, Root, find};
@@ -23,13 +23,6 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::connection::Connection;
-
-/// The size from which a file's hash is remembered, and the number of such hashes.
-const REMEMBERED_BYTES_MIN: u64 = 1 << 20;
-const REMEMBERED_MAX: usize = 65_536;
-
-/// The coarsest resolution of file times. A younger file could be written again without getting another time.
-const TIME_RESOLUTION: Duration = Duration::from_secs(2);
 
 fn as_path(bytes: &[u8]) -> &Path {
     OsStr::from_bytes(bytes).as_ref()
@@ -47,32 +40,15 @@ fn storage(message: String) -> BatchError {
     BatchError::new(BatchErrorKind::Storage, message)
 }
 
-#[derive(PartialEq, Eq)]
-struct Version {
-    inode: (u64, u64),
-    len: u64,
-    times: [(i64, i64); 2],
-}
+/// The hashes of inputs, so that a file which many calls take is read once.
+pub(super) struct InputHashes(Arc<FileHashes>);
 
-impl Version {
-    /// Returns the version of a large file, unless the file has changed too recently to have a reliable one.
-    fn of(it: &Metadata) -> Option<Self> {
-        let settled_at = Duration::from_secs(it.ctime().unsigned_abs() + 1) + TIME_RESOLUTION;
-        if it.len() < REMEMBERED_BYTES_MIN || Duration::from_millis(SystemWallClock.unix_ms()) < settled_at {
-            return None;
-        }
-
-        let times = [(it.mtime(), it.mtime_nsec()), (it.ctime(), it.ctime_nsec())];
-        Some(Self { inode: (it.dev(), it.ino()), len: it.len(), times })
+impl Default for InputHashes {
+    fn default() -> Self {
+        // Reading a large model for each call would be prohibitive on FUSE, and the table ends with the executor.
+        Self(Arc::new(FileHashes::in_memory().trusting_all_file_systems()))
     }
 }
-
-/// A file's content, and whether it is executable.
-type Hashed = (Content, bool);
-
-/// The hashes of large inputs, so that a file which many calls take is read once.
-#[derive(Default)]
-pub(super) struct InputHashes(Mutex<SortedMap<PathBuf, (Version, Hashed)>>);
 
 impl InputHashes {
     /// Lists a file or directory. Each row has a kind, the executable bit, a file's token, and the sizes of a relative
@@ -92,7 +68,10 @@ impl InputHashes {
                 Kind::Skipped(reason) if !path.is_file() => {
                     return Err(invalid(format!("{}: {reason}", path.display())));
                 }
-                Kind::File { .. } | Kind::Skipped(_) => match &file.insert(self.hash(path).await?).0 {
+                Kind::File { .. } | Kind::Skipped(_) => match &file
+                    .insert(send_file(&Discard, Some(&self.0), &path).await?)
+                    .0
+                {
                     Content::Inline(bytes) => ("inline", bytes.clone()),
                     Content::Stored { len, hash } => ("blob", [&len.to_le_bytes()[..], hash].concat().into()),
                 },
@@ -106,26 +85,6 @@ impl InputHashes {
         }
         Ok((rows.into(), pieces))
     }
-
-    async fn hash(&self, path: PathBuf) -> Result<Hashed, BatchError> {
-        let known = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(version) = fs::metadata(&path).ok().as_ref().and_then(Version::of) else {
-            return send_file(&Discard, &path).await;
-        };
-        if let Some((earlier, hashed)) = known().get(&path)
-            && *earlier == version
-        {
-            return Ok(hashed.clone());
-        }
-
-        let hashed = send_file(&Discard, &path).await?;
-        let mut known = known();
-        if known.len() == REMEMBERED_MAX {
-            known.clear();
-        }
-        known.insert(path, (version, hashed.clone()));
-        Ok(hashed)
-    }
 }
 
 /// Stores files, of which the cluster may have chunks already. Fails if one no longer has the given content.
@@ -138,7 +97,7 @@ pub(super) async fn store_inputs(
     let transfers = files.iter().map(|(path, expected)| {
         (expected.size(), async move {
             let path = as_path(path);
-            if send_file(chunks, path).await?.0 == *expected {
+            if send_file(chunks, None, path).await?.0 == *expected {
                 return Ok(());
             }
             Err(storage(format!("{} changed before it was sent: submit the call again", path.display())))

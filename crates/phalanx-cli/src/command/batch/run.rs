@@ -17,6 +17,7 @@ use phalanx_commands::local_files::LocalFiles;
 use phalanx_commands::staging::definition::{Definition, LocalAccess};
 use phalanx_commands::staging::dependencies::Dependency;
 use phalanx_commands::staging::directory::{Directory, check_step_output, finish_directory, open_directory};
+use phalanx_commands::staging::known_hashes::known_hashes;
 use phalanx_commands::staging::last_run::KeyInputs;
 use phalanx_commands::staging::part::Part;
 use phalanx_commands::staging::refresh::PendingRefresh;
@@ -451,8 +452,10 @@ impl Run {
         let mut paths = RunPaths { results: None, earlier_steps: None, dependencies, refreshes: Vec::new() };
         let Some(out) = self.out.as_deref() else { return Ok(paths) };
 
+        let hashes = parts.iter().find_map(|part| known_hashes(&part.spec));
         let open = |path: &Path| {
-            open_directory(path).map(|it| it.with_local_files(files.map(|files| files.clone() as _)))
+            let directory = open_directory(path)?.with_local_files(files.map(|files| files.clone() as _));
+            Ok::<_, phalanx::BatchError>(directory.with_hashes(hashes.cloned()))
         };
 
         let results =

@@ -137,11 +137,7 @@ impl FileStore {
     /// Returns a [`StoreError`] that wraps a [`FileStoreError`] if the file cannot be opened, is not a store,
     /// or is in use by another process.
     pub fn open(path: impl AsRef<Path>) -> Result<Self, StoreError> {
-        let open_file = |path: &Path| {
-            let file = FileBackend::new(permissions::open(path)?);
-            Ok(Box::new(file) as Box<dyn StorageBackend>)
-        };
-        Ok(Self::with_opener(path.as_ref(), Box::new(open_file))?)
+        Ok(Self::with_opener(path.as_ref(), Box::new(open_backend))?)
     }
 
     /// Opens the file like [`open`](Self::open), but moves it aside and creates an empty store if it is
@@ -163,20 +159,27 @@ impl FileStore {
         Ok((Self::open(path)?, Some(moved)))
     }
 
-    /// Sets [`Store::is_scratch`].
+    /// Like [`open`](Self::open), for a store that [is scratch](Store::is_scratch).
+    ///
+    /// # Errors
+    /// Fails like [`open`](Self::open).
     #[doc(hidden)]
-    #[must_use]
-    pub fn scratch(self, is_scratch: bool) -> Self {
-        Self { is_scratch, ..self }
+    pub fn open_scratch(path: &Path) -> Result<Self, StoreError> {
+        let store = Self { is_scratch: true, ..Self::closed(path, Box::new(open_backend)) };
+        store.reopen(0)?;
+        Ok(store)
     }
 
     pub(super) fn with_opener(path: &Path, open_file: Box<OpenFile>) -> Result<Self, FileStoreError> {
-        let state_path =
-            std::path::absolute(path).unwrap_or_else(|_| path.into()).with_added_extension("state");
-        let store =
-            Self { path: path.into(), state_path, is_scratch: false, open_file, opened: RwLock::default() };
+        let store = Self::closed(path, open_file);
         store.reopen(0)?;
         Ok(store)
+    }
+
+    fn closed(path: &Path, open_file: Box<OpenFile>) -> Self {
+        let state_path =
+            std::path::absolute(path).unwrap_or_else(|_| path.into()).with_added_extension("state");
+        Self { path: path.into(), state_path, is_scratch: false, open_file, opened: RwLock::default() }
     }
 
     /// Runs a database operation. If an earlier failure closed the database, retries once after reopening it.
@@ -235,7 +238,7 @@ impl FileStore {
             (self.open_file)(&self.path).map_err(|error| self.refused(error))?,
             Some(self.path.clone()),
         )
-        .with_reserve(self.state_path());
+        .of(self);
         let database = self.database(&file)?;
         (opened.database, opened.file) = (Some(database), Some(file));
         Ok(())
@@ -294,6 +297,10 @@ impl FileStore {
     fn refused(&self, error: io::Error) -> FileStoreError {
         FileStoreError::Refused { path: self.path.clone(), error }
     }
+}
+
+fn open_backend(path: &Path) -> io::Result<Box<dyn StorageBackend>> {
+    Ok(Box::new(FileBackend::new(permissions::open(path)?)))
 }
 
 /// Renames a damaged file to the first unused `<path>.damaged-N`, and returns the new path.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use redb::{BackendError, StorageBackend};
 
+use super::Store;
 use super::reserve::Reserve;
 
 /// The size of a database page. The first page holds the header.
@@ -21,7 +22,12 @@ type Range = (Bound<u64>, Bound<u64>);
 /// A database file that stays open while the database is closed and reopened. The file is closed when the
 /// last clone is dropped.
 #[derive(Debug, Clone)]
-pub(super) struct HeldFile(Arc<Inner>, Option<Reserve>);
+pub(super) struct HeldFile {
+    inner: Arc<Inner>,
+    reserve: Option<Reserve>,
+    /// Whether nothing reads the file after a power cut, so that it needs no sync.
+    is_scratch: bool,
+}
 
 #[derive(Debug)]
 struct Inner {
@@ -35,16 +41,21 @@ struct Inner {
 
 impl HeldFile {
     pub(super) fn new(file: Box<dyn StorageBackend>, path: Option<PathBuf>) -> Self {
-        Self(Arc::new(Inner { file, path, locked: Mutex::default() }), None)
+        Self {
+            inner: Arc::new(Inner { file, path, locked: Mutex::default() }),
+            reserve: None,
+            is_scratch: false,
+        }
     }
 
-    /// Lets writes use the reserve next to this [state file](super::Store::state_path).
-    pub(super) fn with_reserve(self, state_path: Option<PathBuf>) -> Self {
-        Self(self.0, state_path.map(|path| Reserve::new(&path)))
+    /// Makes this a file of `store`. Its writes may use the reserve next to the [state file](Store::state_path).
+    pub(super) fn of(self, store: &dyn Store) -> Self {
+        let reserve = store.state_path().map(|path| Reserve::new(&path));
+        Self { reserve, is_scratch: store.is_scratch(), ..self }
     }
 
     fn frees_space_for(&self, error: &io::Error) -> bool {
-        self.1.as_ref().is_some_and(|reserve| reserve.release_for(error))
+        self.reserve.as_ref().is_some_and(|reserve| reserve.release_for(error))
     }
 
     fn retry_if_full(&self, write: impl Fn() -> Result<(), BackendError>) -> Result<(), BackendError> {
@@ -60,11 +71,11 @@ impl HeldFile {
     /// creation. redb writes the magic number last when it creates a database, and stores values in later
     /// pages.
     pub(super) fn is_unused(&self) -> io::Result<bool> {
-        let len = self.0.file.len()?;
+        let len = self.inner.file.len()?;
         let mut page = [0; PAGE_BYTES];
         for at in (0..len).step_by(PAGE_BYTES) {
             let page = &mut page[..usize::try_from(len - at).unwrap_or(PAGE_BYTES).min(PAGE_BYTES)];
-            self.0.file.read(at, page)?;
+            self.inner.file.read(at, page)?;
             let is_first = at == 0 && len > PAGE_BYTES as u64;
             let blank = if is_first { &page[..MAGIC_BYTES] } else { page };
             if blank.iter().any(|byte| *byte != 0) {
@@ -76,7 +87,7 @@ impl HeldFile {
 
     /// Truncates the file to zero length.
     pub(super) fn clear(&self) -> io::Result<()> {
-        Ok(self.0.file.set_len(0)?)
+        Ok(self.inner.file.set_len(0)?)
     }
 }
 
@@ -104,22 +115,26 @@ impl Drop for Inner {
 
 impl StorageBackend for HeldFile {
     fn len(&self) -> Result<u64, BackendError> {
-        self.0.file.len()
+        self.inner.file.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
-        self.0.file.read(offset, out)
+        self.inner.file.read(offset, out)
     }
 
     fn set_len(&self, len: u64) -> Result<(), BackendError> {
-        self.retry_if_full(|| self.0.file.set_len(len))
+        self.retry_if_full(|| self.inner.file.set_len(len))
     }
 
     fn sync_data(&self) -> Result<(), BackendError> {
+        if self.is_scratch {
+            return Ok(());
+        }
+
         // A second sync could succeed although the data is lost, so the space serves the reopened database.
-        let synced = self.0.file.sync_data().map_err(io::Error::from).inspect_err(|error| {
+        let synced = self.inner.file.sync_data().map_err(io::Error::from).inspect_err(|error| {
             self.frees_space_for(error);
-            if let Some(path) = &self.0.path {
+            if let Some(path) = &self.inner.path {
                 evict_from_page_cache(path);
             }
         });
@@ -127,7 +142,7 @@ impl StorageBackend for HeldFile {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
-        self.retry_if_full(|| self.0.file.write(offset, data))
+        self.retry_if_full(|| self.inner.file.write(offset, data))
     }
 
     fn close(&self) -> Result<(), BackendError> {
@@ -135,11 +150,11 @@ impl StorageBackend for HeldFile {
     }
 
     fn try_lock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<bool, BackendError> {
-        let mut locked = self.0.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locked = self.inner.locked.lock().unwrap_or_else(PoisonError::into_inner);
         if locked.contains(&(start, end)) {
             return Ok(true);
         }
-        let is_taken = self.0.file.try_lock_range(start, end)?;
+        let is_taken = self.inner.file.try_lock_range(start, end)?;
         if is_taken {
             locked.push((start, end));
         }
@@ -147,7 +162,11 @@ impl StorageBackend for HeldFile {
     }
 
     fn unlock_range(&self, start: Bound<u64>, end: Bound<u64>) -> Result<(), BackendError> {
-        self.0.locked.lock().unwrap_or_else(PoisonError::into_inner).retain(|range| *range != (start, end));
-        self.0.file.unlock_range(start, end)
+        self.inner
+            .locked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|range| *range != (start, end));
+        self.inner.file.unlock_range(start, end)
     }
 }

@@ -62,7 +62,7 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
-    /// Returns whether the node serves one user's command, and so needs no disk budget.
+    /// Returns whether the node serves one user's command, and ends with it. It then needs no disk budget and no sync.
     #[doc(hidden)]
     fn is_scratch(&self) -> bool {
         false

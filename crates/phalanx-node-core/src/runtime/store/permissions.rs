@@ -24,15 +24,15 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     Ok(file)
 }
 
-/// Like [`open`], but also creates the file's directory for its owner only. Both survive a power cut.
-pub(super) fn create_durably(path: &Path) -> io::Result<File> {
+/// Like [`open`], but also creates the file's directory for its owner only. With `is_durable`, both survive a power cut.
+pub(super) fn create(path: &Path, is_durable: bool) -> io::Result<File> {
     let is_new = !path.try_exists()?;
     let mut directory = std::fs::DirBuilder::new();
     #[cfg(unix)]
     std::os::unix::fs::DirBuilderExt::mode(&mut directory, 0o700);
     directory.recursive(true).create(path.parent().unwrap_or(path))?;
     let file = open(path)?;
-    if cfg!(unix) && is_new {
+    if cfg!(unix) && is_new && is_durable {
         for directory in path.ancestors().skip(1).take(2) {
             File::open(directory)?.sync_all()?;
         }

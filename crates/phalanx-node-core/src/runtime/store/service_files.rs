@@ -1,5 +1,7 @@
 //! Numbered database files that a service keeps next to the node's store.
 
+#[cfg(unix)]
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::{fs, io};
@@ -51,13 +53,13 @@ impl ServiceFiles {
         let path = self.directory.as_ref().map(|directory| directory.join(format!("{number:016x}")));
         let backend: Box<dyn StorageBackend> = match &path {
             Some(path) => {
-                let file = permissions::create_durably(path).map_err(at(path))?;
+                let file = permissions::create(path, !self.store.is_scratch()).map_err(at(path))?;
                 Box::new(FileBackend::new(file))
             }
             None => Box::new(self.blocks(self.take_slot(number)?)?),
         };
 
-        let file = HeldFile::new(backend, path).with_reserve(self.store.state_path());
+        let file = HeldFile::new(backend, path).of(&*self.store);
         // A bad sector at the start must not hide the rest of the file.
         if file.is_unused().unwrap_or(false) {
             file.clear()?;
@@ -72,6 +74,15 @@ impl ServiceFiles {
             Ok(metadata) => Some(metadata.len()),
             Err(error) => (error.kind() == io::ErrorKind::NotFound).then_some(0),
         }
+    }
+
+    /// Returns the seconds and nanoseconds of a file's last change, or `None` if those are unknown.
+    pub fn change_time(&self, number: u64) -> Option<(i64, i64)> {
+        let metadata = fs::metadata(self.directory.as_ref()?.join(format!("{number:016x}"))).ok()?;
+        #[cfg(unix)]
+        return Some((MetadataExt::ctime(&metadata), MetadataExt::ctime_nsec(&metadata)));
+        #[cfg(not(unix))]
+        return None;
     }
 
     /// Returns the disk space that a file occupies, or `None` if the store has no directory.
@@ -148,7 +159,7 @@ impl ServiceFiles {
 /// Returns the disk space of a file. A database is sparse, so its length overstates that.
 pub(super) fn allocated(path: &std::path::Path) -> Option<u64> {
     #[cfg(unix)]
-    let bytes = |file: fs::Metadata| std::os::unix::fs::MetadataExt::blocks(&file) * 512;
+    let bytes = |file: fs::Metadata| file.blocks() * 512;
     #[cfg(not(unix))]
     let bytes = |file: fs::Metadata| file.len();
     path.metadata().ok().map(bytes)

@@ -32,7 +32,16 @@ impl StateDisk {
             Some(path) => Box::new(FileBackend::new(permissions::open(path).map_err(at(path))?)),
             None => Box::new(Blocks::open(self.0.clone(), name.to_owned())?),
         };
-        Ok(HeldFile::new(backend, path).with_reserve(self.0.state_path()))
+        Ok(HeldFile::new(backend, path).of(&*self.0))
+    }
+
+    /// Syncs the directory of a new file, which otherwise may not survive a power cut.
+    fn sync_directory(&self, file: Option<&Path>) -> io::Result<()> {
+        if !cfg!(unix) || self.0.is_scratch() {
+            return Ok(());
+        }
+        let Some(directory) = file.and_then(Path::parent) else { return Ok(()) };
+        std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(at(directory))
     }
 }
 
@@ -56,7 +65,7 @@ impl Disk for StateDisk {
         let file = self.file()?;
         if file.is_unused()? {
             file.clear()?;
-            self.0.state_path().as_deref().map_or(Ok(()), sync_directory)?;
+            self.sync_directory(self.0.state_path().as_deref())?;
         }
         Ok(Box::new(file))
     }
@@ -65,7 +74,7 @@ impl Disk for StateDisk {
         let path = self.0.state_path().map(|path| path.with_added_extension("wal"));
         let file = self.file_at(path.clone(), "state-wal")?;
         if file.len()? == 0 {
-            path.as_deref().map_or(Ok(()), sync_directory)?;
+            self.sync_directory(path.as_deref())?;
         }
         Ok(Box::new(file))
     }
@@ -88,7 +97,7 @@ impl Disk for StateDisk {
             .and_then(|()| std::fs::rename(&partial, &path));
         // A partial file would keep a full disk full.
         saved.inspect_err(|_| drop(std::fs::remove_file(&partial))).map_err(at(&path))?;
-        sync_directory(&path)?;
+        self.sync_directory(Some(&path))?;
         Ok(path.display().to_string())
     }
 }
@@ -101,12 +110,6 @@ fn fill(file: &dyn StorageBackend, chunks: &mut dyn Iterator<Item = io::Result<V
         file.sync_data()?;
     }
     Ok(())
-}
-
-/// Syncs the directory of a new file, which otherwise may not survive a power cut.
-fn sync_directory(file: &Path) -> io::Result<()> {
-    let Some(directory) = file.parent().filter(|_| cfg!(unix)) else { return Ok(()) };
-    std::fs::File::open(directory).and_then(|directory| directory.sync_all()).map_err(at(directory))
 }
 
 /// A file made of a store's values. Writes reach the store at the next sync, one block at a time.

@@ -1,7 +1,8 @@
 //! The worker's handle to a slot: a directory and a supervisor that the items of one batch use in turn.
 
+use std::fs::File;
 use std::io::{self, ErrorKind};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
 use std::pin::pin;
 use std::process::Command;
@@ -47,6 +48,9 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The size of one read of an item's output: the capacity of a pipe.
 const READ_BYTES: usize = 64 << 10;
+
+/// The capacity of a pipe that has carried a large output. By default, all pipes of a user may take 64 MiB.
+const BULK_PIPE_BYTES: usize = 256 << 10;
 
 /// The run time below which the items of a pooled process share their checks, which would cost more than an item.
 const SHORT: Duration = Duration::from_millis(5);
@@ -478,10 +482,14 @@ impl Slot {
                 _ = self.pipes[1].readable() => Stream::Stderr,
                 _ = self.pipes[0].readable() => Stream::Stdout,
             };
-            match self.pipes[stream as usize].try_read(&mut self.buffer) {
-                Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Ok(0) | Err(_) => return outcome(Err(ErrorKind::UnexpectedEof.into())).map(Some),
-                Ok(length) => attempt.receive(stream, &self.buffer[..length]).await?,
+            if let Some((pipe, len)) = self.bulk_output(stream, attempt) {
+                attempt.capture.splice(pipe, len).await?;
+            } else {
+                match self.pipes[stream as usize].try_read(&mut self.buffer) {
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => {}
+                    Ok(0) | Err(_) => return outcome(Err(ErrorKind::UnexpectedEof.into())).map(Some),
+                    Ok(length) => attempt.receive(stream, &self.buffer[..length]).await?,
+                }
             }
             if let Some(account) = &self.site.account {
                 account.spooled.store(attempt.capture.len(), Ordering::Relaxed);
@@ -489,6 +497,26 @@ impl Slot {
             // Waiting for readiness never yields, so a flood would starve the timer and other tasks.
             tokio::task::consume_budget().await;
         }
+    }
+
+    /// Returns the pipe of a large standard output and the number of bytes in it, if those are worth a splice.
+    fn bulk_output(&self, stream: Stream, attempt: &Attempt<'_>) -> Option<(File, u64)> {
+        if !matches!(stream, Stream::Stdout)
+            || attempt.exchange.is_some()
+            || !attempt.capture.has_large_output()
+        {
+            return None;
+        }
+
+        let pipe = &self.pipes[0];
+        let len = ioctl_fionread(pipe).ok()?;
+        if len < READ_BYTES as u64 / 2 {
+            return None;
+        }
+
+        // This fails once the pipes of the worker's user have reached their limit, which only costs time.
+        let _ = rustix::pipe::fcntl_setpipe_size(pipe, BULK_PIPE_BYTES);
+        Some((pipe.as_fd().try_clone_to_owned().ok()?.into(), len))
     }
 
     /// Reads what a pipe holds now. The runtime may not yet know that it is readable.

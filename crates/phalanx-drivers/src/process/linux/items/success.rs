@@ -14,9 +14,10 @@ use crate::items::stage::size;
 use crate::items::{Capture, Collected, killed_writer};
 
 /// The limits on the finished attempts for each running program: if they still need their slots, if they only store
-/// files, and if they wait for a scan of the shared files.
+/// files, if they wait for a group's sync, and if they wait for a scan of the shared files.
 const DEPTH_WITH_SLOT: usize = 1;
 const DEPTH_STORING: usize = 4;
+const DEPTH_SYNCING: usize = 16;
 const DEPTH_SCANNING: usize = 32;
 
 /// The free disk space that the next item needs beside large outputs, as a multiple of their size.
@@ -44,7 +45,7 @@ impl Success<'_> {
         let files = if std::mem::take(&mut slot.has_files) {
             self.store(slot, bytes_max).await?
         } else {
-            let remainder = self.remainder(&slot.site, 0, DEPTH_STORING);
+            let remainder = self.remainder(&slot.site, 0, self.depth_without_slot());
             self.batch.put(slot, self.run);
             self.pass_on(remainder);
             Collected::default()
@@ -64,7 +65,7 @@ impl Success<'_> {
 
         let syncer = self.run.keeper(Keeping::Synced);
         if listed.is_detached(self.run) {
-            let remainder = self.remainder(&slot.site, listed.bytes(), DEPTH_STORING);
+            let remainder = self.remainder(&slot.site, listed.bytes(), self.depth_without_slot());
             self.reset(slot).await?;
             self.pass_on(remainder);
             return listed.store(&self.batch.template, self.run, syncer.as_ref()).await;
@@ -77,6 +78,10 @@ impl Success<'_> {
         }
         let stored = listed.store(&self.batch.template, self.run, syncer.as_ref()).await;
         self.reset(slot).await.and(stored)
+    }
+
+    fn depth_without_slot(&self) -> usize {
+        if self.run.keeping() == Keeping::Synced { DEPTH_SYNCING } else { DEPTH_STORING }
     }
 
     /// Empties the slot for the next item. Fails if another program has deleted its directory.
