@@ -8,10 +8,12 @@ const DEFAULT: &[&str] = &[
     "calls_cluster/nats_rate",
     "calls_cluster/nats_p50",
     "calls_direct/tonic_rate",
-    "calls_direct/spawn_rate",
-    "calls_forwarded/nats_rate",
-    "calls_forwarded/nats_p50",
+    "calls_forwarded/tonic_rate",
     "calls_client/tonic_rate",
+    "calls_client_direct/tonic_rate",
+    // Tasks with 1,000 workers
+    "sessions_run",
+    "sessions_run_1",
     // Transfers and storage
     "bulk_1gib/tls",
     "data_10k",
@@ -23,6 +25,7 @@ const DEFAULT: &[&str] = &[
     "batch_values",
     "batch_files",
     "batch_small",
+    "batch_rerun",
     "batch_gap",
     "batch_cpu/hyperqueue",
     "batch_pool/dask",

@@ -8,6 +8,7 @@ import subprocess
 import tempfile
 import time
 from itertools import pairwise
+from pathlib import Path
 
 import commands
 from agent_pair import SOCKET, agent_pair, seconds
@@ -84,6 +85,31 @@ def first(program: str) -> None:
             run.communicate()
 
 
+def rerun(program: str) -> None:
+    """Repeats a cached batch whose files are unchanged, and counts the bytes that all processes read from files."""
+    count, size = 100, 1_000_000
+    line = "batch run --cache --each in --out out --stdout {} -- gzip -c {in}"
+    with cluster(program) as ours:
+        (ours.directory / "in").mkdir()
+        for number in range(count):
+            (ours.directory / "in" / str(number)).write_text(os.urandom(size // 2).hex())
+
+        # The kernel adds a child's counters to those of the parent that waits for it.
+        processes = [os.getpid(), *(agent.pid for agent in ours.agents.values())]
+        times = []
+        for _ in range(3):
+            # A file is remembered only once it has been unchanged for two seconds.
+            time.sleep(3)
+            before = sum(map(read_bytes, processes))
+            times.append(timed(lambda: ours.run(line))[0] * 1e3)
+        report("batch_rerun/read", (sum(map(read_bytes, processes)) - before) / (count * size))
+        report("batch_rerun/time", times[-1], times[0])
+
+
+def read_bytes(process: int) -> int:
+    return int(Path(f"/proc/{process}/io").read_text().partition("rchar:")[2].split()[0])
+
+
 def million(program: str) -> None:
     with cluster(program) as ours:
         small = timed(lambda: echo(ours, 100_000))[1]
@@ -133,7 +159,7 @@ def failover(program: str) -> None:
 
 
 if __name__ == "__main__":
-    groups = {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, million, busy, gap, failover]}
+    groups = {f"batch_{measure.__name__}": measure for measure in [cpu, pool, first, rerun, million, busy, gap, failover]}
     main(
         {**commands.GROUPS, **groups},
         {**commands.BASELINES, "hyperqueue": lambda: [hyperqueue_cpu()], "dask": lambda: [dask_seconds()]},

@@ -105,6 +105,7 @@ class Cluster:
         environment = {"PATH": os.environ["PATH"]}
         if not line.startswith("agent"):
             environment["PHALANX_SOCKET"] = f"{node}.sock"
+            environment["XDG_CACHE_HOME"] = str(self.directory / "cache")
         command = [self.program, *line.split(), *words]
         return subprocess.Popen(command, cwd=self.directory, env=environment, stdin=subprocess.DEVNULL, **streams)
 

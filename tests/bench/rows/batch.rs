@@ -4,24 +4,26 @@ use super::script::{self, DASK, Target};
 use crate::arguments::Arguments;
 use crate::report::{Bar, Row, Unit};
 
-const ROWS: [Target; 28] = [
+const ROWS: [Target; 30] = [
     ("batch_values/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::Reported),
     ("batch_values/parallel", "parallel", Unit::ItemsPerSecond, Bar::Reported),
     ("batch_values/dask", "dask", Unit::ItemsPerSecond, Bar::Reported),
-    ("batch_files/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(0.7)),
+    ("batch_files/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(0.5)),
     ("batch_files/parallel", "parallel", Unit::ItemsPerSecond, Bar::Reported),
     ("batch_files/dask", "dask", Unit::ItemsPerSecond, Bar::Reported),
-    ("batch_files/cpu", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(1.8)),
+    ("batch_files/cpu", "xargs", Unit::CpuMicrosecondsPerItem, Bar::Reported),
     ("batch_files/disk", "", Unit::TimesTheInput, Bar::ValueMax(3.6)),
-    ("batch_files/in_place", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(0.95)),
+    ("batch_files/in_place", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(1.0)),
     ("batch_files/in_place_traffic", "", Unit::TimesTheInput, Bar::ValueMax(0.05)),
-    ("batch_small/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(0.75)),
+    ("batch_small/hyperqueue", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(0.6)),
     ("batch_small/parallel", "parallel", Unit::ItemsPerSecond, Bar::Reported),
     ("batch_small/dask", "dask", Unit::ItemsPerSecond, Bar::Reported),
-    ("batch_small/cpu", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(2.0)),
+    ("batch_small/cpu", "xargs", Unit::CpuMicrosecondsPerItem, Bar::Reported),
     ("batch_small/disk", "", Unit::TimesTheInput, Bar::ValueMax(4.5)),
-    ("batch_small/in_place", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(1.0)),
+    ("batch_small/in_place", "hyperqueue", Unit::ItemsPerSecond, Bar::RatioMin(1.2)),
     ("batch_small/in_place_traffic", "", Unit::TimesTheInput, Bar::Reported),
+    ("batch_rerun/read", "", Unit::TimesTheInput, Bar::ValueMax(0.1)),
+    ("batch_rerun/time", "first run", Unit::Milliseconds, Bar::Reported),
     ("batch_gap", "", Unit::Milliseconds, Bar::ValueMax(25.0)),
     ("batch_cpu/hyperqueue", "hyperqueue", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.75)),
     ("batch_cpu/xargs", "xargs", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(2.5)),

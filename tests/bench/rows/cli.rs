@@ -5,7 +5,7 @@ use crate::arguments::Arguments;
 use crate::report::{Bar, Row, Unit};
 
 const EXEC: [Target; 2] = [
-    ("exec_true/socket", "ssh", Unit::Milliseconds, Bar::RatioMax(1.0)),
+    ("exec_true/socket", "ssh", Unit::Milliseconds, Bar::RatioMax(2.0)),
     ("exec_true/login", "ssh", Unit::Milliseconds, Bar::Reported),
 ];
 

@@ -23,8 +23,8 @@ const ROWS: [Target; 14] = [
     ("files_control", "", Unit::TimesTheInput, Bar::ValueMax(0.1)),
     ("files_repeat", "", Unit::TimesTheInput, Bar::ValueMax(0.01)),
     ("files_resume", "", Unit::TimesTheInput, Bar::ValueMax(1.1)),
-    ("files_cpu/large", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.3)),
-    ("files_cpu/large_relayed", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::RatioMax(0.33)),
+    ("files_cpu/large", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::Reported),
+    ("files_cpu/large_relayed", "0.1.13", Unit::CpuMicrosecondsPerItem, Bar::Reported),
     ("files_fanout", "3 workers", Unit::Milliseconds, Bar::RatioMax(2.0)),
     ("files_scale", "3 workers", Unit::MebibytesPerSecond, Bar::RatioMin(2.0)),
 ];

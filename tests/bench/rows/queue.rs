@@ -22,7 +22,7 @@ pub(super) fn queue(arguments: &Arguments) -> Vec<Row> {
     };
 
     let rows = [
-        compared("queue_64", "PostgreSQL", 1.0, &against_postgres),
+        compared("queue_64", "PostgreSQL", 1.2, &against_postgres),
         compared("queue_delayed", "no backlog", 0.8, &|rounds| with_backlog(rounds, Backlog::Delayed)),
         compared("queue_retrying", "no backlog", 0.8, &|rounds| with_backlog(rounds, Backlog::Retrying)),
     ];

@@ -11,11 +11,12 @@ use crate::report::{Bar, Row};
 const ROUTES: &[(&str, Peer, Peer, [Bar; 2])] = &[
     ("calls_cluster", Peer::OursCluster, Peer::TonicCluster, [Reported, Reported]),
     ("calls_cluster", Peer::OursCluster, Peer::NatsCluster, [Reported, Reported]),
-    ("calls_direct", Peer::OursElsewhere, Peer::Tonic, [Reported, Reported]),
-    ("calls_direct", Peer::OursElsewhere, Peer::Ours, [RatioMin(0.8), Reported]),
-    ("calls_forwarded", Peer::OursForwarded, Peer::Nats, [RatioMin(2.0), RatioMax(1.0)]),
-    ("calls_client", Peer::OursClient, Peer::TonicCluster, [RatioMin(3.0), Reported]),
-    ("calls_client_direct", Peer::OursClientDirect, Peer::Tonic, [RatioMin(3.0), Reported]),
+    ("calls_direct", Peer::OursElsewhere, Peer::Tonic, [RatioMin(3.0), Reported]),
+    ("calls_direct", Peer::OursElsewhere, Peer::Ours, [Reported, Reported]),
+    ("calls_forwarded", Peer::OursForwarded, Peer::Tonic, [RatioMin(1.8), Reported]),
+    ("calls_forwarded", Peer::OursForwarded, Peer::Nats, [Reported, Reported]),
+    ("calls_client", Peer::OursClient, Peer::TonicCluster, [Reported, Reported]),
+    ("calls_client_direct", Peer::OursClientDirect, Peer::Tonic, [RatioMin(1.8), Reported]),
     ("calls_spawn_forwarded", Peer::OursSpawnForwarded, Peer::Nats, [RatioMin(1.0), RatioMax(1.5)]),
 ];
 

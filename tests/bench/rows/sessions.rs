@@ -59,6 +59,15 @@ pub(super) fn sessions(arguments: &Arguments) -> Vec<Row> {
         });
     }
 
+    let row = "sessions_run_1";
+    if arguments.wants(row) {
+        let bar = Bar::RatioMax(2.5);
+        rows.push(match lone_run_times(arguments.rounds) {
+            Ok(times) => Row::compared(row, "1 worker", Unit::Microseconds, bar, &times),
+            Err(error) => Row::missing(row, "1 worker", Unit::Microseconds, bar, &error.to_string()),
+        });
+    }
+
     let row = "sessions_memory";
     if arguments.wants(row) {
         let bar = Bar::ValueMax(1.0);
@@ -83,6 +92,18 @@ impl Comparison {
         round()?;
         (0..rounds).map(|_| round()).collect()
     }
+}
+
+/// Returns the mean microseconds of one caller's tasks with 1,000 workers, and with one.
+fn lone_run_times(rounds: usize) -> Result<Vec<(f64, f64)>, Failure> {
+    let mut large = Sessions::start(1_000)?;
+    let mut small = Sessions::start(1)?;
+    let time = |sessions: &mut Sessions| Ok::<_, Failure>(1e6 / sessions.measure("run-alone", 2_000)?.rate());
+    let mut round = || Ok((time(&mut large)?, time(&mut small)?));
+
+    // The first round warms the clusters up.
+    round()?;
+    (0..rounds).map(|_| round()).collect()
 }
 
 /// Returns how much more the largest control node grows for a named task than for an unnamed one.

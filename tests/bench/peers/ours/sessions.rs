@@ -87,7 +87,7 @@ impl Callers {
             "start-named" => _ = control.named::<Session>(unused()).get_or_start(true).await?,
             "command" => own.command(()).await?,
             "command-named" => control.named::<Session>(name).command(()).await?,
-            "run" => control.run::<Session>(false).await?,
+            "run" | "run-alone" => control.run::<Session>(false).await?,
             other => return Err(format!("unknown operation {other:?}").into()),
         }
         Ok(())
@@ -107,15 +107,16 @@ impl Client for Callers {
         };
         wait_for_voters(&self.control).await?;
 
+        let callers = if operation == "run-alone" { 1 } else { CALLERS };
         let mut tasks = Vec::new();
-        for name in (0..CALLERS).map(|number| format!("caller-{number}")) {
+        for name in (0..callers).map(|number| format!("caller-{number}")) {
             tasks.push((self.control.named::<Session>(&name).get_or_start(true).await?, name));
         }
 
-        let each = count / CALLERS;
+        let each = count / callers;
         let begin = Instant::now();
         if operation == "map" {
-            self.control.map::<Session>(vec![false; each * CALLERS]).await?;
+            self.control.map::<Session>(vec![false; each * callers]).await?;
         } else {
             let callers = tasks.into_iter().map(|(own, name)| {
                 let callers = self.clone();
@@ -131,6 +132,6 @@ impl Client for Callers {
         }
 
         let seconds = begin.elapsed().as_secs_f64();
-        Ok(Measurement { calls: (each * CALLERS) as f64, seconds, ..Measurement::default() })
+        Ok(Measurement { calls: (each * callers) as f64, seconds, ..Measurement::default() })
     }
 }

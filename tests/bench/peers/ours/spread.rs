@@ -80,7 +80,7 @@ pub(crate) async fn gateway(workers: &str, arguments: &[&str]) -> Result<(), Fai
 /// Runs a program that calls `workers` through the control node at `address`.
 pub(crate) async fn gateway_client(workers: &str, secret: &str, address: &str) -> Result<(), Failure> {
     let client = Client::connect_network(CLUSTER, &secret.parse()?, &[address.parse::<Address>()?]).await?;
-    let calls = client.calls().await?;
+    let calls = client.on_current_runtime().await?.calls().await?;
     reply("ready")?;
     serve_orders(echoes(workers, |name| calls.worker(name))?).await
 }
