@@ -88,7 +88,11 @@ impl Member {
                 let mut group = Vec::new();
                 queue.send_modify(|queue| group = std::mem::take(&mut queue.waiting));
                 let store = self.0.clone();
-                blocking(move || Ok(sync_group(&store, group))).await?;
+                blocking(move || {
+                    sync_group(&store, group);
+                    Ok(())
+                })
+                .await?;
             }
         }
         outcome.await.map_err(io::Error::other)?
