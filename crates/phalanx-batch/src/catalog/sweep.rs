@@ -21,7 +21,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_base::{NodeId, planted};
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, ChunkHash};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::archive::Series;
 use super::layout::{Archive, PROGRESS, child_key};
@@ -45,6 +45,9 @@ const IDLE_ORPHAN_LIFETIME: Duration = Duration::from_secs(3_600);
 
 /// The interval at which the nodes' space is checked while a search has left orphans.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// How long a swept result waits for the sweeper to take its remaining chunks. The sweeper may be on another node.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Group {
     /// Returns whether a sweep may delete files: a queue's retention has begun to count, or a step was released.
@@ -388,6 +391,12 @@ impl Catalog {
         for position in &swept {
             let chunks = &listings[*position].0;
             self.0.remains.send_modify(|remains| remains.entry(group.id).or_default().extend(chunks));
+        }
+
+        // The next run may store equal chunks, which the sweep spares only if they arrive after its watch has begun.
+        if !swept.is_empty() {
+            let mut remains = self.0.remains.subscribe();
+            drop(timeout(HANDOVER_TIMEOUT, remains.wait_for(|it| !it.contains_key(&group.id))).await);
         }
         Ok(swept.into_iter().map(|position| &results[position]).collect())
     }
