@@ -11,16 +11,18 @@ use std::fs::{self, File, Metadata};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::items::{ChunkHash, Content};
 use phalanx_node::{SystemWallClock, WallClock};
+use rustix::process::{Resource, getrlimit};
 
 use super::whole_file::chunk_hashes;
 
 const SLOTS: u64 = 1 << 20;
+const SLOT_BYTES: u64 = size_of::<Slot>() as u64;
 
 /// The coarsest resolution of file times. A younger file could be written again without getting another time.
 const TIME_RESOLUTION: Duration = Duration::from_secs(2);
@@ -39,8 +41,10 @@ pub enum HashKind {
 
 /// The hashes of the files that were read before. The methods block.
 pub struct FileHashes {
-    table: Table,
+    table: Arc<Table>,
     trusts_all_file_systems: bool,
+    /// Whether every lookup misses.
+    is_refreshing: bool,
 }
 
 phalanx_base::opaque_debug!(FileHashes);
@@ -65,18 +69,33 @@ pub struct FileLookup<'a> {
 phalanx_base::opaque_debug!(FileLookup<'a>);
 
 impl FileHashes {
+    fn new(table: Table) -> Self {
+        Self { table: Arc::new(table), trusts_all_file_systems: false, is_refreshing: false }
+    }
+
     /// Returns a table that ends with this value.
     #[must_use]
     pub fn in_memory() -> Self {
-        Self { table: Table::Memory(Mutex::default()), trusts_all_file_systems: false }
+        Self::new(Table::Memory(Mutex::default()))
     }
 
     /// Opens or creates a table that several processes may use at once.
     pub fn open(path: &Path) -> io::Result<Self> {
+        // A write beyond this limit would kill the process.
+        if getrlimit(Resource::Fsize).current.is_some_and(|limit| limit < SLOTS * SLOT_BYTES) {
+            return Ok(Self::in_memory());
+        }
+
         fs::DirBuilder::new().recursive(true).mode(0o700).create(path.parent().unwrap_or(path))?;
         let file =
             File::options().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)?;
-        Ok(Self { table: Table::File(file), trusts_all_file_systems: false })
+        Ok(Self::new(Table::File(file)))
+    }
+
+    /// Returns a view of the same table that has every file read, and replaces its hash.
+    #[must_use]
+    pub fn refreshing(&self) -> Self {
+        Self { table: self.table.clone(), is_refreshing: true, ..*self }
     }
 
     /// Also remembers the files on file systems that may not keep a change time.
@@ -93,8 +112,8 @@ impl FileHashes {
         let is_settled = now >= changed_at + TIME_RESOLUTION;
         let shows_changes = is_settled && (self.trusts_all_file_systems || keeps_change_times(file));
 
-        let [hash, sum] = self.read_slot(&metadata);
-        let hash = (sum == checksum(&metadata, kind, &hash)).then_some(hash);
+        let [hash, sum] = self.read_slot(&metadata, kind);
+        let hash = (!self.is_refreshing && sum == checksum(&metadata, kind, &hash)).then_some(hash);
         Ok(FileLookup { hashes: self, kind, metadata, shows_changes, hash })
     }
 
@@ -116,7 +135,8 @@ impl FileHashes {
 
     /// Runs `change`, which sets a file's times, mode or links, and keeps the file's hash despite the new change time.
     ///
-    /// A write at the same moment may go unnoticed, so this is only for results, and never for inputs.
+    /// A write within the same tick of the file system's clock may go unnoticed. This is therefore only called for results,
+    /// and keeps nothing if that clock counts whole seconds.
     pub fn preserve<T>(&self, file: &File, change: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let before = self.look_up(file, HashKind::Root)?;
         let outcome = change()?;
@@ -124,8 +144,9 @@ impl FileHashes {
         if let Some(hash) = before.hash
             && let Ok(after) = file.metadata()
             && after.len() == before.metadata.len()
+            && after.ctime_nsec() != 0
         {
-            self.write_slot(&after, [hash, checksum(&after, HashKind::Root, &hash)]);
+            self.write_slot(&after, HashKind::Root, [hash, checksum(&after, HashKind::Root, &hash)]);
         }
         Ok(outcome)
     }
@@ -133,29 +154,29 @@ impl FileHashes {
     /// Forgets a file that has turned out not to have its hash.
     pub(super) fn forget(&self, file: &File) {
         if let Ok(metadata) = file.metadata() {
-            self.write_slot(&metadata, Slot::default());
+            self.write_slot(&metadata, HashKind::Root, Slot::default());
         }
     }
 
-    fn read_slot(&self, file: &Metadata) -> Slot {
+    fn read_slot(&self, file: &Metadata, kind: HashKind) -> Slot {
         let mut slot = Slot::default();
-        match &self.table {
+        match &*self.table {
             // A slot beyond the end of the table is empty.
-            Table::File(table) => _ = table.read_exact_at(slot.as_flattened_mut(), offset(file)),
+            Table::File(table) => _ = table.read_exact_at(slot.as_flattened_mut(), offset(file, kind)),
             Table::Memory(slots) => {
                 let slots = slots.lock().unwrap_or_else(PoisonError::into_inner);
-                slot = slots.get(&offset(file)).copied().unwrap_or_default();
+                slot = slots.get(&offset(file, kind)).copied().unwrap_or_default();
             }
         }
         slot
     }
 
-    fn write_slot(&self, file: &Metadata, slot: Slot) {
-        match &self.table {
+    fn write_slot(&self, file: &Metadata, kind: HashKind, slot: Slot) {
+        match &*self.table {
             // After an error, the file is read again.
-            Table::File(table) => _ = table.write_all_at(slot.as_flattened(), offset(file)),
+            Table::File(table) => _ = table.write_all_at(slot.as_flattened(), offset(file, kind)),
             Table::Memory(slots) => {
-                slots.lock().unwrap_or_else(PoisonError::into_inner).insert(offset(file), slot);
+                slots.lock().unwrap_or_else(PoisonError::into_inner).insert(offset(file, kind), slot);
             }
         }
     }
@@ -171,16 +192,17 @@ impl FileLookup<'_> {
     /// Stores the hash of the bytes that were read between the lookup and `after`, unless a change could go unnoticed.
     pub fn remember(&self, hash: ChunkHash, after: &Metadata) {
         if self.shows_changes && version(after) == version(&self.metadata) {
-            self.hashes.write_slot(&self.metadata, [hash, checksum(&self.metadata, self.kind, &hash)]);
+            let slot = [hash, checksum(&self.metadata, self.kind, &hash)];
+            self.hashes.write_slot(&self.metadata, self.kind, slot);
         }
     }
 }
 
 /// Returns the position of a file's slot. The files of a directory mostly have nearby inodes, which do not collide.
-fn offset(file: &Metadata) -> u64 {
+fn offset(file: &Metadata, kind: HashKind) -> u64 {
     let spread = |number: u64| number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
-    let start = spread(file.dev() ^ spread(file.ino() / SLOTS));
-    file.ino().wrapping_add(start) % SLOTS * size_of::<Slot>() as u64
+    let start = spread(file.dev() ^ spread(file.ino() / SLOTS)) + kind as u64 * SLOTS / 2;
+    file.ino().wrapping_add(start) % SLOTS * SLOT_BYTES
 }
 
 fn version(file: &Metadata) -> [i64; 7] {
@@ -194,18 +216,17 @@ fn checksum(file: &Metadata, kind: HashKind, hash: &ChunkHash) -> ChunkHash {
     hasher.finalize().into()
 }
 
-/// Returns whether every write advances a file's change time. That is not so on FAT, and unknown on FUSE and SMB.
+/// Returns whether every write advances a file's change time. That is not so on FAT, or for a mapped file on tmpfs.
+/// It is unknown on FUSE, SMB and OverlayFS.
 #[cfg(target_os = "linux")]
 fn keeps_change_times(file: &File) -> bool {
     /// The magic numbers that `statfs` returns.
-    const FILE_SYSTEMS: [u32; 12] = [
+    const FILE_SYSTEMS: [u32; 10] = [
         0x0000_ef53, // ext4
         0x5846_5342, // XFS
         0x9123_683e, // Btrfs
         0x2fc1_2fc1, // ZFS
         0xf2f5_2010, // F2FS
-        0x0102_1994, // tmpfs
-        0x794c_7630, // OverlayFS
         0x0000_6969, // NFS
         0x0bd0_0bd0, // Lustre
         0x4750_4653, // GPFS
@@ -260,7 +281,8 @@ mod tests {
                 .preserve(&file, || link().and_then(|()| fs::remove_file(root.path().join("link"))))
                 .unwrap();
         });
-        assert_eq!(known(&hashes, &file), Some([7; 32]));
+        let has_fine_times = file.metadata().unwrap().ctime_nsec() != 0;
+        assert_eq!(known(&hashes, &file), has_fine_times.then_some([7; 32]));
 
         let modified = file.metadata().unwrap().modified().unwrap();
         until_noticed(&file, || {
@@ -281,6 +303,21 @@ mod tests {
         let lookup = FileLookup { shows_changes: true, ..hashes.look_up(&file, HashKind::Root).unwrap() };
         file.write_all_at(b"new", 0).unwrap();
         lookup.remember([7; 32], &file.metadata().unwrap());
-        assert_eq!(hashes.read_slot(&file.metadata().unwrap()), Slot::default());
+        assert_eq!(hashes.read_slot(&file.metadata().unwrap(), HashKind::Root), Slot::default());
+    }
+
+    #[test]
+    fn refresh_replaces_a_stale_hash_and_leaves_the_other_kind() {
+        let hashes = FileHashes::in_memory();
+        let file = tempfile::tempfile().unwrap();
+        remember(&hashes, &file);
+
+        let refreshing = hashes.refreshing();
+        for (kind, hash) in [(HashKind::Root, [8; 32]), (HashKind::Plain, [9; 32])] {
+            let lookup = FileLookup { shows_changes: true, ..refreshing.look_up(&file, kind).unwrap() };
+            assert_eq!(lookup.hash, None);
+            lookup.remember(hash, &file.metadata().unwrap());
+        }
+        assert_eq!(known(&hashes, &file), Some([8; 32]));
     }
 }

@@ -25,9 +25,6 @@ use crate::output::{as_path, blocking};
 use crate::routes::Problem;
 use crate::routes::attempt_store::{ExternalFiles, attach};
 
-/// The number of an attempt's files that stay open until it joins a group.
-const UNSYNCED_MAX: usize = 8;
-
 /// Returns the `Origin` of the input file at the absolute `path`. `position` is the position, among the item's values, of
 /// the value that names the file.
 #[must_use]
@@ -214,11 +211,10 @@ impl Files {
         let (content, new) = self.store.add(file, range, tail)?;
         self.has_added.store(true, Ordering::Relaxed);
 
-        let mut unsynced = self.unsynced.lock().unwrap_or_else(PoisonError::into_inner);
-        unsynced.push(new);
-        if unsynced.len() > UNSYNCED_MAX {
-            let files = std::mem::take(&mut *unsynced);
-            drop(unsynced);
+        let may_stay_open = new.may_stay_open();
+        self.unsynced.lock().unwrap_or_else(PoisonError::into_inner).push(new);
+        if !may_stay_open {
+            let files = self.take_unsynced();
             files.iter().for_each(NewFile::start_writeback);
             self.store.commit(&files)?;
         }

@@ -28,7 +28,7 @@ use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, Spawn, fields};
 use phalanx_jobs::items::{BatchId, Launcher};
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 pub use self::attempt::origin_of;
 pub(crate) use self::attempt::{admit, run_attempt};
@@ -46,6 +46,9 @@ pub(super) use self::writer::{DirectoryWriter, clean};
 use super::Problem;
 use crate::model::in_place::InPlace;
 use crate::output::FileHashes;
+
+/// The number of a worker's outputs that may stay open until their groups are synced. Further ones are synced at once.
+const OPEN_OUTPUTS_MAX: usize = 32;
 
 /// The number of listings that a worker remembers. A control node starts a forgotten one again.
 const LISTINGS_MAX: usize = 64;
@@ -73,7 +76,9 @@ impl Reply {
 impl Sessions {
     pub(crate) fn new(entropy: Arc<dyn Entropy>, spawn: Arc<dyn Spawn>, is_scratch: bool) -> Self {
         let hashes = Arc::new(FileHashes::in_memory());
-        let context = StoreContext { entropy, markers: SeenMarkers::default(), hashes, is_scratch };
+        let open_outputs = Arc::new(Semaphore::new(OPEN_OUTPUTS_MAX));
+        let context =
+            StoreContext { entropy, markers: SeenMarkers::default(), hashes, is_scratch, open_outputs };
         Self { sessions: SortedMap::new(), listings: VecDeque::new(), context, spawn }
     }
 

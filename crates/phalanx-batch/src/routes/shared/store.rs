@@ -12,6 +12,7 @@ use bytes::Bytes;
 use phalanx_base::Entropy;
 use phalanx_jobs::items::{BatchId, CHUNK_BYTES, Content, FileId, Launcher, UnixUser};
 use rustix::fs::{Access, AtFlags, CWD, Mode, OFlags, accessat};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::markers::{MarkerState, SeenMarkers};
 use super::syncer::Syncer;
@@ -32,6 +33,8 @@ pub(super) struct StoreContext {
     pub(super) hashes: Arc<FileHashes>,
     /// Whether the batches end with this process, so that nothing needs a store's names after a power cut.
     pub(super) is_scratch: bool,
+    /// A permit for each output that stays open until its group is synced.
+    pub(super) open_outputs: Arc<Semaphore>,
 }
 
 /// The store of one batch or pipeline. Its methods perform blocking I/O.
@@ -50,9 +53,15 @@ pub(super) struct NewFile {
     file: File,
     temporary: FileId,
     id: FileId,
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl NewFile {
+    /// Returns whether the worker can spare the file's descriptor until a group is synced.
+    pub(super) fn may_stay_open(&self) -> bool {
+        self.permit.is_some()
+    }
+
     /// Makes the kernel begin to write the file, so that the first sync of a group covers all its files.
     pub(super) fn start_writeback(&self) {
         // The sync reports any error. Dirty pages stay in the cache despite this advice.
@@ -229,7 +238,8 @@ impl SharedStore {
             // then be hard-linked into the output directory.
             id[HASH_BYTES..].copy_from_slice(&temporary[HASH_BYTES..]);
         }
-        Ok((Content::external(len, id), NewFile { file, temporary, id }))
+        let permit = self.context.open_outputs.clone().try_acquire_owned().ok();
+        Ok((Content::external(len, id), NewFile { file, temporary, id, permit }))
     }
 
     /// Syncs files, and gives them their names. Those are durable after the next [`sync`](Self::sync).
@@ -279,7 +289,7 @@ impl SharedStore {
 
         // The file may have a hard link in the output directory, through which the user may have edited it.
         let id = content.file_id().ok_or(ErrorKind::NotFound)?;
-        check_hash(target, id)
+        check_hash(target, id).inspect_err(|_| self.distrust(content))
     }
 
     /// Returns the chunk of a file at `offset`. Reading the last chunk also verifies the whole file, and fails if the
@@ -288,9 +298,21 @@ impl SharedStore {
         let file = self.get(content)?;
         let chunk = file.read(offset)?;
         if offset + chunk.len() as u64 == content.size() {
-            file.verify()?;
+            file.verify().inspect_err(|_| self.distrust(content))?;
         }
         Ok(chunk)
+    }
+
+    /// Advances the change time of a file that has failed a check, so that no worker or client relies on its known hash.
+    fn distrust(&self, content: &Content) {
+        let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        if let Some(id) = content.file_id()
+            && let Ok(file) = rustix::fs::open(self.path_of(id), flags, Mode::empty()).map(File::from)
+            && let Ok(metadata) = file.metadata()
+        {
+            // The caller reports the failed check in any case.
+            let _ = file.set_permissions(metadata.permissions());
+        }
     }
 
     /// Adds existing files from the output directory to the store, so that cached results can refer to them.
