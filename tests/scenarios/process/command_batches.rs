@@ -141,6 +141,11 @@ async fn running_item_shows_its_output_and_can_be_cancelled() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forecast_counts_the_cached_items_until_the_cache_is_cleared() {
+    // A cached batch keeps the hashes of its inputs in the user's home directory.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let (fixture, batches, directory) = start().await;
     write(&directory, "inputs/large", &"x".repeat(600_000));
     let builder =
