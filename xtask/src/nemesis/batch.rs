@@ -23,9 +23,10 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The time that the items of a batch sleep in total, so that a fast machine cannot outrun the faults.
 const SLEEP: Duration = Duration::from_secs(100);
 
-/// The script of every item. Its arguments are the log of executions, the seconds to sleep and the input.
-/// An item cannot end while the log is locked.
-const ITEM: &str = r#"echo "$PHALANX_INDEX" >> "$1"
+/// The script of every item. Its arguments are the log of executions, the seconds to sleep, the input and the number of
+/// items. An item cannot end while the log is locked, and the last one cannot begin while `LOG.last` is.
+const ITEM: &str = r#"[ "$PHALANX_INDEX" != "$4" ] || flock --shared "$1.last" true
+echo "$PHALANX_INDEX" >> "$1"
 sleep "$2"
 flock --shared "$1" true
 exec gzip -c < "$3"
@@ -98,6 +99,8 @@ impl Batch<'_> {
 
     /// Returns the number of repeated executions. Each fault lasts until the batch has advanced in spite of it.
     fn suffer_all_faults(&mut self) -> Result<usize, String> {
+        // On a busy machine, the workers could otherwise finish the batch before all faults are injected.
+        let last_item = self.lock("runs.last")?;
         let mut client = self.submit()?;
         self.reach(5, CONTROLS[0])?;
         if !matches!(client.try_wait(), Ok(None)) {
@@ -120,8 +123,9 @@ impl Batch<'_> {
         let kills: Vec<Fault> = self.cluster.nodes.iter().copied().map(Fault::Kill).collect();
         kills.iter().try_for_each(|kill| self.inject(kill))?;
         if self.executions()?.iter().all(|count| *count > 0) {
-            return Err("every item had started before the last fault; use more --items".to_owned());
+            return Err("every item had started before the last fault".to_owned());
         }
+        drop(last_item);
         kills.iter().try_for_each(|kill| self.cluster.heal(kill))?;
         self.cluster.wait_until_ready()?;
         let kept = eventually("the batch survives a restart", || self.status(survivor))?.succeeded;
@@ -135,10 +139,12 @@ impl Batch<'_> {
 
     fn submit(&self) -> Result<Process, String> {
         let (name, root) = (self.name, self.cluster.launcher.directory.display());
-        let sleep = SLEEP.as_secs_f64() / self.files.len() as f64;
+        let items = self.files.len();
+        let sleep = SLEEP.as_secs_f64() / items as f64;
         let flags =
             format!("--name {name} --each in --stdout {{}}.gz --out {name}.streamed --lost-after 15s");
-        let line = format!("batch run {flags} -- sh {root}/item.sh {root}/{name}.runs {sleep:.3} {{in}}");
+        let line =
+            format!("batch run {flags} -- sh {root}/item.sh {root}/{name}.runs {sleep:.3} {{in}} {items}");
         self.cluster.spawn_cli(CONTROLS[0], &line, &format!("{name}.log"))
     }
 
@@ -193,16 +199,17 @@ impl Batch<'_> {
         self.cluster.heal(fault)
     }
 
-    /// Keeps the running items from ending until the returned file is dropped.
-    fn hold_items(&self) -> Result<File, String> {
-        let log = File::open(self.cluster.launcher.path(&format!("{}.runs", self.name)));
-        log.and_then(|log| log.lock().map(|()| log))
-            .map_err(|error| format!("cannot lock {}.runs: {error}", self.name))
+    /// Locks the batch's file with this extension until the returned file is dropped. [`ITEM`] waits for such locks.
+    fn lock(&self, extension: &str) -> Result<File, String> {
+        let name = format!("{}.{extension}", self.name);
+        let file = File::options().create(true).append(true).open(self.cluster.launcher.path(&name));
+        file.and_then(|file| file.lock().map(|()| file))
+            .map_err(|error| format!("cannot lock {name}: {error}"))
     }
 
     /// Like [`endure`](Self::endure) for the death of a busy worker, but first lets the scheduler declare it lost.
     fn lose_worker(&mut self, worker: Node, percent: usize, node: Node) -> Result<(), String> {
-        let hold = self.hold_items()?;
+        let hold = self.lock("runs")?;
         self.wait_for("every worker gets items", node, |status| status.workers.contains_key(worker))?;
         self.inject(&Fault::Kill(worker))?;
         self.wait_for("a dead worker loses its items", node, |status| !status.workers.contains_key(worker))?;
