@@ -205,7 +205,7 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
     }
 
     let mut project = Project::new(true);
-    project.cluster = Some(Cluster::start_with_bash(&project.env));
+    project.cluster = Some(Cluster::start(&project.env));
     fs::create_dir(project.env.path("large")).unwrap();
     let text = String::from_iter((0..BYTES / 8).map(|line| format!("{line:07}\n")));
     project.write("large/a", &text);
@@ -217,9 +217,9 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
         ("shared", "--socket control-1.sock --in-place"),
     ];
     let run = |(out, flags): (&str, &str)| {
-        let line = format!("batch run --cache --each large --out {out} {flags} --script");
-        let script = r#"cat "$in" > "$out"; echo > "$out.done""#;
-        project.env.run(&Vec::from_iter(line.split(' ').chain([script]))).exits_with(0);
+        let line = format!("batch run --cache --each large --out {out} {flags} -- sh -c");
+        let script = [r#"cat "$1" > "$2"; echo > "$2.done""#, "sh", "{in}", "{out}"];
+        project.env.run(&Vec::from_iter(line.split(' ').chain(script))).exits_with(0);
     };
     routes.into_iter().for_each(run);
 
@@ -231,7 +231,9 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
         run(route);
         let before = bytes_read();
         run(route);
-        assert!(!shows_changes || bytes_read() - before < BYTES as u64 / 2, "{route:?} has read a file");
+
+        // A run also reads its program, which is part of the cache key.
+        assert!(!shows_changes || bytes_read() - before < BYTES as u64, "{route:?} has read a file");
     }
 
     let is_current =
