@@ -212,13 +212,13 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
 
     // Two outputs of one item also get their times set by every run.
     let routes = [
-        ("local", "--local"),
-        ("sent", "--socket control-1.sock"),
-        ("shared", "--socket control-1.sock --in-place"),
+        ("work/local", "--local"),
+        ("work/sent", "--socket control-1.sock"),
+        ("work/shared", "--socket control-1.sock --in-place"),
     ];
     let run = |(out, flags): (&str, &str)| {
         let line = format!("batch run --cache --each large --out {out} {flags} -- sh -c");
-        let script = [r#"cat "$1" > "$2"; echo > "$2.done""#, "sh", "{in}", "{out}"];
+        let script = [r#"(echo; cat "$1") > "$2"; echo > "$2.done""#, "sh", "{in}", "{out}"];
         project.env.run(&Vec::from_iter(line.split(' ').chain(script))).exits_with(0);
     };
     routes.into_iter().for_each(run);
@@ -237,10 +237,10 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
     }
 
     let is_current =
-        |out: &str, text: &str| fs::read_to_string(project.env.path(out).join("a")).unwrap() == text;
+        |out: &str, text: &str| fs::read_to_string(project.env.path(out).join("a")).unwrap()[1..] == *text;
     let edited = text.replacen('0', "x", 1);
     for route in routes {
-        project.write(&format!("{}/a", route.0), &edited);
+        project.write(&format!("{}/a", route.0), &format!("\n{edited}"));
         run(route);
         assert!(is_current(route.0, &text), "{route:?} has kept an edited result");
     }
