@@ -121,7 +121,7 @@ impl FileHashes {
     pub(crate) fn root_hash(&self, file: &File, len: u64) -> io::Result<ChunkHash> {
         let lookup = self.look_up(file, HashKind::Root)?;
         let is_whole = lookup.metadata.len() == len;
-        if let Some(hash) = lookup.hash.filter(|_| is_whole) {
+        if is_whole && let Some(hash) = lookup.hash {
             return Ok(hash);
         }
 
@@ -216,8 +216,8 @@ fn checksum(file: &Metadata, kind: HashKind, hash: &ChunkHash) -> ChunkHash {
     hasher.finalize().into()
 }
 
-/// Returns whether every write advances a file's change time. That is not so on FAT, or for a mapped file on tmpfs.
-/// It is unknown on FUSE, SMB and OverlayFS.
+/// Returns whether every write advances a file's change time. FAT does not guarantee that, nor does tmpfs for a mapped
+/// file. On FUSE, SMB and OverlayFS, the answer depends on an underlying file system that this process cannot identify.
 #[cfg(target_os = "linux")]
 fn keeps_change_times(file: &File) -> bool {
     /// The magic numbers that `statfs` returns.

@@ -101,7 +101,8 @@ impl Disk {
     /// find any later decay of the disk.
     fn find_intact(&mut self, source: BatchId, hash: ChunkHash) -> Result<Option<Link>, String> {
         let target = self.unless_ruined(source, |it| it.target(&hash))?.unwrap_or(source);
-        let changed_at = self.pack_change_time(target).filter(|_| !self.links.doomed.contains(&target));
+        let is_doomed = self.links.doomed.contains(&target);
+        let changed_at = if is_doomed { None } else { self.pack_change_time(target) };
         if self.links.verified.get(&target).is_some_and(|(at, _)| Some(*at) != changed_at) {
             self.links.verified.remove(&target);
         }
@@ -114,7 +115,9 @@ impl Disk {
         }
 
         let Some((other, chunk)) = self.locate(source, hash)? else { return Ok(None) };
-        if let Some(at) = changed_at.filter(|_| other == target) {
+        if other == target
+            && let Some(at) = changed_at
+        {
             self.links.verified.entry(target).or_insert((at, SortedSet::new())).1.insert(prefix(&hash));
         }
         Ok(Some(Link { hash, len: chunk.len() as u32, other }))

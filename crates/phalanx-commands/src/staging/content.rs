@@ -68,7 +68,9 @@ async fn store_unless_known(
     path: &Path,
 ) -> io::Result<Content> {
     let lookup = hashes.look_up(&file, HashKind::Root)?;
-    if let Some(hash) = lookup.hash.filter(|_| lookup.size() > INLINE_BYTES_MAX as u64) {
+    if let Some(hash) = lookup.hash
+        && lookup.size() > INLINE_BYTES_MAX as u64
+    {
         // Thousands of files may wait for their links.
         drop(file);
         let content = Content::Stored { len: lookup.size(), hash };

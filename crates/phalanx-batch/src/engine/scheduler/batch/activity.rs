@@ -192,7 +192,9 @@ impl Batch {
             reasons.push(normal(format!(
                 "The batch has reached its limit of {max} running items (max-running)."
             )));
-        } else if let Some(max) = self.congestion_limit.filter(|_| self.pool.len() > 0) {
+        } else if let Some(max) = self.congestion_limit
+            && self.pool.len() > 0
+        {
             reasons.push(normal(format!(
                 "The number of running items is limited to {max}, because incomplete outputs have filled the disks; add disk space."
             )));
