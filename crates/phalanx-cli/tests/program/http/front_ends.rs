@@ -238,6 +238,11 @@ fn cases(file: &str) -> Vec<(Value, Result<usize, Refusal>)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn same_form_gives_the_same_batch_warnings_and_error() {
+    // A cached batch that is submitted from Rust keeps the hashes of its files in the user's cache.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let fixture = Fixture::start().await;
     let file = fixture.env.path("script.sed").to_str().unwrap().to_owned();
     fs::write(&file, "/x/d\n").unwrap();
