@@ -98,6 +98,11 @@ impl Stored {
 pub(super) struct Sweeper {
     /// The chunks that have lost a reference, until they turn out to have another, or no node lists them.
     garbage: SortedSet<ChunkHash>,
+    /// The chunks that are left of swept results. Only the next sweep deletes them, because the item's next run may
+    /// store them again.
+    remains: SortedSet<ChunkHash>,
+    /// When each chunk was first among the remains. If it is there again, then every run of an item stores it.
+    former_remains: SortedMap<ChunkHash, Instant>,
     /// The temporary steps whose files are in the garbage.
     steps: BTreeSet<BatchId>,
     /// When each of the other unreferenced chunks was first seen.
@@ -115,6 +120,7 @@ struct Watch {
     nodes: Vec<NodeId>,
     due: Instant,
     is_search: bool,
+    remains: SortedSet<ChunkHash>,
 }
 
 /// The chunks of some items or of one result, and whether all of them could be listed.
@@ -122,7 +128,26 @@ type Listing = (SortedSet<ChunkHash>, Result<(), BatchError>);
 
 impl Sweeper {
     pub(super) fn has_work(&self) -> bool {
-        self.watch.is_some() || self.search_at.is_some() || !self.garbage.is_empty()
+        self.watch.is_some() || self.search_at.is_some() || self.has_garbage()
+    }
+
+    fn has_garbage(&self) -> bool {
+        !self.garbage.is_empty() || !self.remains.is_empty()
+    }
+
+    /// Notes the chunks of swept results. No chunk is deleted for that reason twice, so an item whose upload outlasts a
+    /// sweep still ends.
+    fn add_remains(&mut self, chunks: SortedSet<ChunkHash>, now: Instant) {
+        self.former_remains.retain(|_, since| now < *since + ORPHAN_LIFETIME);
+
+        for hash in chunks {
+            self.garbage.remove(&hash);
+            self.suspects.remove(&hash);
+            if !self.former_remains.contains_key(&hash) {
+                self.former_remains.insert(hash, now);
+                self.remains.insert(hash);
+            }
+        }
     }
 
     /// Notes the chunks of pages that are about to lose their files.
@@ -173,7 +198,7 @@ impl Sweeper {
         catalog
             .0
             .remains
-            .send_modify(|remains| self.garbage.extend(remains.remove(&group.id).unwrap_or_default()));
+            .send_modify(|remains| self.add_remains(remains.remove(&group.id).unwrap_or_default(), now));
         if catalog.0.files.sweep_requests().send_if_modified(|requests| requests.remove(&group.id)) {
             self.search_at = Some(now);
         }
@@ -200,8 +225,9 @@ impl Sweeper {
         }
 
         let is_search = self.search_at.is_some_and(|at| at <= now);
-        if self.watch.is_none() && (is_search || !self.garbage.is_empty()) {
-            self.watch = Some(catalog.begin_watch(group, now, is_search).await?);
+        if self.watch.is_none() && (is_search || self.has_garbage()) {
+            let watch = catalog.begin_watch(group, now, is_search).await?;
+            self.watch = Some(Watch { remains: std::mem::take(&mut self.remains), ..watch });
             self.search_at = None;
         }
         Ok(())
@@ -229,6 +255,8 @@ impl Sweeper {
             let judge = |hash: &ChunkHash| {
                 if live.contains(hash) {
                     Verdict::Keep
+                } else if watch.remains.contains(hash) {
+                    Verdict::Delete
                 } else if self.garbage.contains(hash) {
                     garbage.insert(*hash);
                     Verdict::Delete
@@ -313,7 +341,7 @@ impl Catalog {
 
         let grace =
             if group.is_queue() { group.retention().map_or(GRACE_MAX, |it| it / 2) } else { GRACE_MIN };
-        Ok(Watch { token, nodes, due: now + grace.min(GRACE_MAX), is_search })
+        Ok(Watch { token, nodes, due: now + grace.min(GRACE_MAX), is_search, remains: SortedSet::new() })
     }
 
     async fn fence_additions(&self, id: BatchId) -> Result<(), BatchError> {
