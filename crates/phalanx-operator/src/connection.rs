@@ -194,7 +194,9 @@ impl Service {
             None => Reply::Calls(node).encode(),
         };
         channel.deliver(reply).await?;
-        control.serve_gateway_guarded(channel.into_frames(), Arc::new(self.clone())).await;
+
+        let guard = Arc::new(self.clone());
+        control.serve_gateway_beside_links(channel.into_frames(), guard, self.audit.has_files()).await;
         Ok(())
     }
 }

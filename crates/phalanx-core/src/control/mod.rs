@@ -16,7 +16,6 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, FutureExt};
 use phalanx_base::{Address, Boot, Labels, NodeId};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{ClusterState, RecoverError};
@@ -205,28 +204,40 @@ impl Control {
     /// ends. Dropping the future cancels the client's calls. The client's end of the stream is a
     /// [`Gateway`](phalanx_jobs::Gateway).
     pub async fn serve_gateway(&self, stream: Stream) {
-        let service = self.node.control().service.clone();
-        self.run_beside_links(async move { service.serve_gateway(stream).await }.boxed()).await;
+        self.node.control().service.serve_gateway(stream).await;
     }
 
     /// Like [`serve_gateway`](Self::serve_gateway), but permits only the calls that `guard` allows.
     pub async fn serve_gateway_guarded(&self, stream: Stream, guard: Arc<dyn GatewayGuard>) {
-        let service = self.node.control().service.clone();
-        self.run_beside_links(async move { service.serve_gateway_guarded(stream, guard).await }.boxed())
-            .await;
+        self.node.control().service.serve_gateway_guarded(stream, guard).await;
     }
 
-    /// Runs a gateway on the node's thread, which saves each call two changes of thread. Dropping the future cancels it.
-    async fn run_beside_links(&self, gateway: BoxFuture<'static, ()>) {
-        // A guard is application code, and may block. The task outlasts the node, so that it delivers the last outcomes.
+    /// Like [`serve_gateway_guarded`](Self::serve_gateway_guarded), but runs the gateway on the node's thread, which saves
+    /// each call two changes of thread. If the guard `may_block`, the gateway runs there only while it is fast.
+    #[doc(hidden)]
+    pub async fn serve_gateway_beside_links(
+        &self,
+        stream: Stream,
+        guard: Arc<dyn GatewayGuard>,
+        may_block: bool,
+    ) {
+        let service = self.node.control().service.clone();
         let (mut running, ended) = oneshot::channel::<()>();
-        self.node.environment.spawn.spawn_user(Box::pin(async move {
+        let gateway = Box::pin(async move {
             tokio::select! {
                 biased;
                 () = running.closed() => {}
-                () = gateway => {}
+                () = service.serve_gateway_guarded(stream, guard) => {}
             }
-        }));
+        });
+
+        // The task outlasts the node, so that it delivers the last outcomes.
+        let spawn = &self.node.environment.spawn;
+        if may_block {
+            spawn.spawn_user(gateway);
+        } else {
+            spawn.spawn(gateway);
+        }
         let _ = ended.await;
     }
 

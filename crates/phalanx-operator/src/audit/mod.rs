@@ -74,6 +74,11 @@ impl AuditLog {
         Self(Arc::new(Inner { directory, is_required, clock, state, counts: OnceLock::new() }))
     }
 
+    /// Returns whether entries are written to files, which may block.
+    pub(crate) fn has_files(&self) -> bool {
+        self.0.directory.is_some()
+    }
+
     /// Reports the results of later writes in a node's metrics.
     pub(crate) fn report_to(&self, counts: Arc<OperatorCounts>) {
         self.0.counts.get_or_init(|| counts);
