@@ -6,6 +6,7 @@
 mod budget;
 mod data;
 mod disk;
+mod local_runs;
 mod power_cut;
 mod programs;
 

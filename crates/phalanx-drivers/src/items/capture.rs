@@ -13,7 +13,7 @@ use phalanx_jobs::items::{
 };
 
 use super::streams::{LiveStreams, Streams};
-use super::{Collected, Template, blocking, last_line};
+use super::{Collected, Spool, Template, blocking, last_line};
 use crate::output::Stream;
 
 /// The size limits of standard output, unless it goes to a file, and of standard error.
@@ -157,6 +157,16 @@ impl Capture {
         }
     }
 
+    /// Returns the start of standard output and the end of standard error, and deletes the rest. It may have filled the
+    /// disk on which the excerpts are stored.
+    async fn take_excerpts(&self) -> Result<Streams, ItemFailure> {
+        let [stdout, stderr] = std::mem::take(&mut *self.streams.spools.write().await);
+        let start = stdout.read_all(0..stdout.len().min(EXCERPT_BYTES)).await?;
+        let end = stderr.read_all(stderr.len().saturating_sub(EXCERPT_BYTES)..stderr.len()).await?;
+
+        Ok(Streams { spools: [start, end].map(Spool::from_bytes).into(), ..Streams::default() })
+    }
+
     /// Stores the streams, and returns the result of an attempt that has failed or has produced these files.
     pub(crate) async fn finish(
         mut self,
@@ -172,8 +182,7 @@ impl Capture {
             .failure
             .as_ref()
             .is_some_and(|failure| matches!(failure.cause, Cause::OutputLimit | Cause::Storage));
-        let kept = if is_excessive { EXCERPT_BYTES } else { u64::MAX };
-        let streams = self.streams.clone();
+        let streams = if is_excessive { Arc::new(self.take_excerpts().await?) } else { self.streams.clone() };
         let [stdout, stderr] = &*streams.spools.read().await;
 
         let mut output = None;
@@ -182,9 +191,9 @@ impl Capture {
         }
         end.output = match output {
             Some(content) => content,
-            None => stdout.store(0..stdout.len().min(kept), run).await?,
+            None => stdout.store(0..stdout.len(), run).await?,
         };
-        end.log = stderr.store(stderr.len().saturating_sub(kept)..stderr.len(), run).await?;
+        end.log = stderr.store(0..stderr.len(), run).await?;
 
         let partial = std::mem::take(&mut self.partial_files);
         if !partial.files.is_empty() {

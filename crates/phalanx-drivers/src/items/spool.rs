@@ -85,6 +85,15 @@ impl Spool {
         Ok(Some(piece.into()))
     }
 
+    /// Returns all bytes of `range`.
+    pub(super) async fn read_all(&self, mut range: Range<u64>) -> Result<Vec<u8>, ItemFailure> {
+        let mut bytes = Vec::new();
+        while let Some(piece) = self.read(&mut range).await? {
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    }
+
     /// Returns the blocking work that passes `range` to [`AttemptFiles::keep`].
     pub(crate) fn keep(
         &self,

@@ -32,12 +32,14 @@ pub(super) struct LiveStreams {
 
 impl LiveStreams {
     async fn read_one(&self, stream: usize, offset: u64) -> Option<Bytes> {
-        let (spools, mut bytes) = (self.streams.spools.read().await, Vec::new());
-        let mut range = offset..offset.saturating_add(LIVE_BYTES_MAX as u64).min(self.sizes()[stream]);
-        while let Some(piece) = spools[stream].read(&mut range).await.ok()? {
-            bytes.extend_from_slice(&piece);
+        let spool = &self.streams.spools.read().await[stream];
+        let end = offset.saturating_add(LIVE_BYTES_MAX as u64).min(self.sizes()[stream]);
+
+        // A spool has fewer bytes than were reported after a write has failed, or once only an excerpt is kept.
+        if end > spool.len() {
+            return None;
         }
-        Some(bytes.into())
+        spool.read_all(offset..end).await.ok().map(Bytes::from)
     }
 }
 
