@@ -306,6 +306,13 @@ mod tests {
         assert_eq!(hashes.read_slot(&file.metadata().unwrap(), HashKind::Root), Slot::default());
     }
 
+    #[cfg(target_os = "linux")]
+    #[test]
+    fn tmpfs_is_not_trusted() {
+        let file = rustix::fs::memfd_create("input", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
+        assert!(!keeps_change_times(&file.into()));
+    }
+
     #[test]
     fn refresh_replaces_a_stale_hash_and_leaves_the_other_kind() {
         let hashes = FileHashes::in_memory();

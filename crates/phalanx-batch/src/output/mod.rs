@@ -1,5 +1,6 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
+mod access;
 mod destination;
 mod earlier_files;
 mod file_hashes;
@@ -33,6 +34,7 @@ use phalanx_jobs::items::{
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
+use self::access::Access;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 pub use self::file_hashes::{FileHashes, FileLookup, HashKind};
 use self::manifest::Manifest;
@@ -172,6 +174,8 @@ pub struct Directory {
     /// The record of the saved results, if the batch keeps one.
     manifest: Option<RefCell<Manifest>>,
     names: TemporaryNames,
+    /// What a file with each mode gets when it is created in the delegation's scratch directory.
+    scratch_access: RefCell<SortedMap<RawMode, Access>>,
     /// Set if a worker saves the files on behalf of the batch's submitter.
     delegation: Option<Delegation>,
     /// The files that are neither replaced nor retired.
@@ -258,6 +262,7 @@ impl Directory {
             inputs: SortedSet::new(),
             manifest: None,
             names,
+            scratch_access: RefCell::default(),
             delegation,
             newer_files: None,
             renews_before: None,
@@ -328,15 +333,42 @@ impl Directory {
 
     /// Creates a file that can be renamed into `parent`.
     fn create_temporary<'a>(&'a self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
-        let Some(Delegation { scratch, umask }) = &self.delegation else {
-            return self.names.create(parent, mode);
+        let temporary = self.names.create(self.scratch_for(parent)?.unwrap_or(parent), mode)?;
+        if let Some(Delegation { umask, .. }) = &self.delegation {
+            // Some file systems have no modes.
+            let _ = rustix::fs::fchmod(&temporary.file, Mode::from_raw_mode(mode & !*umask as RawMode));
+        }
+        Ok(temporary)
+    }
+
+    /// Returns the delegation's scratch directory, if its files can be renamed into `parent`.
+    fn scratch_for(&self, parent: &OwnedFd) -> io::Result<Option<&OwnedFd>> {
+        let Some(Delegation { scratch, .. }) = &self.delegation else { return Ok(None) };
+        let is_same_device = rustix::fs::fstat(scratch)?.st_dev == rustix::fs::fstat(parent)?.st_dev;
+        Ok(is_same_device.then_some(scratch))
+    }
+
+    /// Like [`create_temporary`](Self::create_temporary), but the file is a link to `output`.
+    fn link_temporary<'a>(
+        &'a self,
+        output: &WholeFile,
+        parent: &'a OwnedFd,
+        mode: RawMode,
+    ) -> io::Result<Temporary<'a>> {
+        // Only a new file shows what the umask and the directory's default ACL make of the mode.
+        let probe = || Access::of(&self.create_temporary(parent, mode)?.file);
+        let Some(scratch) = self.scratch_for(parent)? else {
+            let access = probe()?;
+            return self.names.add(parent, |name| output.link(&access, parent, name));
         };
 
-        let is_same_device = rustix::fs::fstat(scratch)?.st_dev == rustix::fs::fstat(parent)?.st_dev;
-        let temporary = self.names.create(if is_same_device { scratch } else { parent }, mode)?;
-        // Some file systems have no modes.
-        let _ = rustix::fs::fchmod(&temporary.file, Mode::from_raw_mode(mode & !*umask as RawMode));
-        Ok(temporary)
+        // A probe for each file would cost as much as a copy of a small one.
+        let mut known = self.scratch_access.borrow_mut();
+        let access = match known.entry(mode) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => entry.insert(probe()?),
+        };
+        self.names.add(scratch, |name| output.link(access, scratch, name))
     }
 
     /// Opens a subdirectory, which is created if necessary and must not be a link.
@@ -417,8 +449,7 @@ impl Directory {
         let mut kept = self.first_name().of(name);
         let local = self.find_local(file);
         if !self.is_present(&parent, &kept, file, local.as_deref(), attributes).await.unwrap_or(false) {
-            let mut temporary = self.create_for(&parent, file, attributes)?;
-            fill(&mut temporary, local, file, file.content.stream(store), attributes).await?;
+            let temporary = self.stage(&parent, file, local, file.content.stream(store), attributes).await?;
             kept = move_to_free(
                 (temporary.parent, temporary.name.as_bytes()),
                 (&parent, name),
@@ -432,15 +463,32 @@ impl Directory {
         self.local_files.as_ref()?.find(&file.content)
     }
 
-    /// Creates the temporary file that becomes `file` in `parent`.
-    fn create_for<'a>(
+    /// Returns the complete temporary file that becomes `file` in `parent`.
+    async fn stage<'a>(
         &'a self,
         parent: &'a OwnedFd,
         file: &NamedFile,
+        local: Option<Arc<WholeFile>>,
+        chunks: impl Stream<Item = Result<Bytes, ContentError>> + Unpin,
         attributes: FileAttributes,
     ) -> io::Result<Temporary<'a>> {
         let mode = if file.is_executable { 0o777 } else { 0o666 };
-        self.create_temporary(parent, if attributes.is_private { mode & 0o700 } else { mode })
+        let mode = if attributes.is_private { mode & 0o700 } else { mode };
+
+        if let Some(output) = &local
+            && output.is_worth_linking()
+        {
+            output.verify()?;
+            if let Ok(link) = self.link_temporary(output, parent, mode) {
+                set_time(&link.file, attributes.modified);
+                return Ok(link);
+            }
+        }
+
+        let mut temporary = self.create_temporary(parent, mode)?;
+        fill(&mut temporary, local, file, chunks).await?;
+        set_time(&temporary.file, attributes.modified);
+        Ok(temporary)
     }
 
     async fn write(
@@ -472,8 +520,7 @@ impl Directory {
         }
 
         let parent = parent()?;
-        let mut temporary = self.create_for(&parent, file, attributes)?;
-        fill(&mut temporary, local, file, chunks, attributes).await?;
+        let temporary = self.stage(&parent, file, local, chunks, attributes).await?;
         self.name(&temporary, &parent, &file.path)
     }
 
@@ -646,7 +693,6 @@ async fn fill(
     local: Option<Arc<WholeFile>>,
     file: &NamedFile,
     mut chunks: impl Stream<Item = Result<Bytes, ContentError>> + Unpin,
-    attributes: FileAttributes,
 ) -> io::Result<()> {
     // Only a large file waits for its bytes.
     if file.content.size() > CHUNK_BYTES as u64 {
@@ -654,7 +700,7 @@ async fn fill(
     }
 
     if let Some(local) = local {
-        local.save(&mut temporary.file, temporary.parent, &temporary.name).await?;
+        local.save(&temporary.file).await?;
     } else {
         let wrong_size = || io::Error::other("the stored content does not have its recorded size");
         let mut missing = file.content.size();
@@ -666,8 +712,6 @@ async fn fill(
             return Err(wrong_size());
         }
     }
-
-    set_time(&temporary.file, attributes.modified);
     Ok(())
 }
 

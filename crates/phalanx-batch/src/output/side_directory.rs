@@ -15,8 +15,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Access, AtFlags, CWD, Dir, FileType, Mode, OFlags, accessat, unlinkat};
 use rustix::process::geteuid;
 
+use super::access::copy_acl;
 use super::names::{FirstName, move_to_free};
-use super::whole_file::copy_acl;
 use super::{
     Directory, REPLACED, STEPS, STEPS_MARKER, as_path, create_private, file_type, manifest, open_directory,
     storage_error,

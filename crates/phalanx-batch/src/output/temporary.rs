@@ -23,10 +23,19 @@ impl TemporaryNames {
     }
 
     pub(super) fn create<'a>(&self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
-        let name = format!("{PREFIX}{:016x}{SUFFIX}", self.0.replace(self.0.get().wrapping_add(1)));
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
-        let file = openat(parent, &name, flags, Mode::from_raw_mode(mode))?;
-        Ok(Temporary { parent, name, file: file.into() })
+        self.add(parent, |name| Ok(openat(parent, name, flags, Mode::from_raw_mode(mode))?.into()))
+    }
+
+    /// Calls `make` to create or link a file in `parent` under the next name.
+    pub(super) fn add<'a>(
+        &self,
+        parent: &'a OwnedFd,
+        make: impl FnOnce(&str) -> io::Result<File>,
+    ) -> io::Result<Temporary<'a>> {
+        let name = format!("{PREFIX}{:016x}{SUFFIX}", self.0.replace(self.0.get().wrapping_add(1)));
+        let file = make(&name)?;
+        Ok(Temporary { parent, name, file })
     }
 }
 

@@ -9,8 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use phalanx_jobs::items::{CHUNK_BYTES, ChunkHash, Content, FileId};
-use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, renameat, unlinkat};
+use rustix::fs::{
+    AtFlags, CWD, Mode, OFlags, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens, linkat, unlinkat,
+};
 
+use super::access::Access;
 use super::file_hashes::{FileHashes, HashKind};
 
 /// How often an input is read before a change time that keeps advancing counts as a write.
@@ -293,84 +296,44 @@ impl WholeFile {
         Ok(true)
     }
 
-    /// Fills or replaces `target`, which is the new and empty file `name` in `parent`. Never waits for a small file.
-    pub async fn save(self: Arc<Self>, target: &mut File, parent: &OwnedFd, name: &str) -> io::Result<()> {
+    /// Copies the file to the new and empty file `target`. Never waits for a small file of a local run.
+    pub(super) async fn save(self: Arc<Self>, target: &File) -> io::Result<()> {
         if self.is_small() && !self.is_shared() {
             return self.copy_to(target);
         }
-        self.verify()?;
 
-        let link = format!("{name}.link");
-        if let Ok(file) = self.link(target, parent, &link) {
-            *target = file;
-            // On ext4, a rename that replaces a file would first start to write the new one to the disk.
-            let _ = unlinkat(parent, name, AtFlags::empty());
-            let renamed = renameat(parent, &link, parent, name);
-            return Ok(renamed.inspect_err(|_| _ = unlinkat(parent, &link, AtFlags::empty()))?);
-        }
         let target = target.try_clone()?;
         blocking(move || self.copy_to(&target)).await
     }
 
-    /// Links an output as `name` in `parent`, with the mode, ACL and time of `model`, a new file there. Fails on
-    /// another file system, and if the output differs from `model` in its owners.
-    fn link(&self, model: &File, parent: &OwnedFd, name: &str) -> io::Result<File> {
+    /// Returns whether the file is an output for which a link is cheaper than a copy.
+    pub(super) fn is_worth_linking(&self) -> bool {
+        self.is_shared() || (self.kind == Kind::Output && !self.is_small())
+    }
+
+    /// Links an output as `name` in `parent`, and makes it look like a file that was just created there with `access`.
+    pub(super) fn link(&self, access: &Access, parent: &OwnedFd, name: &str) -> io::Result<File> {
         let file = self.open()?;
         self.check(&file)?;
-        let (ours, theirs) = (file.metadata()?, model.metadata()?);
-        let identity = |it: &Metadata| (it.dev(), it.uid(), it.gid());
+
         // Equal outputs of a cached batch share one file, but the saved ones must not change together.
-        if self.kind == Kind::Input
-            || (self.is_shared() && ours.nlink() > 1)
-            || identity(&ours) != identity(&theirs)
-        {
+        if self.is_shared() && file.metadata()?.nlink() > 1 {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        file.set_permissions(theirs.permissions())?;
-        copy_acl(model, &file)?;
-        file.set_modified(theirs.modified()?)?;
+
+        let [last_access, last_modification] =
+            [UTIME_OMIT, UTIME_NOW].map(|tv_nsec| Timespec { tv_sec: 0, tv_nsec });
+        access.apply_to(&file)?;
+        futimens(&file, &Timestamps { last_access, last_modification })?;
         linkat(CWD, &self.path, parent, name, AtFlags::empty())?;
         Ok(file)
     }
 }
 
-/// Gives `file` the access control lists of `model`, or removes its own if `model` has none.
-#[cfg(target_os = "linux")]
-pub(super) fn copy_acl(model: &File, file: &File) -> io::Result<()> {
-    use rustix::fs::{XattrFlags, fgetxattr, fremovexattr, fsetxattr};
-    use rustix::io::Errno;
-
-    /// The limit on the value of an extended attribute.
-    const BYTES_MAX: usize = 64 << 10;
-
-    let read = |file: &File, name: &str| {
-        let mut value = Vec::with_capacity(BYTES_MAX);
-        match fgetxattr(file, name, rustix::buffer::spare_capacity(&mut value)) {
-            Ok(_) => Ok(Some(value)),
-            Err(Errno::NODATA | Errno::NOTSUP) => Ok(None),
-            Err(error) => Err(error),
-        }
-    };
-
-    for name in ["system.posix_acl_access", "system.posix_acl_default", "system.nfs4_acl"] {
-        match (read(model, name)?, read(file, name)?) {
-            (wanted, present) if wanted == present => {}
-            (Some(wanted), _) => fsetxattr(file, name, &wanted, XattrFlags::empty())?,
-            (None, _) => fremovexattr(file, name)?,
-        }
-    }
-    Ok(())
-}
-
-/// Fails, so that the file is copied, and inherits its list as any new file does.
-#[cfg(not(target_os = "linux"))]
-pub(super) fn copy_acl(_: &File, _: &File) -> io::Result<()> {
-    Err(io::ErrorKind::Unsupported.into())
-}
-
 /// Returns the error for an output of an in-place batch that no longer has its bytes.
 pub(crate) fn edited_output() -> io::Error {
-    let message = "the file was edited or deleted after the item that wrote it had ended";
+    let message = "the file was edited or deleted after the item that wrote it had ended; a retry does not write it again, \
+                   so submit the batch again";
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 

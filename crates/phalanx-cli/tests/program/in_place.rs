@@ -68,6 +68,16 @@ impl Site {
 }
 
 #[test]
+fn outputs_that_wait_for_their_sync_stay_within_the_limit_on_open_files() {
+    let env = TestEnv::new();
+    let limited = env.wrapped(&["sh", "-c", r#"ulimit -n 256; exec "$@""#, "sh"]);
+    let script = r#"for part in 1 2 3 4 5 6 7 8; do echo $part > "$outdir/$item-$part"; done"#;
+
+    limited.run(&arguments("--local --range 1..120 -j 8 --out out", script)).exits_with(0);
+    assert_eq!(names(&env, "out").iter().filter(|name| !name.starts_with('.')).count(), 120 * 8);
+}
+
+#[test]
 fn detached_batch_reads_the_real_files_and_stores_none_in_the_cluster() {
     let site = Site::new();
     let script = r#"stat -Lc %i "$in" > "$out"; cat "$in" >> "$out""#;

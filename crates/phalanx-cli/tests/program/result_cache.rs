@@ -253,6 +253,17 @@ fn unchanged_rerun_reads_no_file_and_notices_an_edit_that_keeps_size_and_time() 
 }
 
 #[test]
+fn table_of_hashes_stays_within_the_limit_on_file_sizes() {
+    // These files are old enough to be remembered.
+    let sources = concat!(env!("CARGO_MANIFEST_DIR"), "/src");
+    let limited = TestEnv::new().wrapped(&["sh", "-c", r#"ulimit -f 8192; exec "$@""#, "sh"]);
+
+    limited
+        .run(&["batch", "run", "--local", "--cache", "--depends", sources, "echo", ":::", "1"])
+        .exits_with(0);
+}
+
+#[test]
 fn results_of_a_pooled_process_that_misbehaves_later_are_not_reused() {
     let project = Project::new(true);
     let run = |script, last| {
