@@ -46,8 +46,8 @@ const IDLE_ORPHAN_LIFETIME: Duration = Duration::from_secs(3_600);
 /// The interval at which the nodes' space is checked while a search has left orphans.
 const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// How long a swept result waits for the sweeper to take its remaining chunks. The sweeper may be on another node.
-const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a swept result waits for the watch of its remaining chunks. The sweeper may be on another node.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Group {
     /// Returns whether a sweep may delete files: a queue's retention has begun to count, or a step was released.
@@ -98,11 +98,6 @@ impl Stored {
 pub(super) struct Sweeper {
     /// The chunks that have lost a reference, until they turn out to have another, or no node lists them.
     garbage: SortedSet<ChunkHash>,
-    /// The chunks that are left of swept results. Only the next sweep deletes them, because the item's next run may
-    /// store them again.
-    remains: SortedSet<ChunkHash>,
-    /// When each chunk was first among the remains. If it is there again, then every run of an item stores it.
-    former_remains: SortedMap<ChunkHash, Instant>,
     /// The temporary steps whose files are in the garbage.
     steps: BTreeSet<BatchId>,
     /// When each of the other unreferenced chunks was first seen.
@@ -120,6 +115,8 @@ struct Watch {
     nodes: Vec<NodeId>,
     due: Instant,
     is_search: bool,
+    /// The chunks that are left of swept results. Unlike garbage, they are deleted only by this sweep, because the
+    /// items' next runs may store them again.
     remains: SortedSet<ChunkHash>,
 }
 
@@ -128,26 +125,7 @@ type Listing = (SortedSet<ChunkHash>, Result<(), BatchError>);
 
 impl Sweeper {
     pub(super) fn has_work(&self) -> bool {
-        self.watch.is_some() || self.search_at.is_some() || self.has_garbage()
-    }
-
-    fn has_garbage(&self) -> bool {
-        !self.garbage.is_empty() || !self.remains.is_empty()
-    }
-
-    /// Notes the chunks of swept results. No chunk is deleted for that reason twice, so an item whose upload outlasts a
-    /// sweep still ends.
-    fn add_remains(&mut self, chunks: SortedSet<ChunkHash>, now: Instant) {
-        self.former_remains.retain(|_, since| now < *since + ORPHAN_LIFETIME);
-
-        for hash in chunks {
-            self.garbage.remove(&hash);
-            self.suspects.remove(&hash);
-            if !self.former_remains.contains_key(&hash) {
-                self.former_remains.insert(hash, now);
-                self.remains.insert(hash);
-            }
-        }
+        self.watch.is_some() || self.search_at.is_some() || !self.garbage.is_empty()
     }
 
     /// Notes the chunks of pages that are about to lose their files.
@@ -195,10 +173,6 @@ impl Sweeper {
             }
         }
 
-        catalog
-            .0
-            .remains
-            .send_modify(|remains| self.add_remains(remains.remove(&group.id).unwrap_or_default(), now));
         if catalog.0.files.sweep_requests().send_if_modified(|requests| requests.remove(&group.id)) {
             self.search_at = Some(now);
         }
@@ -213,6 +187,10 @@ impl Sweeper {
             return Ok(());
         }
 
+        let remains = catalog.0.remains.borrow().get(&group.id).cloned();
+        if let Some(remains) = remains {
+            return self.watch_remains(catalog, group, remains, now).await;
+        }
         if let Some(watch) = self.watch.take_if(|watch| watch.due <= now) {
             return self.sweep(catalog, group.id, &watch, now).await;
         }
@@ -225,11 +203,32 @@ impl Sweeper {
         }
 
         let is_search = self.search_at.is_some_and(|at| at <= now);
-        if self.watch.is_none() && (is_search || self.has_garbage()) {
-            let watch = catalog.begin_watch(group, now, is_search).await?;
-            self.watch = Some(Watch { remains: std::mem::take(&mut self.remains), ..watch });
+        if self.watch.is_none() && (is_search || !self.garbage.is_empty()) {
+            self.watch = Some(catalog.begin_watch(group, now, is_search).await?);
             self.search_at = None;
         }
+        Ok(())
+    }
+
+    /// Begins a watch for the remains of swept results, and then lets their items run again. The sweep spares the chunks
+    /// that those runs store, which it could not do for a run that has started before the watch.
+    async fn watch_remains(
+        &mut self,
+        catalog: &Catalog,
+        group: &Group,
+        remains: SortedSet<ChunkHash>,
+        now: Instant,
+    ) -> Result<(), BatchError> {
+        self.garbage.retain(|hash| !remains.contains(hash));
+        self.suspects.retain(|hash| !remains.contains(hash));
+
+        // A holder has only one watch. A new one would not know what was written during the current one.
+        if let Some(watch) = self.watch.take() {
+            self.sweep(catalog, group.id, &watch, now).await?;
+        }
+
+        self.watch = Some(Watch { remains, ..catalog.begin_watch(group, now, false).await? });
+        catalog.0.remains.send_modify(|remains| drop(remains.remove(&group.id)));
         Ok(())
     }
 

@@ -332,8 +332,8 @@ impl WholeFile {
 
 /// Returns the error for an output of an in-place batch that no longer has its bytes.
 pub(crate) fn edited_output() -> io::Error {
-    let message = "the file was edited or deleted after the item that wrote it had ended; a retry does not write it again, \
-                   so submit the batch again";
+    let message = "the file was edited or deleted after the item that wrote it had ended (submit the batch again, \
+                   because a retry does not write it)";
     io::Error::new(io::ErrorKind::InvalidData, message)
 }
 

@@ -171,28 +171,23 @@ fn further_seeds_make_room_and_rest() {
 
 job_class! { struct Fill = "fill", version 1 { task: u8 => bytes::Bytes } }
 
-/// Returns an output that takes a quarter of the space for files.
-#[derive(Clone, Default)]
-struct Filler {
-    runs: Arc<AtomicU64>,
-    /// Whether all runs of an item return the same bytes.
-    is_deterministic: bool,
-}
-
-impl JobHandler<Fill> for Filler {
+/// Returns an output that takes a third of the space for files, and that differs in every run.
+impl JobHandler<Fill> for Counter {
     async fn task(&self, _: TaskContext<Fill>, item: u8) -> Result<bytes::Bytes, Nothing> {
-        let run = self.runs.fetch_add(1, Ordering::Relaxed);
+        let run = self.0.fetch_add(1, Ordering::Relaxed);
         tokio::time::sleep(RUN_TIME).await;
 
         // The pattern's length does not divide that of a chunk, so the chunks differ too.
-        let pattern = [item, if self.is_deterministic { 0 } else { run as u8 }, 0, 0, 0, 0, 1];
+        let pattern = [item, run as u8, 0, 0, 0, 0, 1];
         Ok(pattern.repeat(1_000_000 / pattern.len()).into())
     }
 }
 
-fn congest_the_disk(filler: &Filler) {
+#[test]
+fn queue_goes_on_after_its_incomplete_outputs_have_filled_the_disk() {
     const WORKERS: u8 = 8;
-    let handler = filler.clone();
+    let runs = Counter::default();
+    let handler = runs.clone();
     let sim = crate::cluster().controls(1).workers(WORKERS.into()).seeds(1).worker(move |builder, _| {
         builder.resources(Resources::new().cores(1.0)).peer_transfers(false).job::<Fill>(handler.clone())
     });
@@ -209,25 +204,8 @@ fn congest_the_disk(filler: &Filler) {
             let (index, output) = result.unwrap().expect("a recorded result is unreadable");
             assert_eq!(u64::from(output.unwrap()[0]), index);
         }
-
-        let runs = filler.runs.load(Ordering::Relaxed);
-        assert!(runs > WORKERS.into(), "no output was left incomplete");
-        assert!(
-            runs <= u64::from(2 * WORKERS),
-            "{runs} runs: a sweep has deleted the output of a second run"
-        );
+        assert!(runs.0.load(Ordering::Relaxed) > WORKERS.into(), "no output was left incomplete");
     });
-}
-
-#[test]
-fn queue_goes_on_after_its_incomplete_outputs_have_filled_the_disk() {
-    congest_the_disk(&Filler::default());
-}
-
-#[test]
-#[ignore = "slow: takes a quarter of a minute"]
-fn second_run_that_stores_the_same_chunks_is_not_swept() {
-    congest_the_disk(&Filler { is_deterministic: true, ..Filler::default() });
 }
 
 #[test]

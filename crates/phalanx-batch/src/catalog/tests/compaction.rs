@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_jobs::items::{Cause, Item, ItemFailure};
+use phalanx_jobs::items::{CHUNK_BYTES, Cause, Item, ItemFailure};
 use tokio::time::Instant;
 
 use super::super::archive::MERGED_PAGES;
@@ -49,6 +49,19 @@ impl Queue {
         commit.results[0].end = end;
         self.catalog.record(QUEUE, self.epoch, &commit).await.unwrap();
         self.catalog.update().await.unwrap();
+    }
+
+    /// Tries to record a result that has lost files, and runs the sweeper to which the catalog hands the rest.
+    async fn record_swept(&mut self, commit: &Commit) {
+        let catalog = self.catalog.clone();
+        let epoch = self.epoch;
+        let sweeping = async {
+            catalog.0.remains.subscribe().wait_for(|it| it.contains_key(&QUEUE)).await.unwrap();
+            self.pass(1).await;
+        };
+
+        let (outcome, ()) = tokio::join!(catalog.record(QUEUE, epoch, commit), sweeping);
+        assert!(matches!(outcome, Err(CommitError::Swept(_))), "{outcome:?}");
     }
 
     async fn read(&self, cursor: u64, filter: Filter) -> Result<Vec<u64>, BatchError> {
@@ -212,14 +225,19 @@ async fn sweep_waits_for_no_older_item_and_a_result_without_its_files_is_not_rec
     // The older item had stored the same output before the sweep.
     let mut late = Commit { progress: queue.stored().entry.progress.clone(), ..commit(0, 0..1, 0) };
     late.results[0].end = output;
-    let outcome = queue.catalog.record(QUEUE, queue.epoch, &late).await;
-    assert!(matches!(outcome, Err(CommitError::Swept(_))), "{outcome:?}");
+    queue.record_swept(&late).await;
 
-    // The chunks that such a result still has are deleted as soon as expired ones.
-    late.results[0].end.log = write(3).await;
-    queue.catalog.record(QUEUE, queue.epoch, &late).await.unwrap_err();
-    queue.pass(6).await;
-    assert!(late.results[0].end.log.read(&*store).await.is_err());
+    // The chunks that such a result still has are deleted, except for those that the item's next run stores again.
+    let mut bytes = vec![3; CHUNK_BYTES];
+    bytes.extend([4; 100_000]);
+    late.results[0].end.log = Content::write(&*store, &bytes).await.unwrap();
+    queue.record_swept(&late).await;
+
+    let (repeated, rest) = bytes.split_at(CHUNK_BYTES);
+    store.put(repeated.to_vec().into()).await.unwrap();
+    queue.pass(10).await;
+    assert!(store.get(blake3::hash(repeated).into()).await.is_ok());
+    assert!(store.get(blake3::hash(rest).into()).await.is_err());
 }
 
 #[tokio::test(flavor = "multi_thread")]
