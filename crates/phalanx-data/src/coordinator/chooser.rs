@@ -1,4 +1,4 @@
-//! Chooses the worker for a new or moving replica.
+//! Chooses the worker for a new or moving replica. Workers get replicas in proportion to their capacities.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,20 @@ use phalanx_base::{NodeId, NodeStatus};
 use phalanx_placement::{LabelPath, Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
 
 use super::Keeper;
+use crate::name::SetName;
 use crate::policy::Policy;
 use crate::replica_set::Orders;
+use crate::shard::{Part, PartOf};
 
 /// Rebalancing moves a replica to a worker only if that fills at most this fraction of the worker's capacity.
 /// A higher fill level is allowed if the worker that gives up the replica is fuller still.
 const SHARING_FULLNESS_MAX: f64 = 0.5;
+
+/// A worker that has used this fraction of its capacity gives replicas to emptier workers, whatever its share.
+const NEARLY_FULL: f64 = 0.8;
+
+/// How much emptier such a worker must remain, so that replicas do not move between two nearly full ones.
+const FULLNESS_MARGIN: f64 = 0.05;
 
 /// Chooses workers for the replicas of one set during one planning round.
 pub(super) struct WorkerChooser<'k> {
@@ -20,9 +28,11 @@ pub(super) struct WorkerChooser<'k> {
     requirements: Requirements,
     preferences: Preferences,
     spread: Option<LabelPath>,
-    /// The lowest number of this data set's replicas on any worker that the selector allows, as of the start
-    /// of the round.
-    least_share: usize,
+    /// The lowest [load](Candidate::load) that a further replica gives a worker that the selector allows, as of
+    /// the start of the round.
+    least_load: f64,
+    /// The capacity of the largest such worker.
+    largest_bytes: u64,
     random: u64,
 }
 
@@ -32,6 +42,8 @@ struct Candidate<'k> {
     metrics: Metrics,
     /// The worker's free capacity in bytes.
     free: u64,
+    /// The size of this data set's replicas that are moving off the worker.
+    leaving_bytes: u64,
     /// The worker's number of replicas, including those assigned in this round.
     replicas: u32,
     /// The number of this data set's replicas that are on the worker.
@@ -44,17 +56,44 @@ impl Candidate<'_> {
     fn fullness(&self, bytes: u64) -> f64 {
         1.0 - self.free.saturating_sub(bytes) as f64 / self.bytes_max.max(1) as f64
     }
+
+    /// Returns the used fraction of the worker's capacity once the moving replicas have left it.
+    fn lasting_fullness(&self) -> f64 {
+        self.fullness(0) - self.leaving_bytes as f64 / self.bytes_max.max(1) as f64
+    }
+
+    /// Returns the number of this data set's replicas per byte of capacity, after `added` more.
+    fn load(&self, added: usize) -> f64 {
+        (self.share + added) as f64 / self.bytes_max.max(1) as f64
+    }
 }
 
-/// Whether one worker's replica count (`share`) is so far below another's that a replica should move. The
-/// margin keeps replicas from moving back and forth.
-fn is_far_below(share: usize, other: usize) -> bool {
-    (share + 1) * 4 < other * 3
+/// Whether one worker's load is so far below another's that a replica should move. The margin keeps replicas
+/// from moving back and forth.
+fn is_far_below(load: f64, other: f64) -> bool {
+    load * 4.0 < other * 3.0
+}
+
+/// Returns the size of the former replicas of a set that each worker still stores.
+fn leaving_bytes<'a>(
+    coordinator: &Keeper,
+    set: &SetName,
+    shard_configs: &'a [Orders],
+) -> SortedMap<&'a NodeId, u64> {
+    let mut leaving = SortedMap::new();
+    for (part, shard_config) in Part::all().zip(shard_configs) {
+        for worker in &shard_config.places.former {
+            let size = coordinator.size(&PartOf { set: set.clone(), part }, worker).unwrap_or_default();
+            *leaving.entry(worker).or_default() += size.disk_bytes();
+        }
+    }
+    leaving
 }
 
 impl<'k> WorkerChooser<'k> {
     pub(super) fn new(
         coordinator: &'k Keeper,
+        set: &SetName,
         policy: &Policy,
         shard_configs: &[Orders],
         random: u64,
@@ -63,6 +102,8 @@ impl<'k> WorkerChooser<'k> {
         for worker in shard_configs.iter().flat_map(|shard_config| &shard_config.places.present) {
             *shares.entry(worker).or_default() += 1;
         }
+        let leaving = leaving_bytes(coordinator, set, shard_configs);
+
         let may_store = |worker: &&super::DataWorker| {
             worker.status == NodeStatus::Ready && !policy.avoided.contains(&worker.node)
         };
@@ -76,6 +117,7 @@ impl<'k> WorkerChooser<'k> {
                 worker,
                 metrics,
                 free: inventory.free(),
+                leaving_bytes: leaving.get(&worker.node).copied().unwrap_or_default(),
                 replicas,
                 share,
                 bytes_max: inventory.bytes_max,
@@ -91,7 +133,8 @@ impl<'k> WorkerChooser<'k> {
             coordinator.workers.values().filter(may_store).filter_map(candidate).collect();
         let allowed = candidates.iter().filter(|it| policy.selector.matches(&it.worker.labels));
         Self {
-            least_share: allowed.map(|it| it.share).min().unwrap_or_default(),
+            least_load: allowed.clone().map(|it| it.load(1)).fold(f64::INFINITY, f64::min),
+            largest_bytes: allowed.map(|it| it.bytes_max).max().unwrap_or_default(),
             candidates,
             spread: policy.spread.clone(),
             requirements: Requirements { selector: policy.selector.clone(), ..Requirements::default() },
@@ -136,29 +179,44 @@ impl<'k> WorkerChooser<'k> {
             Some(_) => zones.iter().filter(|other| **other == zone(it)).count(),
             None => 0,
         };
+
         let holder = &self.candidates[index];
         let is_excluded = !self.requirements.selector.matches(&holder.worker.labels);
-        let (crowded, share) = (crowd(holder), holder.share);
-        let fullness_max = holder.fullness(0).max(SHARING_FULLNESS_MAX);
-        if !is_excluded && crowded == 0 && !is_far_below(self.least_share, share) {
+        let crowded = crowd(holder);
+        let load = holder.load(0);
+        let fullness = holder.lasting_fullness();
+        let needs_relief = fullness > NEARLY_FULL && bytes > 0;
+        if !is_excluded && crowded == 0 && !needs_relief && !is_far_below(self.least_load, load) {
             return None;
         }
+
+        let fullness_max = fullness.max(SHARING_FULLNESS_MAX);
         let is_better = |it: &Candidate<'k>| {
-            let evens_out = is_far_below(it.share, share) && it.fullness(bytes) <= fullness_max;
+            let evens_out = (is_far_below(it.load(1), load) && it.fullness(bytes) <= fullness_max)
+                || (needs_relief && it.fullness(bytes) + FULLNESS_MARGIN < fullness);
             // A worker without the label is not known to be in another zone.
             let spreads = crowd(it) < crowded && zone(it).is_some();
             let keeps_spread = crowd(it) <= crowded && (zone(it).is_some() || spread.is_none());
             !before.contains(&it.worker.node) && (is_excluded || spreads || (keeps_spread && evens_out))
         };
         let chosen = self.best(others, bytes, is_better)?;
-        self.candidates[index].share = share.saturating_sub(1);
+
+        let holder = &mut self.candidates[index];
+        holder.share = holder.share.saturating_sub(1);
+        holder.leaving_bytes += bytes;
         self.assign(&chosen, bytes);
         Some(chosen)
     }
 
-    /// Returns the number of the set's replicas on a worker.
-    pub(super) fn share(&self, worker: &NodeId) -> usize {
-        self.index(worker).map_or(0, |index| self.candidates[index].share)
+    /// Returns the number of replicas that the largest worker would have if it were as loaded as this one.
+    pub(super) fn weighted_share(&self, worker: &NodeId) -> u32 {
+        self.index(worker)
+            .map_or(0, |index| self.weigh(&self.candidates[index], self.candidates[index].share))
+    }
+
+    /// Scales a number of replicas on `candidate` to the capacity of the largest worker.
+    fn weigh(&self, candidate: &Candidate<'k>, replicas: usize) -> u32 {
+        (replicas as f64 * self.largest_bytes as f64 / candidate.bytes_max.max(1) as f64).round() as u32
     }
 
     /// Returns a worker's position among the candidates, which are sorted by name.
@@ -188,7 +246,8 @@ impl<'k> WorkerChooser<'k> {
             |it: &&Candidate<'k>| (it.free > bytes && is_eligible(it)) || present.contains(&it.worker.node);
         let views = self.candidates.iter().filter(fits).map(|it| WorkerView {
             metrics: it.metrics,
-            tasks: it.replicas,
+            // The new replica counts too, because it weighs more on a small worker.
+            tasks: self.weigh(it, it.replicas as usize + 1).saturating_sub(1),
             tasks_of_job: u32::from(present.contains(&it.worker.node)),
             ..WorkerView::new(&it.worker.node, &it.worker.labels, it.worker.status)
         });

@@ -234,7 +234,7 @@ impl Keeper {
             }
         }
         let mut steps = Vec::new();
-        let mut chooser = chooser::WorkerChooser::new(self, policy, shard_configs, seed);
+        let mut chooser = chooser::WorkerChooser::new(self, set, policy, shard_configs, seed);
         let mut budget = Budget::new(now, self.rebalanced_until, shard_configs);
         for (shard, shard_config) in Part::all().zip(shard_configs) {
             let shard_id = PartOf { set: set.clone(), part: shard };
@@ -659,7 +659,7 @@ impl Keeper {
         let (bytes, mut present) = (self.fullest(shard_id).disk_bytes(), replica_set.present.clone());
         // Relieving the busiest worker first avoids a second move to even out the shares.
         let mut holders: Vec<&NodeId> = replica_set.present.iter().collect();
-        holders.shared_sort_by_key(|worker| Reverse(chooser.share(worker)));
+        holders.shared_sort_by_key(|worker| Reverse(chooser.weighted_share(worker)));
         for worker in holders {
             present.remove(worker);
             let better = chooser.better(worker, &present, &replica_set.present, bytes);

@@ -91,6 +91,8 @@ impl Keeper {
 
     /// Returns whether a worker that is not in `present` could store a replica of the shard.
     fn has_spare(&self, policy: &Policy, shard_id: &PartOf, present: &BTreeSet<NodeId>) -> bool {
-        WorkerChooser::new(self, policy, &[], 0).next(present, self.fullest(shard_id).disk_bytes()).is_some()
+        WorkerChooser::new(self, &shard_id.set, policy, &[], 0)
+            .next(present, self.fullest(shard_id).disk_bytes())
+            .is_some()
     }
 }

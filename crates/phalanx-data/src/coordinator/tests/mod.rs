@@ -28,6 +28,20 @@ struct Disk {
     filled: BTreeSet<PartOf>,
     damaged: BTreeSet<PartOf>,
     is_full: bool,
+    /// The capacity, if it is not 1 GiB.
+    bytes_max: Option<u64>,
+}
+
+impl Disk {
+    fn bytes(&self) -> u64 {
+        self.replicas.values().map(|(_, entries)| size_of_entries(entries).disk_bytes()).sum()
+    }
+}
+
+fn size_of_entries(entries: &BTreeSet<u64>) -> Size {
+    let count = entries.len() as u64;
+    let sum = entries.iter().map(|entry| u128::from(*entry) + 1).sum();
+    Size { entries: count, objects: count, bytes: count * 1_000, sum, ..Size::default() }
 }
 
 fn set() -> SetName {
@@ -66,19 +80,20 @@ impl Cluster {
         self.now += Duration::from_secs(5);
         self.coordinator.handle_workers(self.workers.values().map(|(worker, _)| worker.clone()));
         for (node, (_, disk)) in &self.workers {
-            let report = |(shard_id, (shard_config, entries)): (&PartOf, &(Orders, BTreeSet<u64>))| {
-                let sum = entries.iter().map(|entry| u128::from(*entry) + 1).sum();
-                let size = Size {
-                    entries: entries.len() as u64,
-                    objects: entries.len() as u64,
-                    bytes: entries.len() as u64 * 1_000,
-                    sum,
-                    ..Size::default()
+            let report =
+                |(shard_id, (shard_config, entries)): (&PartOf, &(Orders, BTreeSet<u64>))| CopyReport {
+                    of: shard_id.clone(),
+                    orders: shard_config.clone(),
+                    size: size_of_entries(entries),
                 };
-                CopyReport { of: shard_id.clone(), orders: shard_config.clone(), size }
-            };
-            let bytes = if disk.is_full { 1 << 30 } else { disk.replicas.len() as u64 };
-            self.coordinator.handle_report(node, disk.replicas.iter().map(report).collect(), bytes, 1 << 30);
+            let bytes_max = disk.bytes_max.unwrap_or(1 << 30);
+            let bytes = if disk.is_full { bytes_max } else { disk.bytes() };
+            self.coordinator.handle_report(
+                node,
+                disk.replicas.iter().map(report).collect(),
+                bytes,
+                bytes_max,
+            );
             let state = |shard_id: &PartOf| {
                 (shard_id.clone(), (ReplicaState::InSync, u64::from(disk.damaged.contains(shard_id))))
             };
@@ -302,7 +317,7 @@ fn drained_and_avoided_workers_lose_their_replicas() {
 }
 
 #[test]
-fn replicas_that_do_not_fit_move_off_a_full_worker() {
+fn replicas_move_off_a_full_worker() {
     let mut cluster = Cluster::new(6, spread());
     cluster.settle();
     (0..200).for_each(|entry| cluster.write(entry));
@@ -311,11 +326,7 @@ fn replicas_that_do_not_fit_move_off_a_full_worker() {
     (200..232).for_each(|entry| cluster.write(entry));
     cluster.settle();
     cluster.check(232);
-    let keeps = |shard_config: &&Orders| shard_config.places.present.contains(&full);
-    assert!(
-        cluster.shard_configs.iter().any(|shard_config| keeps(&shard_config)),
-        "complete replicas should stay on the full worker"
-    );
+    assert!(cluster.workers[&full].1.replicas.is_empty());
 }
 
 #[test]

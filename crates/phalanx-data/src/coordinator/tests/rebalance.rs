@@ -56,3 +56,55 @@ fn replicas_leave_workers_that_the_selector_excludes() {
     cluster.rebalance();
     assert_eq!((cluster.share(0), cluster.share(3)), (0, 0));
 }
+
+/// Creates workers whose capacities are given as numbers of entries.
+fn uneven_cluster(replicas: u8, capacities: &[u64]) -> Cluster {
+    let entry_bytes = size_of_entries(&[0].into()).disk_bytes();
+    let mut cluster = Cluster::new(capacities.len(), Policy::new(replicas));
+    for ((_, disk), entries) in cluster.workers.values_mut().zip(capacities) {
+        disk.bytes_max = Some(entries * entry_bytes);
+    }
+    cluster.settle();
+    cluster
+}
+
+/// Writes entries, with a round after each hundredth of them, and checks that no worker runs out of capacity.
+fn fill(cluster: &mut Cluster, entries: impl ExactSizeIterator<Item = u64>) {
+    let per_round = entries.len().div_ceil(100);
+    for (count, entry) in entries.enumerate() {
+        cluster.write(entry);
+        if count % per_round == 0 {
+            cluster.run_round();
+            for (node, (_, disk)) in &cluster.workers {
+                assert!(Some(disk.bytes()) <= disk.bytes_max, "{node} is full after {count} entries");
+            }
+        }
+    }
+    cluster.rebalance();
+}
+
+#[test]
+fn workers_whose_sizes_differ_a_hundredfold_take_four_fifths_of_what_they_can() {
+    // Each case has the number of entries that its workers can hold with that many replicas.
+    let cases: [(u8, &[u64], u32); 4] = [
+        (2, &[40, 40, 4_000, 4_000], 4_040),
+        (2, &[400, 400, 400, 400, 400, 40_000], 2_000),
+        (3, &[30, 300, 1_000, 3_000, 3_000, 3_000], 3_443),
+        (1, &[30, 300, 3_000], 3_330),
+    ];
+    for (replicas, capacities, entries) in cases {
+        fill(&mut uneven_cluster(replicas, capacities), (0..entries * 4 / 5).map(u64::from));
+    }
+}
+
+#[test]
+fn shards_leave_a_worker_that_their_growth_has_nearly_filled() {
+    let mut cluster = uneven_cluster(1, &[1_000, 1_000]);
+    let first: NodeId = "disk-0".parse().unwrap();
+    let is_on_first = |entry: &u64| {
+        cluster.shard_configs[(entry % u64::from(crate::PARTS)) as usize].places.present.contains(&first)
+    };
+
+    let entries = Vec::from_iter((0..).filter(is_on_first).take(1_400));
+    fill(&mut cluster, entries.into_iter());
+}
