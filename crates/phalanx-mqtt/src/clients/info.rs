@@ -32,7 +32,7 @@ pub struct ClientInfo {
     pub dropped: u64,
     /// Whether the session is stored in the cluster state, and so survives the loss of its control node.
     pub is_durable: bool,
-    /// Whether messages for this durable session are refused, because its queue has outgrown its share of the log.
+    /// Whether messages for this connected, durable session are refused, because its queue has outgrown its share of the log.
     pub is_held: bool,
 }
 

@@ -16,8 +16,8 @@ use crate::access::Readable;
 pub(super) struct ShareState {
     /// The assigned messages that have not been sent yet.
     queue: VecDeque<Shared>,
-    /// The shared subscription through which each unacknowledged message was delivered, by packet ID.
-    sent: SortedMap<u16, Filter>,
+    /// The messages in flight that return to their groups if the connection ends, by packet ID.
+    sent: SortedMap<u16, Sent>,
     /// Whether the client is queued in `Clients::members`, because its capacity for share group messages may
     /// have changed and has yet to be reported.
     is_dirty: bool,
@@ -26,6 +26,16 @@ pub(super) struct ShareState {
     /// The shared subscriptions for which the access rules no longer let the client read every matching
     /// topic.
     denied: SortedSet<Filter>,
+}
+
+#[derive(Debug)]
+struct Sent {
+    group: Filter,
+    /// The group's own reference to the message. A stored group counts the message as consumed once it is dropped.
+    message: Arc<Message>,
+    /// For QoS 2, the version of the durable session from which the message belongs to that session. The client
+    /// does not get the message before that version is saved.
+    handover_version: Option<u64>,
 }
 
 impl Clients {
@@ -183,10 +193,13 @@ impl Client {
             return false;
         };
         let is_expired = next.delivery.message.expires_at.is_some_and(|at| at <= now.at);
-        if !is_expired && !self.can_send(out, &next.delivery) {
+        let is_once = next.delivery.qos == Qos::ExactlyOnce;
+        let fits = self.can_send(out, &next.delivery) && (!is_once || self.can_inline(&next.delivery));
+        if !is_expired && !fits {
             return false;
         }
-        let Some(Shared { group, delivery, .. }) =
+
+        let Some(Shared { group, mut delivery, .. }) =
             self.sharing.as_mut().and_then(|sharing| sharing.queue.pop_front())
         else {
             return false;
@@ -195,23 +208,41 @@ impl Client {
             counters.expired += 1;
             return true;
         }
-        let (id, before) = (self.window.next_id(), self.window.len());
+
+        let message = delivery.message.clone();
+        if is_once {
+            delivery.message = Arc::new(Message::clone(&message));
+        }
+        let id = self.window.next_id();
+        let before = self.window.len();
         self.put(now, out, delivery, counters);
+
+        // A QoS 2 message that a member may have received never goes to another [MQTT-4.8.2-4, MQTT-4.8.2-5].
+        let handover_version =
+            if is_once { self.durable.as_ref().map(|state| state.version()) } else { None };
         if self.window.len() > before
+            && (!is_once || handover_version.is_some())
             && let Some(sharing) = &mut self.sharing
         {
-            sharing.sent.insert(id, group);
+            sharing.sent.insert(id, Sent { group, message, handover_version });
         }
         true
     }
 
-    /// Returns whether the message in flight with this packet ID still belongs to a share group.
+    /// Returns whether the QoS 1 message in flight with this packet ID belongs to a share group, and not to the session.
     pub(super) fn is_shared(&self, id: u16) -> bool {
-        self.sharing.as_ref().is_some_and(|sharing| sharing.sent.contains_key(&id))
+        let sent = self.sharing.as_ref().and_then(|sharing| sharing.sent.get(&id));
+        sent.is_some_and(|sent| sent.handover_version.is_none())
     }
 
-    /// Stops tracking a message of a shared subscription once the client has sent its PUBACK or PUBREC. The
-    /// message is then never reassigned to another member of the group.
+    /// Takes the QoS 2 messages over from their groups that the session's record has as of `version`.
+    pub(super) fn take_over_shared(&mut self, version: u64, members: &mut Vec<SubscriberId>) {
+        let Some(sharing) = &mut self.sharing else { return };
+        sharing.sent.retain(|_, sent| sent.handover_version.is_none_or(|needed| needed > version));
+        self.mark_capacity_changed(members);
+    }
+
+    /// Stops tracking a message of a shared subscription once the client has acknowledged it.
     pub(super) fn commit_shared(&mut self, id: u16) {
         if let Some(sharing) = &mut self.sharing {
             sharing.sent.remove(&id);
@@ -223,12 +254,8 @@ impl Client {
         let Some(sharing) = &mut self.sharing else { return Vec::new() };
         let mut sent = std::mem::take(&mut sharing.sent);
         let mut returned = Vec::new();
-        for (id, delivery) in self.window.take(|id| sent.contains_key(&id)) {
-            if delivery.qos == Qos::ExactlyOnce && self.durable.is_some() {
-                // The client may hold the packet ID, and would discard the next message that has it.
-                self.window.restore(id, None);
-            }
-            returned.extend(sent.remove(&id).map(|group| (group, delivery.message)));
+        for (id, _) in self.window.take(|id| sent.contains_key(&id)) {
+            returned.extend(sent.remove(&id).map(|sent| (sent.group, sent.message)));
         }
         returned.extend(sharing.queue.drain(..).map(|shared| (shared.group, shared.delivery.message)));
         returned

@@ -94,7 +94,7 @@ fn delayed_will_survives_a_restart_and_the_session_expires() {
 }
 
 #[test]
-fn full_queue_drops_its_oldest_messages_and_a_full_log_refuses() {
+fn full_queue_drops_its_oldest_messages() {
     let mut settings = ClientSettings::default();
     settings.queue_messages_max = 2;
     let mut world = World::with(1, settings);
@@ -108,10 +108,7 @@ fn full_queue_drops_its_oldest_messages_and_a_full_log_refuses() {
     world.advance_secs(1);
     assert!(world.log_bytes() < before / 2, "the chunk is compacted");
 
-    world.mode.capacity = world.log_bytes();
     world.restart(0);
-    let (publisher, _) = world.join(0, transient("p"));
-    assert_eq!(world.exchange(0, publisher, once("q", 10, 1)), [ServerPacket::PubAck(1, 0x97)]);
     let (back, _) = world.join(0, persistent("away"));
     assert_eq!(world.node(0).texts(back), ["8", "9"]);
 }
@@ -413,9 +410,56 @@ fn takeover_waits_until_the_previous_will_is_logged() {
 }
 
 #[test]
-fn session_that_fills_the_log_is_held_back_alone() {
+fn offline_session_that_fills_the_log_loses_only_its_own_oldest_messages() {
+    let mut world = World::new(2);
+    world.introduce();
+    let phone = world.subscriber(1, persistent("phone"), "camera", Qos::AtLeastOnce);
+    world.node(1).lose(phone);
+    world.offline_subscriber("siren", "alarm");
+
+    let (publisher, _) = world.join(1, transient("p"));
+    world.exchange(1, publisher, once("alarm", "fire", 1));
+    for number in 1..=200 {
+        let picture = once("camera", format!("{number:<20000}"), 1);
+        assert_eq!(world.exchange(1, publisher, picture), [ServerPacket::PubAck(1, 0)], "{number}");
+        assert!(world.log_bytes() < world.mode.capacity);
+    }
+
+    let info = world.node(1).clients.find("phone").unwrap();
+    assert!(info.queued > 30 && !info.is_held, "{info:?}");
+    assert_eq!(info.dropped, 200 - info.queued as u64);
+    assert_eq!(world.node(1).clients.status().overflowed, info.dropped);
+
+    let (phone, _) = world.join(0, persistent("phone"));
+    assert_eq!(world.node(0).texts(phone)[0].trim(), (info.dropped + 1).to_string());
+    let (siren, _) = world.join(0, persistent("siren"));
+    assert_eq!(world.node(0).texts(siren), ["fire"]);
+}
+
+#[test]
+fn long_backlog_survives_a_short_absence() {
+    let mut settings = ClientSettings::default();
+    settings.queue_messages_max = 3;
+    let mut world = World::with(1, settings);
+    let slow =
+        world.subscriber(0, Connect { receive_maximum: 1, ..persistent("slow") }, "q", Qos::AtLeastOnce);
+    let (publisher, _) = world.join(0, transient("p"));
+    let publish = |world: &mut World, count| {
+        (0..count).for_each(|id| drop(world.exchange(0, publisher, once("q", id, 1))));
+        world.node(0).clients.find("slow").unwrap().dropped
+    };
+
+    publish(&mut world, 9);
+    world.node(0).lose(slow);
+    world.settle();
+    assert_eq!(publish(&mut world, 3), 0);
+    assert_eq!(publish(&mut world, 2), 2);
+}
+
+#[test]
+fn connected_session_that_fills_the_log_is_held_back_alone() {
     let mut world = World::new(1);
-    world.offline_subscriber("viewer", "#");
+    world.subscriber(0, Connect { receive_maximum: 1, ..persistent("viewer") }, "#", Qos::AtLeastOnce);
     world.offline_subscriber("siren", "alarm");
     let (publisher, _) = world.join(0, transient("p"));
     let accepts = |world: &mut World, topic, bytes| {

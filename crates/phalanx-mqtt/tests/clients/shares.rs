@@ -119,7 +119,7 @@ fn unacknowledged_messages_are_reassigned_in_order() {
 }
 
 #[test]
-fn qos_2_message_stays_with_the_member_after_pubrec() {
+fn qos_2_message_stays_with_the_member_to_which_it_was_sent() {
     let mut node = Node::new();
     let first = join(&mut node, persistent("a"));
     let publisher = node.join(transient("p"));
@@ -128,9 +128,14 @@ fn qos_2_message_stays_with_the_member_after_pubrec() {
     node.send(first, Packet::PubRec(ack(id)));
     node.lose(first);
     let second = join(&mut node, transient("b"));
-    assert_eq!(node.texts(second), ["2"]);
+    assert_eq!(node.seen(second), []);
+
     let back = node.join(persistent("a"));
-    assert_eq!(node.seen(back), [ServerPacket::PubRel(id, 0)]);
+    let seen = node.seen(back);
+    let [ServerPacket::PubRel(released, 0), ServerPacket::Publish(again)] = &seen[..] else {
+        panic!("{seen:?}")
+    };
+    assert!(*released == id && again.text() == "2" && again.dup);
 }
 
 #[test]

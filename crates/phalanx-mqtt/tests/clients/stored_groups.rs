@@ -59,27 +59,54 @@ fn members_of_any_kind_take_turns_and_inherit_unacknowledged_messages() {
 }
 
 #[test]
-fn qos_2_message_is_not_assigned_again_after_its_release() {
-    let mut world = World::new(1);
-    let member = world.subscriber(0, persistent("m"), GROUP, Qos::ExactlyOnce);
-    let (publisher, _) = world.join(0, transient("p"));
-    world.exchange(0, publisher, Packet::Publish(numbered("q", "1", Qos::ExactlyOnce, 1)));
-    let first = world.node(0).messages(member)[0].id;
-    world.node(0).lose(member);
-    let (member, _) = world.join(0, persistent("m"));
-    let seen = world.node(0).seen(member);
-    let [ServerPacket::PubRel(released, _), ServerPacket::Publish(again)] = &seen[..] else {
-        panic!("{seen:?}")
-    };
-    assert_eq!(*released, first);
-    assert_eq!(world.exchange(0, member, Packet::PubRec(ack(again.id))), [ServerPacket::PubRel(again.id, 0)]);
-    world.restart(0);
-    let (member, _) = world.join(0, persistent("m"));
-    assert!(world.node(0).seen(member).iter().all(|packet| matches!(packet, ServerPacket::PubRel(..))));
+fn qos_2_message_stays_with_its_member_through_a_lost_connection_and_a_crash() {
+    for crashes in [false, true] {
+        let mut world = World::new(1);
+        let member = world.subscriber(0, persistent("m"), GROUP, Qos::ExactlyOnce);
+        let (publisher, _) = world.join(0, transient("p"));
+        world.exchange(0, publisher, Packet::Publish(numbered("q", "1", Qos::ExactlyOnce, 1)));
+        let first = world.node(0).messages(member)[0].id;
+
+        if crashes {
+            world.restart(0);
+        } else {
+            world.node(0).lose(member);
+        }
+        let other = world.subscriber(0, persistent("other"), GROUP, Qos::ExactlyOnce);
+        world.advance_secs(2);
+        assert_eq!(world.node(0).seen(other), []);
+
+        let (member, _) = world.join(0, persistent("m"));
+        let again = world.node(0).messages(member);
+        assert!(again.len() == 1 && again[0].id == first && again[0].dup, "{again:?}");
+    }
 }
 
 #[test]
-fn full_queue_drops_its_oldest_messages_and_a_full_log_refuses() {
+fn qos_2_message_returns_to_its_group_if_the_member_leaves_before_it_is_sent() {
+    let mut world = World::new(1);
+    let member = world.subscriber(0, persistent("m"), GROUP, Qos::ExactlyOnce);
+    let (publisher, _) = world.join(0, transient("p"));
+    world.node(0).send(publisher, Packet::Publish(numbered("q", "1", Qos::ExactlyOnce, 1)));
+
+    // The message waits for the write that gives it a packet ID.
+    while world.node(0).clients.find("m").unwrap().in_flight == 0 {
+        world.commit(0);
+        world.follow(0);
+    }
+    assert_eq!(world.node(0).seen(member), []);
+    world.node(0).lose(member);
+
+    world.advance_secs(2);
+    assert_eq!(world.node(0).clients.find("m").unwrap().in_flight, 0);
+
+    let (member, _) = world.join(0, persistent("m"));
+    let seen = world.node(0).seen(member);
+    assert!(matches!(&seen[..], [ServerPacket::Publish(message)] if !message.dup), "{seen:?}");
+}
+
+#[test]
+fn full_queue_or_log_drops_the_oldest_messages_of_a_deserted_group() {
     let mut world = World::new(1);
     world.mode.capacity = 64 << 20;
     world.offline_subscriber("m", GROUP);
@@ -90,9 +117,11 @@ fn full_queue_drops_its_oldest_messages_and_a_full_log_refuses() {
     assert_eq!(world.node(0).clients.status().overflowed, 2);
     world.mode.capacity = 16 << 20;
     world.settle();
-    assert_eq!(world.exchange(0, publisher, once("q", 19, 19)), [ServerPacket::PubAck(19, 0x97)]);
+    assert_eq!(world.exchange(0, publisher, once("q", 19, 19)), [ServerPacket::PubAck(19, 0)]);
     let (member, _) = world.join(0, Connect { receive_maximum: 1, ..persistent("m") });
-    assert_eq!(consume(&mut world, 0, member), [3]);
+    let dropped = world.node(0).clients.status().overflowed as u16;
+    assert!((4..8).contains(&dropped), "{dropped}");
+    assert_eq!(consume(&mut world, 0, member), [dropped + 1]);
 }
 
 #[test]

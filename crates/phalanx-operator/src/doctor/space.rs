@@ -90,8 +90,8 @@ pub(super) fn mqtt_log(facts: &Facts) -> Vec<Finding> {
     let Some(percent) = facts.mqtt_log_usage() else { return Vec::new() };
     let (clients, queues) = largest(&facts.mqtt_queues, "queues");
     let description = format!(
-        "Messages for persistent MQTT sessions take {percent:.0}% of their space. From 88%, messages for the sessions \
-         with long queues are refused.{queues}"
+        "Messages for persistent MQTT sessions take {percent:.0}% of their space. From 88%, offline sessions with long \
+         queues lose their oldest messages, and messages for slow clients are refused.{queues}"
     );
     let remedy = "Reconnect those clients, delete abandoned sessions with `phalanx mqtt kick`, or raise `state-quota`.";
     vec![Finding::new("mqtt-log-nearly-full", clients, description, remedy)]

@@ -87,6 +87,10 @@ impl DurableState {
         fits
     }
 
+    pub(in crate::clients) fn version(&self) -> u64 {
+        self.version
+    }
+
     pub(in crate::clients) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -209,7 +213,7 @@ impl Client {
                 Some(position) => Source::Log(*position),
                 None if !self.is_shared(id) => Source::Inline(message.to_bytes(now)),
                 // The share group assigns the message again.
-                None => return (*qos == Qos::ExactlyOnce).then_some((id, InFlight::Release)),
+                None => return None,
             };
             let ids = ids.iter().copied().take(IDS_MAX).collect();
             Some((id, InFlight::Publish { source, qos: *qos, ids, retain: *retain }))
@@ -438,7 +442,10 @@ impl Clients {
         if let Some((_, bytes)) = state.parked.take_if(|(needed, _)| *needed <= version) {
             self.closing.push_back(Output::Send(link.id, bytes));
         }
-        subscribes > link.mirrored_subscribes
+
+        let has_subscribed = subscribes > link.mirrored_subscribes;
+        client.take_over_shared(version, &mut self.members);
+        has_subscribed
     }
 
     /// Sends the SUBACKs of a connection's first `subscribes` SUBSCRIBE packets.

@@ -164,11 +164,17 @@ impl GroupQueue {
         progress
     }
 
+    /// Returns the size of the chunks that wait for an assignment.
+    pub(super) fn waiting_bytes(&self, progress: &Progress) -> usize {
+        let passed: usize = self.chunks.range(..=progress.cursor).map(|(_, chunk)| chunk.bytes).sum();
+        self.bytes - passed
+    }
+
     /// Drops the oldest chunks that wait for an assignment, until at most `bytes_max` do. Returns the number of
     /// dropped messages.
     pub(super) fn truncate(&self, progress: &mut Progress, bytes_max: usize) -> usize {
-        let passed: usize = self.chunks.range(..=progress.cursor).map(|(_, chunk)| chunk.bytes).sum();
-        let (mut bytes, mut dropped) = (self.bytes - passed, 0);
+        let mut bytes = self.waiting_bytes(progress);
+        let mut dropped = 0;
         for (last, chunk) in self.chunks.range((Excluded(progress.cursor), Unbounded)) {
             if bytes <= bytes_max {
                 break;

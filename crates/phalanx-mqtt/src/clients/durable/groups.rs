@@ -96,8 +96,16 @@ impl Groups {
         self.by_id.values_mut().for_each(|group| group.queue.apply_stored_times(now));
     }
 
-    pub(super) fn bytes_of(&self, name: &Filter) -> usize {
-        self.by_id.get(&Exchange::group_id(name)).map_or(0, |group| group.queue.bytes)
+    /// Returns the size of a group's queue, or 0 if no member is connected.
+    pub(super) fn served_bytes(&self, name: &Filter) -> usize {
+        let group = self.by_id.get(&Exchange::group_id(name));
+        group.filter(|group| !group.is_deserted()).map_or(0, |group| group.queue.bytes)
+    }
+
+    /// Returns the size of the longest queue of a group that has no connected member.
+    pub(super) fn longest_deserted_queue(&self) -> usize {
+        let deserted = self.by_id.values().filter(|group| group.is_deserted());
+        deserted.map(|group| group.queue.waiting_bytes(&group.queue.progress)).max().unwrap_or(0)
     }
 
     /// Schedules a group and returns it, if it is stored.
@@ -108,6 +116,10 @@ impl Groups {
 }
 
 impl Group {
+    fn is_deserted(&self) -> bool {
+        self.queue.reports.values().all(|report| report.members == 0)
+    }
+
     /// Passes the waiting assignments to local members, and returns this node's current report.
     fn serve(&mut self, now: Now, exchange: &mut Exchange, me: &Boot) -> Report {
         let tickets = self.queue.progress.assigned.get(me);
@@ -152,12 +164,18 @@ impl Group {
             || report.settled.keys().any(|ticket| !stored.settled.contains_key(ticket))
     }
 
-    /// Adds the dispatcher's changes to `write`.
-    fn dispatch(&self, reports: &[&Report], has_durable_members: bool, write: &mut GroupWrite) {
+    /// Adds the dispatcher's changes to `write`. Waiting messages beyond `bytes_max` are dropped.
+    fn dispatch(
+        &self,
+        reports: &[&Report],
+        has_durable_members: bool,
+        bytes_max: usize,
+        write: &mut GroupWrite,
+    ) {
         let Self { name, queue, .. } = self;
         let has_ended = reports.is_empty() && !has_durable_members;
         let mut progress = if has_ended { queue.cleared() } else { queue.dispatch(reports) };
-        let dropped = queue.truncate(&mut progress, QUEUE_BYTES_MAX);
+        let dropped = queue.truncate(&mut progress, bytes_max);
         write.dropped = (dropped > 0).then(|| (name.clone(), dropped));
         write.changes.extend(queue.unneeded(&progress, DELETIONS_MAX).into_iter().map(|key| (key, None)));
         if has_ended && queue.is_empty() {
@@ -188,6 +206,7 @@ impl Durable {
         exchange: &mut Exchange,
         id: &Arc<str>,
     ) -> Option<GroupWrite> {
+        let deserted_bytes_max = if self.needs_space(0) { self.offline_bytes_max() } else { usize::MAX };
         let (group, me) = (self.groups.by_id.get_mut(id)?, &self.ledger.me);
         let (report, is_durable) =
             (group.serve(now, exchange, me), self.ledger.groups.contains_key(&group.name));
@@ -219,7 +238,11 @@ impl Durable {
                 }
             }
             reports.extend(own.into_iter().chain(&ended));
-            group.dispatch(&reports, is_durable, &mut write);
+
+            let is_deserted = reports.iter().all(|report| report.members == 0);
+            let bytes_max =
+                if is_deserted { QUEUE_BYTES_MAX.min(deserted_bytes_max) } else { QUEUE_BYTES_MAX };
+            group.dispatch(&reports, is_durable, bytes_max, &mut write);
         }
         Some(write).filter(|write| !write.changes.is_empty())
     }

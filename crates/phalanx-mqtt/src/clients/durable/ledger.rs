@@ -19,6 +19,9 @@ use crate::clients::ClientSettings;
 /// The maximum number of expected filters. Further subscriptions take effect only with their SUBACK.
 const EXPECTED_MAX: usize = 256;
 
+/// Messages that sessions have lost from their queues.
+pub(super) type Dropped = Vec<(Arc<str>, Position)>;
+
 #[derive(Debug)]
 pub(super) struct Session {
     pub(super) id: Arc<str>,
@@ -45,6 +48,31 @@ impl Session {
         self.clock.map_or(0, |(at, unix_ms)| {
             unix_ms.saturating_add(now.at.saturating_duration_since(at).as_millis() as u64)
         })
+    }
+
+    pub(super) fn is_offline(&self) -> bool {
+        self.record.offline_unix_ms.is_some()
+    }
+
+    /// Returns whether a message that arrives while the client is offline displaces another by their number. A longer
+    /// queue from the time of the connection does not count, so a client that moves to another node loses nothing.
+    fn has_too_many(&self, messages_max: usize) -> bool {
+        let backlog = self.queue.partition_point(|(position, _)| position.revision <= self.revision);
+        let uncounted = if backlog > messages_max { backlog } else { 0 };
+        self.queue.len() - uncounted >= messages_max
+    }
+
+    /// Removes the queued messages that the log no longer has, and adds them to `dropped`.
+    fn drop_deleted(&mut self, log: &mut Log, dropped: &mut Dropped) {
+        self.queue.retain(|(position, bytes)| {
+            let is_logged = log.get(*position).is_some();
+            if !is_logged {
+                log.unpin(*position);
+                self.queue_bytes -= bytes;
+                dropped.push((self.id.clone(), *position));
+            }
+            is_logged
+        });
     }
 
     fn pop(&mut self, log: &mut Log) -> Option<Position> {
@@ -78,7 +106,7 @@ pub(super) struct Applied {
     /// The sessions with new messages whose clients may be connected to this process.
     pub(super) fed: SortedSet<Arc<str>>,
     /// The messages that were dropped from full queues.
-    pub(super) dropped: Vec<(Arc<str>, Position)>,
+    pub(super) dropped: Dropped,
     /// The share groups that have gained their first durable member or lost their last one.
     pub(super) groups: SortedSet<Filter>,
     /// Whether the queues must be rebuilt because the changes are out of log order. That can happen when two forks of
@@ -232,7 +260,32 @@ impl Ledger {
         for position in added {
             self.enqueue(settings, position, position > before, &mut applied);
         }
+
+        if self.log.has_removed_pinned() {
+            for session in self.sessions.values_mut() {
+                session.drop_deleted(&mut self.log, &mut applied.dropped);
+            }
+        }
         applied
+    }
+
+    /// Returns the size of the longest queue of an offline session.
+    pub(super) fn longest_offline_queue(&self) -> usize {
+        let offline = self.sessions.values().filter(|session| session.is_offline());
+        offline.map(|session| session.queue_bytes).max().unwrap_or(0)
+    }
+
+    /// Drops the oldest messages of each offline session until its queue has at most `bytes_max`, and returns them.
+    pub(super) fn shorten_offline_queues(&mut self, bytes_max: usize) -> Dropped {
+        let mut dropped = Dropped::new();
+        for session in self.sessions.values_mut().filter(|session| session.is_offline()) {
+            while session.queue_bytes > bytes_max
+                && let Some(oldest) = session.pop(&mut self.log)
+            {
+                dropped.push((session.id.clone(), oldest));
+            }
+        }
+        dropped
     }
 
     /// Ages the sessions and messages from a backlog by comparing their timestamps with the wall clock.
@@ -333,10 +386,8 @@ impl Ledger {
             {
                 return;
             }
-            // Only a message that arrives while the client is offline displaces another by their number, so
-            // a long queue is not truncated when its client disconnects.
-            let is_offline = record.offline_unix_ms.is_some() && session.revision < position.revision;
-            let mut is_full = is_offline && session.queue.len() >= settings.queue_messages_max;
+            let is_offline = session.is_offline() && session.revision < position.revision;
+            let mut is_full = is_offline && session.has_too_many(settings.queue_messages_max);
             while (mem::take(&mut is_full) || session.queue_bytes + bytes > settings.queue_bytes_max)
                 && let Some(oldest) = session.pop(&mut self.log)
             {

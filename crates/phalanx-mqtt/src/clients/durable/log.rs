@@ -54,6 +54,8 @@ pub(super) struct Log {
     pub(super) bytes: usize,
     /// The size of the messages on each topic.
     topics: SortedMap<TopicName, usize>,
+    /// The messages that the current changes have deleted.
+    removed: Vec<Position>,
 }
 
 impl Log {
@@ -92,8 +94,33 @@ impl Log {
             }
         }
         self.candidates.remove(&number);
-        let Some((revision, value)) = stored else { return };
-        let Some(StoredChunk { origin, messages }) = decode(&value) else { return };
+        if let Some((revision, value)) = stored {
+            self.insert(now, (number, revision, &value), is_backlog, &mut known, added);
+        }
+        self.removed.extend(known.into_keys());
+    }
+
+    /// Returns whether a queue still refers to a message that was removed since the last call. That happens when another
+    /// node has made space.
+    pub(super) fn has_removed_pinned(&mut self) -> bool {
+        std::mem::take(&mut self.removed).iter().any(|position| self.pins.contains_key(position))
+    }
+
+    /// Returns the stored size of a chunk.
+    pub(super) fn chunk_bytes(&self, number: u64) -> usize {
+        self.chunks.get(&number).map_or(0, |chunk| chunk.bytes)
+    }
+
+    /// Adds a chunk. Takes its messages out of `known`, or else appends their positions to `added`.
+    fn insert(
+        &mut self,
+        now: Now,
+        (number, revision, value): (u64, u64, &[u8]),
+        is_backlog: bool,
+        known: &mut SortedMap<Position, Logged>,
+        added: &mut Vec<Position>,
+    ) {
+        let Some(StoredChunk { origin, messages }) = decode(value) else { return };
         let mut positions = Vec::with_capacity(messages.len());
         for stored in messages {
             let position = Position { revision: origin.unwrap_or(revision), serial: stored.serial };

@@ -132,6 +132,8 @@ pub(super) struct Durable {
     /// message, or a resent message would be discarded as a duplicate of one that was never logged.
     unlogged: SortedSet<(u64, u16)>,
     trim_at: Option<Instant>,
+    /// The size of the longest queue without a connected client, or 0 while the log has plenty of space.
+    longest_offline_bytes: usize,
     round: Option<Round>,
     /// The number of transactions that this node has planned.
     turn: u64,
@@ -204,8 +206,14 @@ impl Durable {
 
     fn schedule_trim(&mut self, now: Now) {
         let is_first = self.live.first().is_none_or(|boot| boot.node == self.ledger.me.node);
-        let at = now.at + if is_first { TRIM_DELAY } else { STANDBY_TRIM_DELAY };
-        let is_due = !self.ledger.log.candidates.is_empty();
+        let is_urgent = self.needs_space(0);
+        let delay = if is_urgent { Duration::ZERO } else { TRIM_DELAY };
+        let at = now.at + if is_first { delay } else { STANDBY_TRIM_DELAY };
+
+        let has_long_queue = is_urgent
+            && self.can_make_space()
+            && self.ledger.longest_offline_queue() > self.offline_bytes_max();
+        let is_due = has_long_queue || !self.ledger.log.candidates.is_empty();
         self.trim_at = is_due.then(|| self.trim_at.map_or(at, |earlier| earlier.min(at)));
     }
 }
@@ -235,6 +243,7 @@ impl Clients {
             append_bytes: 0,
             unlogged: SortedSet::new(),
             trim_at: None,
+            longest_offline_bytes: 0,
             round: None,
             turn: 0,
             replicating: SortedMap::new(),
@@ -268,7 +277,12 @@ impl Clients {
         self.quarantine.note_lease(now, mode.lease);
         durable.groups.apply(now, &entries, is_backlog);
         let applied = durable.ledger.apply(now, &self.settings, entries, is_backlog);
+        durable.measure_offline_queues();
+        if durable.needs_space(0) && durable.can_make_space() {
+            durable.groups.review();
+        }
         durable.schedule_trim(now);
+
         for group in &applied.groups {
             if durable.ledger.groups.contains_key(group) {
                 let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
@@ -314,7 +328,8 @@ impl Clients {
     pub fn cannot_persist(&self, now: Now) -> bool {
         let durable = self.durable.as_ref();
         durable.is_some_and(|it| {
-            it.is_stalled(now) || it.may_miss_subscriptions() || (it.mode.is_current && it.is_log_full())
+            let is_full = it.mode.is_current && it.is_log_full() && !it.is_making_space();
+            it.is_stalled(now) || it.may_miss_subscriptions() || is_full
         })
     }
 }
@@ -365,15 +380,22 @@ impl Clients {
         }
     }
 
-    /// Counts a message that was dropped from a full queue, unless another node counts it or it was sent.
+    /// Counts a message that was dropped from a full queue, unless it was sent.
     fn count_dropped(&mut self, now: Now, id: &str, position: Position) {
         let Some(durable) = self.durable.as_deref_mut() else { return };
-        let is_lost = match self.registry.find_mut(id).and_then(|client| client.durable.as_mut()) {
+        let Some(session) = durable.ledger.get(id) else { return };
+        let is_reported_here = match self.registry.find_mut(id).and_then(|client| client.durable.as_mut()) {
             Some(state) => state.drop_until(position),
-            None => durable.ledger.get(id).is_some_and(|session| durable.is_responsible(&session.record)),
+            None => durable.is_responsible(&session.record),
         };
-        if let Some(session) = durable.ledger.get_mut(id).filter(|_| is_lost) {
+
+        // Every node counts for an offline session, because its client may return through any of them.
+        if (is_reported_here || session.is_offline())
+            && let Some(session) = durable.ledger.get_mut(id)
+        {
             session.dropped += 1;
+        }
+        if is_reported_here {
             self.counters.overflowed += 1;
             self.refusals.record(now, super::refusals::QUEUE_FULL, id, &"");
         }

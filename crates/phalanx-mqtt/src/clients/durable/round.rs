@@ -11,6 +11,7 @@ use phalanx_topics::{
 
 use super::group_queue::{CHUNKS, GROUPS, PROGRESS};
 use super::groups::GroupWrite;
+use super::ledger::Dropped;
 use super::log::Trim;
 use super::record::{SESSIONS, StoredChunk, StoredMessage, chunk_key, encode};
 use super::steps::{Action, Step};
@@ -106,22 +107,42 @@ impl Durable {
         self.retry_at.or(timers.into_iter().flatten().min())
     }
 
-    fn add_trims(&mut self, now: Now, round: &mut Round) {
+    /// Adds the trims that are due. Returns the messages that offline sessions have lost to make space.
+    fn add_trims(&mut self, now: Now, round: &mut Round) -> Dropped {
+        let mut dropped = Dropped::new();
         if self.trim_at.is_none_or(|at| at > now.at) {
-            return;
+            return dropped;
         }
+
+        let freed = self.trim_candidates(now, round);
+        if self.ledger.log.candidates.is_empty() && self.needs_space(freed) && self.can_make_space() {
+            dropped = self.make_space();
+            self.trim_candidates(now, round);
+        }
+
+        self.schedule_trim(now);
+        dropped
+    }
+
+    /// Adds trims of the chunks that may have unneeded messages. Returns the number of bytes that they free.
+    fn trim_candidates(&mut self, now: Now, round: &mut Round) -> usize {
+        let mut freed = 0;
         for _ in 0..EXAMINED_MAX {
             let Some(number) = self.ledger.log.candidates.first().copied() else { break };
-            if let Some(trim) = self.ledger.log.trim(now, number) {
+            // A transaction changes a key only once. A compacted chunk is examined again after the commit.
+            let is_planned = round.trims.iter().any(|(planned, _)| *planned == number);
+
+            if !is_planned && let Some(trim) = self.ledger.log.trim(now, number) {
                 let bytes = if let Trim::Compact(_, value) = &trim { value.len() } else { 0 };
                 if round.trims.len() == KEYS_MAX || (bytes > 0 && !round.reserve(bytes)) {
                     break;
                 }
+                freed += self.ledger.log.chunk_bytes(number).saturating_sub(bytes);
                 round.trims.push((number, trim));
             }
             self.ledger.log.candidates.remove(&number);
         }
-        self.schedule_trim(now);
+        freed
     }
 
     fn add_groups(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
@@ -274,7 +295,12 @@ impl Clients {
             match kind % 4 {
                 0 if restriction == 0 => self.add_appends(now, exchange, &mut round),
                 1 if restriction <= 1 => self.add_steps(now, exchange, &mut round),
-                2 => self.durable.as_deref_mut()?.add_trims(exchange.cluster_time(now), &mut round),
+                2 => {
+                    let durable = self.durable.as_deref_mut()?;
+                    for (id, position) in durable.add_trims(exchange.cluster_time(now), &mut round) {
+                        self.count_dropped(now, &id, position);
+                    }
+                }
                 3 if restriction <= 1 => self.durable.as_deref_mut()?.add_groups(now, exchange, &mut round),
                 _ => {}
             }
