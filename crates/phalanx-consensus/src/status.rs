@@ -60,6 +60,9 @@ pub struct StateStatus {
     /// The reason why this node serves no reads and writes, even if it has a leader.
     #[doc(hidden)]
     pub obstacle: Option<Obstacle>,
+    /// Whether this node has started without a replica, and has yet to get the vote that is due to it.
+    #[doc(hidden)]
+    pub awaits_vote: bool,
     /// The round-trip time to a majority of the voters when it was last measured, if it is long.
     #[doc(hidden)]
     pub round_trip: Option<Duration>,

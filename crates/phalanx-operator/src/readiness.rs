@@ -27,7 +27,8 @@ pub struct Readiness {
 
 impl Operated {
     /// Returns the node's current readiness. A control node is ready once its cluster has formed and it has
-    /// synchronized jobs and labels with its peers. A worker is ready while a control node hosts it.
+    /// synchronized jobs and labels with its peers. A new node that is to become a voter must also have
+    /// become one. A worker is ready while a control node hosts it.
     #[must_use]
     pub fn readiness(&self) -> Readiness {
         let mut readiness = match self {
@@ -146,9 +147,16 @@ fn control_readiness(control: &Control) -> Readiness {
         let explanation = "leaving: handing over its workers to other control nodes".to_owned();
         return Readiness { ready: false, explanation, gave_up };
     }
-    if let Some(obstacle @ Obstacle::NoState) = control.consensus().local_status().obstacle {
+
+    let state = control.consensus().local_status();
+    if let Some(obstacle @ Obstacle::NoState) = state.obstacle {
         return Readiness { ready: false, explanation: format!("waiting: {obstacle}"), gave_up };
     }
+    if state.awaits_vote {
+        let explanation = "joining: waiting to become a voter; see `phalanx state`".to_owned();
+        return Readiness { ready: false, explanation, gave_up };
+    }
+
     let sync_state = *control.sync_state().borrow();
     if !sync_state.is_whole {
         let mut explanation =

@@ -157,6 +157,7 @@ pub(crate) fn start(settings: Settings) -> (Arc<Shared>, [mpsc::Sender<Waiting>;
         departure: None,
         started_at: Instant::now(),
         is_settled: false,
+        is_newcomer: false,
         compacted: (0, 0, Instant::now()),
         lineage,
         expected_nodes: settings.expected_nodes,
@@ -200,6 +201,8 @@ struct Driver {
     started_at: Instant,
     /// Whether the other members have had their chance to report a takeover since this node started.
     is_settled: bool,
+    /// Whether this node has started without a replica, and has not found its place in a group yet.
+    is_newcomer: bool,
     /// The member's appended bytes, its applied index and the time when its log was last compacted.
     compacted: (u64, u64, Instant),
     lineage: watch::Sender<Lineage>,
@@ -223,6 +226,8 @@ struct Import {
 impl Driver {
     async fn run(mut self) {
         self.replica.open(false).await;
+        self.is_newcomer = self.replica.identity.is_none();
+
         let mut failure = self.shared.storage.failure();
         loop {
             self.act().await;
@@ -343,6 +348,7 @@ impl Driver {
         self.adapt_timeouts().await;
         self.lead();
         self.compact().await;
+        self.is_newcomer = self.is_newcomer && !self.has_found_its_place();
         self.publish();
         self.report_damage();
         self.announce();

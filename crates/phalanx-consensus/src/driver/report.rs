@@ -12,6 +12,7 @@ use super::{Driver, SLOW_ROUND_TRIP};
 use crate::error::Obstacle;
 use crate::rules::anchor::Lineage;
 use crate::rules::announcement::{Announcement, Standing};
+use crate::rules::voters::voter_count;
 use crate::status::{StateMember, StateMode, StateStatus};
 
 impl Driver {
@@ -64,6 +65,7 @@ impl Driver {
             outdated: self.peers.outdated().cloned().collect(),
             lenient: lenient.map(|(name, _)| (*name).clone()).collect(),
             obstacle,
+            awaits_vote: self.is_newcomer && self.is_due_a_vote(),
             round_trip: self.round_trip().filter(|time| *time > SLOW_ROUND_TRIP.end),
             ..StateStatus::default()
         };
@@ -76,6 +78,33 @@ impl Driver {
             *old = Route { is_open: true, member, facts };
             is_changed
         });
+    }
+
+    /// Returns whether this node is to become a voter: the group has an absent one, or fewer than it could have.
+    fn is_due_a_vote(&self) -> bool {
+        let may_vote = |node: &Announcement| node.is_durable && node.is_healthy() && !node.is_stopping;
+        let nodes = self.situation().nodes;
+        let wanted = voter_count(nodes.values().filter(|node| may_vote(node)).count());
+        let mut groups = nodes.values().filter_map(|node| node.group.as_ref());
+        if !may_vote(&self.own.announcement) || !groups.any(|group| group.is_quorum || wanted > 1) {
+            return false;
+        }
+
+        let mut voters = self.members(true);
+        voters.retain(|member| member.is_voter);
+        let has_vote = voters.iter().any(|voter| voter.is_reachable && voter.node == self.own.boot.node);
+        !has_vote && (voters.len() < wanted || voters.iter().any(|voter| !voter.is_reachable))
+    }
+
+    /// Returns whether this node has joined a group in its final role, or already serves in a cluster without one.
+    pub(super) fn has_found_its_place(&self) -> bool {
+        let is_member = self.members(true).iter().any(|it| it.is_reachable && it.node == self.own.boot.node);
+        if is_member {
+            return !self.is_due_a_vote();
+        }
+
+        let situation = self.situation();
+        situation.nodes.len() > 1 && situation.has_no_group() && !self.own.announcement.extra.is_strict_node
     }
 
     fn publish_lineage(&self, leader: Option<&Announcement>) {

@@ -149,6 +149,11 @@ impl Roll<'_> {
     }
 }
 
+/// Returns the number of voters that a group with this many durable nodes gets.
+pub(crate) fn voter_count(nodes: usize) -> usize {
+    largest_odd(nodes).unwrap_or(1)
+}
+
 /// Returns the largest allowed number of voters that does not exceed `count`.
 fn largest_odd(count: usize) -> Option<usize> {
     (1..=count.min(VOTERS_MAX)).rfind(|size| size % 2 == 1)
