@@ -443,7 +443,7 @@ impl Provisioner<'_> {
             && let Err(error) = self.provider.stop(worker).await
         {
             log::debug!(%worker, %error, "cannot clean up after a failed start");
-            may_exist = self.traits.has_status || failure.kind == FailureKind::Failed;
+            may_exist = true;
         }
         self.plan.handle_provider_failed(now(), worker, &failure.to_string());
         if !may_exist {
