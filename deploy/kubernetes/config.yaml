@@ -8,7 +8,6 @@ data:
   control.toml: |
     cluster = "media"
     role = "control"
-    listen = "0.0.0.0:7000"
     # The Kubernetes API reports changes immediately. DNS is the fallback if the API is unavailable.
     discover = [
         "phalanx://phalanx-control;discover=kubernetes",

@@ -10,6 +10,7 @@
 mod advertised_address;
 mod cli_output;
 mod cluster;
+mod ipv6;
 mod isolated;
 mod late_network;
 mod node;

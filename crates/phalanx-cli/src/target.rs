@@ -34,7 +34,7 @@ pub(crate) struct Target {
     #[arg(long, value_name = "PATH", env = "PHALANX_SOCKET", hide_env_values = true)]
     socket: Option<LocalPath>,
     /// Address of a control node; requires --cluster and the secret, or a login. Can be repeated
-    #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
+    #[arg(long, value_name = "HOST:PORT")]
     address: Vec<Address>,
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
@@ -165,6 +165,12 @@ impl Target {
         if let Some(cluster) = &self.embedded {
             return cluster.connect().await;
         }
+
+        // `--address` overrides `PHALANX_SOCKET`, which the argument parser cannot tell from the flag.
+        if !self.address.is_empty() && self.flag() == Some("--socket") {
+            return Err(Failure::usage("--address cannot be used with --socket; pass only one of them"));
+        }
+
         let cluster = self.access.cluster.as_deref();
         if self.address.is_empty() {
             if let Some(socket) = &self.socket {

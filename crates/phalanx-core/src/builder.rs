@@ -4,8 +4,9 @@ use phalanx_node_core::internal::Setup;
 use phalanx_transport::Credential;
 
 /// Returns the default settings of a node of this build.
-pub(crate) fn setup(cluster: String, credential: Credential, listen: &str) -> Setup {
-    let mut setup = Setup::new(cluster, credential, listen);
+pub(crate) fn setup(cluster: String, credential: Credential, default_port: u16) -> Setup {
+    let mut setup =
+        Setup::new(cluster, credential, phalanx_node_core::internal::ListenAddress::Wildcard(default_port));
     setup.has_services = cfg!(feature = "services");
     setup
 }
@@ -25,7 +26,7 @@ macro_rules! node_builder {
 
             #[doc = $listen]
             pub fn listen(mut self, address: &str) -> Self {
-                address.clone_into(&mut self.setup.listen);
+                self.setup.listen = address.into();
                 self
             }
 

@@ -113,7 +113,10 @@ pub(crate) fn discover(setup: &mut Setup, peers: impl IntoPeers) {
     let mut addresses = Vec::new();
     match peers.add_to(&mut addresses) {
         Ok(()) if addresses.is_empty() => {}
-        Ok(()) => setup.discover(StaticPeers::new(addresses)),
+        Ok(()) => {
+            setup.peer_hosts.extend(addresses.iter().map(|address| address.host().clone()));
+            setup.discover(StaticPeers::new(addresses));
+        }
         Err(error) => setup.record_error(error),
     }
 }

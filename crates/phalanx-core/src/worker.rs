@@ -18,8 +18,8 @@ use crate::event::events::ClusterEvents;
 use crate::peers;
 use crate::services::{self, WorkerSettings};
 
-/// The default listen address. A worker dials out, so any free port will do.
-const LISTEN: &str = "0.0.0.0:0";
+/// The default port. A worker dials out, so any free one will do.
+const ANY_PORT: u16 = 0;
 
 const FINISH_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -82,7 +82,7 @@ impl Worker {
     /// credential derived from it.
     pub fn builder(cluster: impl Into<String>, credential: impl Into<Credential>) -> WorkerBuilder {
         WorkerBuilder {
-            setup: setup(cluster.into(), credential.into(), LISTEN),
+            setup: setup(cluster.into(), credential.into(), ANY_PORT),
             services: WorkerSettings::default(),
         }
     }
@@ -95,7 +95,7 @@ impl Worker {
     /// other worker can join under its name. To start without the invitation later, use
     /// [`kept_login`](crate::kept_login).
     pub fn invited(login: &Login) -> WorkerBuilder {
-        let mut setup = setup(login.cluster().to_owned(), login.into(), LISTEN);
+        let mut setup = setup(login.cluster().to_owned(), login.into(), ANY_PORT);
         setup.id = Some(login.passport().name.clone());
         setup.login = Some(login.clone());
         if !login.addresses().is_empty() {
@@ -305,7 +305,8 @@ impl Worker {
 
 node_builder!(
     WorkerBuilder,
-    "Sets the address to bind the socket to. The default is `0.0.0.0` with any free port."
+    "Sets the address to bind the socket to. The default is any free port on `0.0.0.0`, or on `[::]` if the machine \
+     has only IPv6 or one of the `peers` is an IPv6 address."
 );
 
 impl WorkerBuilder {

@@ -48,6 +48,7 @@ pub use shared::{certificates::public::*, cluster::Ownership, formation::Formati
 /// The interface for the other Phalanx crates. It is unsupported, and may change in any release.
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::link::interfaces::wildcard_ip;
     pub use crate::link::links::{SharedLinks, is_implausible};
     pub use crate::link::news::EventSink;
     pub use crate::link::release::ControlFeatures;
@@ -58,7 +59,7 @@ pub mod internal {
     pub use crate::runtime::store_writer::StoreWriter;
     pub use crate::runtime::timer::{Alarm, until};
     pub use crate::service::{Reservation, Service, ServiceError, StopPhase};
-    pub use crate::setup::{NodeContext, Setup};
+    pub use crate::setup::{ListenAddress, NodeContext, Setup};
     pub use crate::{builtin_class, metric_definitions};
     pub use phalanx_adapters::internal::{Trust, stream};
     pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};

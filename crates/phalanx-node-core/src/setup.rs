@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use phalanx_base::{Boot, ClusterSeal, Generation, Labels, NodeId, Resources, Role, planted};
+use phalanx_base::{Boot, ClusterSeal, Generation, Host, Labels, NodeId, Resources, Role, planted};
 use phalanx_discovery::{ClusterScope, Discover, DiscoverContext, DynDiscover};
 use phalanx_jobs::internal::Ledger;
 use phalanx_jobs::{
@@ -21,6 +21,7 @@ use crate::config::Config;
 use crate::error::StartError;
 use crate::link::certificate::{CertificateClass, WorkerCertificate};
 use crate::link::host_names::RecordingResolver;
+use crate::link::interfaces::wildcard_ip;
 use crate::link::links::{LinkTable, SharedLinks};
 use crate::link::metrics_handler::{MetricsClass, MetricsHandler};
 use crate::link::name_conflicts::NameConflicts;
@@ -38,6 +39,21 @@ use crate::runtime::store_writer::StoreWriter;
 use crate::runtime::stored;
 use crate::service::{Service, Services};
 
+/// The address to bind a node's socket to.
+#[derive(Debug)]
+pub enum ListenAddress {
+    /// An address that has yet to be parsed.
+    Given(String),
+    /// This port on all interfaces, with IPv6 if the node [needs it](wildcard_ip).
+    Wildcard(u16),
+}
+
+impl From<&str> for ListenAddress {
+    fn from(address: &str) -> Self {
+        Self::Given(address.to_owned())
+    }
+}
+
 /// The settings that a builder has collected. The first error is kept and returned by `start`.
 pub struct Setup {
     cluster: String,
@@ -47,7 +63,9 @@ pub struct Setup {
     /// The node's name, or `None` for the stored one or a random one.
     pub id: Option<NodeId>,
     /// The address to bind the socket to.
-    pub listen: String,
+    pub listen: ListenAddress,
+    /// The hosts of the static peers, which may make a wildcard address one of IPv6.
+    pub peer_hosts: Vec<Host>,
     /// The address at which other machines reach the node's tasks, or `None` to detect it.
     pub task_address: Option<IpAddr>,
     /// The labels of the node's worker.
@@ -120,13 +138,14 @@ phalanx_base::opaque_debug!(NodeContext);
 
 impl Setup {
     /// Creates the default settings for a node of `cluster`.
-    pub fn new(cluster: String, credential: Credential, listen: &str) -> Self {
+    pub fn new(cluster: String, credential: Credential, listen: impl Into<ListenAddress>) -> Self {
         Self {
             cluster,
             credential,
             login: None,
             id: None,
-            listen: listen.to_owned(),
+            listen: listen.into(),
+            peer_hosts: Vec::new(),
             task_address: None,
             labels: Labels::default(),
             resources: Resources::new(),
@@ -183,8 +202,11 @@ impl Setup {
         if !self.credential.may_be(role) {
             return Err(StartError::Role { role });
         }
-        let listen: SocketAddr =
-            self.listen.parse().map_err(|_| StartError::Listen { given: self.listen.clone() })?;
+
+        let listen = match self.listen {
+            ListenAddress::Given(given) => given.parse().map_err(|_| StartError::Listen { given })?,
+            ListenAddress::Wildcard(port) => SocketAddr::new(wildcard_ip(&self.peer_hosts), port),
+        };
         let environment = self.environment.map_or_else(Environment::real, Ok).map_err(StartError::Runtime)?;
         let ledger = ledger(&environment, &self.resources, self.devices)?;
         let spawn = Arc::new(NodeSpawn::new(environment.spawn.clone()));

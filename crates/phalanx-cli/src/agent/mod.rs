@@ -25,6 +25,7 @@ mod probe;
 mod program;
 mod provision;
 mod reload;
+mod removal;
 mod scratch;
 mod secrets;
 mod signals;
@@ -55,6 +56,7 @@ pub(crate) use personal::{Personal, current_directory, docker_socket};
 use probe::Probe;
 pub(crate) use provision::check_slurm_options;
 use reload::Reload;
+use removal::Removal;
 pub(crate) use scratch::Scratch;
 use secrets::SecretFile;
 use signals::Signals;
@@ -96,6 +98,7 @@ pub(crate) fn check(settings: &Settings) -> Result<(), Failure> {
 /// Runs a node until it is asked to leave, stops on its own, or fails.
 pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failure> {
     let filter = log::start(&settings.log)?;
+    let removal = Removal::check(&settings)?;
     memory::protect();
     files::raise_limit();
     let (secrets, credential, warning) = SecretFile::open(&settings)?;
@@ -150,7 +153,16 @@ pub(crate) async fn run(settings: Settings, source: Source) -> Result<(), Failur
     };
     systemd_task.abort();
     provisioning.iter().for_each(JoinHandle::abort);
-    let result = shut_down(&node, reason, &mut signals).await;
+
+    let has_stopped = matches!(reason, ShutdownReason::NodeStopped);
+    let mut result = shut_down(&node, reason, &mut signals).await;
+    if let Some(removal) = removal
+        && has_stopped
+        && node.was_removed().await
+    {
+        result = Err(removal.record());
+    }
+
     probe_task.iter().chain(&http_task).chain(&dns_task).for_each(JoinHandle::abort);
     server.close().await;
     traces.close().await;
@@ -172,7 +184,7 @@ async fn claim(settings: &Settings) -> Result<(Socket, Option<HostFile>), Failur
 
 /// Returns the addresses at which other login nodes may reach a control node.
 fn own_addresses(settings: &Settings) -> Vec<Address> {
-    let listen = settings.listen.unwrap_or_else(|| SocketAddr::from(([0; 4], Address::DEFAULT_PORT)));
+    let listen = settings.listen_address();
     let mut addresses = settings.advertise.clone();
     if listen.ip().is_unspecified() {
         addresses.extend(format!("{}:{}", own_name(), listen.port()).parse::<Address>());

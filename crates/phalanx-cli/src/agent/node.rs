@@ -64,9 +64,7 @@ macro_rules! configure {
         if let Some(node) = &$settings.node {
             builder = builder.id(node.as_str());
         }
-        if let Some(listen) = $settings.listen {
-            builder = builder.listen(&listen.to_string());
-        }
+        builder = builder.listen(&$settings.listen_address().to_string());
         for address in &$settings.discover {
             builder = builder.discover(address.clone().strategy().map_err(Failure::usage)?);
         }
@@ -195,11 +193,17 @@ impl Node {
         }
     }
 
+    /// Returns whether the node has stopped because an operator has removed it.
+    pub(super) async fn was_removed(&self) -> bool {
+        let Self::Control(control) = self else { return false };
+        timeout(REASON_TIMEOUT, was_expelled(control.subscribe_since(0))).await == Ok(true)
+    }
+
     /// Returns a message that explains why the node stopped on its own.
     pub(super) async fn reason(&self) -> String {
-        let (panic, events) = match self {
-            Self::Control(control) => (control.panic(), control.subscribe_since(0)),
-            Self::Worker(worker) => (worker.panic(), worker.subscribe_since(0)),
+        let panic = match self {
+            Self::Control(control) => control.panic(),
+            Self::Worker(worker) => worker.panic(),
         };
         if let Some(message) = panic {
             return format!(
@@ -207,7 +211,7 @@ impl Node {
                  this as a bug in phalanx"
             );
         }
-        if timeout(REASON_TIMEOUT, was_expelled(events)).await == Ok(true) {
+        if self.was_removed().await {
             "this node was removed from the cluster: restart it to rejoin".to_owned()
         } else {
             "the node stopped: it was removed from the cluster, or replaced by a newer run of the same \

@@ -53,7 +53,7 @@ pub(crate) const KEYS: &[Key] = &[
         "IP:PORT",
         None,
         "Address to listen on; defaults to 0.0.0.0:7000 for a control node, and to any free port for a \
-         worker",
+         worker. A node that needs IPv6 uses [::] instead",
     ),
     many(
         "advertise",
@@ -98,6 +98,12 @@ pub(crate) const KEYS: &[Key] = &[
         "BOOL",
         Some("false"),
         "Make a control node without cluster state wait for it, and make a new cluster strict",
+    ),
+    one(
+        "stay-removed",
+        "BOOL",
+        Some("false"),
+        "Make a control node that was removed exit with 2, and refuse to start again with its data directory",
     ),
     one(
         "state-quota",
@@ -293,6 +299,12 @@ pub(crate) const KEYS: &[Key] = &[
         "BYTES",
         Some("64MiB"),
         "Maximum size of the messages queued for an MQTT client",
+    ),
+    one(
+        "mqtt-session-expiry-max",
+        "DURATION",
+        Some("7d"),
+        "Maximum time for which the session of a disconnected MQTT client is kept",
     ),
     one(
         "mqtt-packet-bytes-max",

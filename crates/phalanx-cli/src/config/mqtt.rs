@@ -158,6 +158,7 @@ fn limits(reader: &mut Reader<'_>) -> MqttLimits {
         }
     }
     limits.window = u16::try_from(window).unwrap_or(u16::MAX);
+    limits.session_expiry_max = reader.duration("mqtt-session-expiry-max");
     limits
 }
 
@@ -214,6 +215,8 @@ mod tests {
         assert_eq!(none.limits, MqttLimits::default());
         let limits = read(&[("mqtt-queue-bytes-max", "1MiB"), ("mqtt-in-flight-max", "100")]).unwrap().limits;
         assert_eq!((limits.queue_bytes_max, limits.window), (1 << 20, 100));
+        let limits = read(&[("mqtt-session-expiry-max", "30d")]).unwrap().limits;
+        assert_eq!(limits.session_expiry_max.as_secs(), 30 * 86_400);
         for key in ["mqtt", "mqtt-websocket"] {
             let open = read(&[(key, "127.0.0.1:1883"), ("mqtt-open", "true")]).unwrap();
             assert!(open.is_open && open.plain.tcp.xor(open.plain.websocket).is_some());

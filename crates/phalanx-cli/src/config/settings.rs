@@ -55,6 +55,7 @@ pub(crate) struct Settings {
     /// When a temporary worker started, and when it must stop. No key sets this.
     pub(crate) period: Option<std::ops::Range<tokio::time::Instant>>,
     pub(crate) strict_state: bool,
+    pub(crate) stays_removed: bool,
     pub(crate) state_quota: Option<u64>,
     pub(crate) store_files: Option<u64>,
     pub(crate) peer_transfers: bool,
@@ -164,6 +165,18 @@ impl Reader<'_> {
 }
 
 impl Settings {
+    /// Returns the address that the node listens on, which may be the default one.
+    pub(crate) fn listen_address(&self) -> SocketAddr {
+        if let Some(address) = self.listen {
+            return address;
+        }
+
+        let discovered = self.discover.iter().flat_map(StrategyAddress::hosts).map(|(host, _)| host);
+        let hosts = Vec::from_iter(discovered.chain(self.advertise.iter().map(Address::host)).cloned());
+        let port = if self.role == Role::Control { Address::DEFAULT_PORT } else { 0 };
+        SocketAddr::new(phalanx_node_core::internal::wildcard_ip(&hosts), port)
+    }
+
     /// Builds the settings from the configuration layers.
     ///
     /// # Errors
@@ -223,6 +236,7 @@ impl Settings {
             is_scratch: false,
             period: None,
             strict_state: reader.one_or("strict-state", false),
+            stays_removed: reader.one_or("stay-removed", false),
             state_quota: read_state_quota(&mut reader),
             store_files: read_store_files(&mut reader, role),
             peer_transfers: reader.one_or("peer-transfers", false),

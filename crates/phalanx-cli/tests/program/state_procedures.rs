@@ -162,3 +162,36 @@ fn fork_is_resolved_in_favor_of_the_side_without_a_leader() {
     c1.cli(&["snapshot", "restore", conflicts["conflicts"][0]["value"].as_str().unwrap()]).exits_with(0);
     assert_eq!(job_counts(&c1), json!({"right": 1, "wrong": 1}));
 }
+
+#[test]
+fn nodes_are_wiped_in_turn_as_soon_as_each_is_ready() {
+    let (env, agents) = start_three();
+    let mut agents = Vec::from(agents);
+
+    for node in ["c1", "c2", "c3"] {
+        drop(agents.remove(0));
+        fs::remove_dir_all(env.path(&format!("{node}.data"))).unwrap();
+
+        let agent = start(&env, node, agents.first());
+        agent.cli(&["status", "--ready", "--wait", "1m"]).exits_with(0);
+        agents.push(agent);
+    }
+
+    wait_for_voters(&agents[0], 3);
+    assert_eq!(job_counts(&agents[0]), json!({"web": 1}));
+}
+
+#[test]
+fn removed_node_refuses_to_start_until_its_record_is_deleted() {
+    let mut env = TestEnv::new();
+    env.variables.push(("PHALANX_STAY_REMOVED", "true".to_owned()));
+    let (c1, [_c2, mut c3]) = crate::state::start_group(&env, ["c1", "c2", "c3"]);
+
+    c1.cli(&["remove", "c3"]).exits_with(0);
+    c3.exits_with(2);
+    env.agent("c3", &[]).exits_with(2);
+
+    fs::remove_file(env.path("c3.data/removed")).unwrap();
+    let _c3 = env.agent("c3", &["--discover", &c1.listen()]);
+    wait_for_voters(&c1, 3);
+}

@@ -14,9 +14,6 @@ use crate::event::event_log::EventLog;
 use crate::services::{self, ControlSettings};
 use crate::worker_list::WorkerList;
 
-/// The default listen address of a control node: all interfaces, port 7000.
-const LISTEN: &str = "0.0.0.0:7000";
-
 /// A builder that configures and starts a [`Control`] node.
 ///
 /// # Examples
@@ -49,14 +46,18 @@ impl Control {
     /// Returns a builder for a control node of the named cluster, which authenticates with `secret`.
     pub fn builder(cluster: impl Into<String>, secret: impl Into<Credential>) -> ControlBuilder {
         ControlBuilder {
-            setup: setup(cluster.into(), secret.into(), LISTEN),
+            setup: setup(cluster.into(), secret.into(), phalanx_base::Address::DEFAULT_PORT),
             options: ControlOptions { service_work: services::WORK, ..ControlOptions::default() },
             services: ControlSettings::default(),
         }
     }
 }
 
-node_builder!(ControlBuilder, "Sets the address to bind the socket to. Defaults to `0.0.0.0:7000`.");
+node_builder!(
+    ControlBuilder,
+    "Sets the address to bind the socket to. Defaults to `0.0.0.0:7000`, or to `[::]:7000` if the machine has only \
+     IPv6 or one of the `peers` is an IPv6 address."
+);
 
 impl ControlBuilder {
     /// Sets the addresses at which other nodes reach this one, in order of preference. Defaults to the listen

@@ -119,7 +119,7 @@ pub(super) async fn forget_workers(node: Arc<Node>, mut workers: mpsc::Receiver<
 async fn end_when_expelled(mut events: Events, node: Arc<Node>) {
     while let Some(event) = events.next().await {
         if event == MemberEvent::Expelled {
-            tracing::error!(node = %node.boot, "this node was removed from the cluster; restart it to rejoin");
+            tracing::error!(node = %node.boot, "this node was removed from the cluster");
             return node.end();
         }
     }

@@ -7,6 +7,7 @@ pub(crate) mod advertised;
 pub(crate) mod certificate;
 pub(crate) mod counts;
 pub(crate) mod host_names;
+pub(crate) mod interfaces;
 pub(crate) mod links;
 pub(crate) mod metrics_handler;
 pub(crate) mod name_conflicts;

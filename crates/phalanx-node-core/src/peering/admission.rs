@@ -331,7 +331,8 @@ mod tests {
         let secret = secret();
         let start = async |listen: SocketAddr, environment| {
             let mut setup = setup(&secret, "c");
-            (setup.listen, setup.environment) = (listen.to_string(), Some(environment));
+            (setup.listen, setup.environment) =
+                (crate::setup::ListenAddress::Given(listen.to_string()), Some(environment));
             control(setup).await
         };
         let ahead = Environment { wall_clock: Arc::new(Ahead), ..Environment::real().unwrap() };

@@ -83,7 +83,7 @@ pub(crate) struct Arguments {
     /// Name of the cluster [default: main]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// Address for the control node to listen on [default: 0.0.0.0:7000]
+    /// Address for the control node to listen on [default: 0.0.0.0:7000, or [::]:7000 if it needs IPv6]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
     /// Address at which other machines reach this control node [default: detected]

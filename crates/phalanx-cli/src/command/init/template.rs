@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use phalanx::{Address, NodeId, Role};
+use phalanx_node_core::internal::wildcard_ip;
 use phalanx_operator::forms::Size;
 
 use crate::command::join_line::Allowance;
@@ -61,7 +62,10 @@ impl Template<'_> {
                  {store}\n"
             );
         }
-        let listen = self.listen.unwrap_or_else(|| SocketAddr::from(([0; 4], Address::DEFAULT_PORT)));
+
+        let hosts = Vec::from_iter(self.peers.iter().chain(self.advertise).map(|it| it.host().clone()));
+        let listen =
+            self.listen.unwrap_or_else(|| SocketAddr::new(wildcard_ip(&hosts), Address::DEFAULT_PORT));
         let advertise = match self.advertise {
             [] => "# advertise = [\"control-1.example.org:7000\"]".to_owned(),
             addresses => format!("advertise = {}", list(addresses)),

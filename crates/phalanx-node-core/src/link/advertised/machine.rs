@@ -1,18 +1,11 @@
-//! Queries the kernel for this machine's addresses, without sending any packets.
+//! The addresses at which this machine can be reached.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 
-#[cfg(target_os = "linux")]
-use phalanx_base::sorted::SharedSort;
 use phalanx_base::sorted::SortedSet;
 
-/// Addresses from the documentation ranges (RFC 5737, RFC 3849), for finding the default route. Connecting a
-/// UDP socket only selects a route.
-const ANYWHERE: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
-
-/// An arbitrary port for route lookups. Nothing is sent to it.
-const PORT: u16 = 9;
+pub(super) use crate::link::interfaces::is_advertisable;
+use crate::link::interfaces::{ANYWHERE, default_source, interfaces, source};
 
 /// A snapshot of the addresses at which this machine can be reached.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -30,8 +23,8 @@ impl Machine {
         }
         let listed = interfaces();
         let first = |anywhere: IpAddr| {
-            let routed = source(SocketAddr::new(anywhere, PORT)).filter(is_advertisable);
-            routed.or_else(|| listed.iter().copied().find(|ip| ip.is_ipv4() == anywhere.is_ipv4()))
+            default_source(anywhere)
+                .or_else(|| listed.iter().copied().find(|ip| ip.is_ipv4() == anywhere.is_ipv4()))
         };
         let families = ANYWHERE.into_iter().filter(|anywhere| anywhere.is_ipv4() || local.is_ipv6());
         let defaults: Vec<IpAddr> = families.filter_map(first).collect();
@@ -58,50 +51,10 @@ impl Machine {
     }
 }
 
-/// Whether an address means the same on other machines, unlike a loopback, unspecified, multicast or IPv6
-/// link-local one.
-pub(super) fn is_advertisable(ip: &IpAddr) -> bool {
-    let is_link_local = matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local());
-    !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast() || is_link_local)
-}
-
-/// Returns the source address that the kernel would use to send to `to`.
-fn source(to: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(to).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-/// Returns the addresses of all interfaces that are up, those with a carrier first. Otherwise the kernel's
-/// order is kept, which has the machine's own interfaces before those of containers.
-#[cfg(target_os = "linux")]
-fn interfaces() -> Vec<IpAddr> {
-    use nix::net::if_::InterfaceFlags;
-
-    let Ok(listed) = nix::ifaddrs::getifaddrs() else { return Vec::new() };
-    let mut found: Vec<(bool, IpAddr)> = listed
-        .filter(|interface| interface.flags.contains(InterfaceFlags::IFF_UP))
-        .filter_map(|interface| {
-            let address = interface.address?;
-            let v4 = address.as_sockaddr_in().map(|v4| IpAddr::V4(v4.ip()));
-            let ip = v4.or_else(|| address.as_sockaddr_in6().map(|v6| IpAddr::V6(v6.ip())))?;
-            Some((!interface.flags.contains(InterfaceFlags::IFF_RUNNING), ip))
-        })
-        .filter(|(_, ip)| is_advertisable(ip))
-        .collect();
-    found.shared_sort_by_key(|(is_unplugged, _)| *is_unplugged);
-    found.into_iter().map(|(_, ip)| ip).collect()
-}
-
-/// Returns no addresses. On systems other than Linux, only route lookups are used.
-#[cfg(not(target_os = "linux"))]
-fn interfaces() -> Vec<IpAddr> {
-    Vec::new()
-}
-
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv6Addr;
+
     use super::*;
 
     #[test]
