@@ -6,14 +6,14 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{NodeId, NodeStatus};
 use phalanx_placement::{LabelPath, Metrics, Preferences, Ranking, Requirements, WorkerView, choose};
 
-use super::Keeper;
+use super::{Inventory, Keeper};
 use crate::name::SetName;
 use crate::policy::Policy;
 use crate::replica_set::Orders;
-use crate::shard::{Part, PartOf};
 
 /// Rebalancing moves a replica to a worker only if that fills at most this fraction of the worker's capacity.
-/// A higher fill level is allowed if the worker that gives up the replica is fuller still.
+/// A higher fill level is allowed if the worker that gives up the replica is fuller still, as long as
+/// the receiver does not become nearly full.
 const SHARING_FULLNESS_MAX: f64 = 0.5;
 
 /// A worker that has used this fraction of its capacity gives replicas to emptier workers, whatever its share.
@@ -33,6 +33,8 @@ pub(super) struct WorkerChooser<'k> {
     least_load: f64,
     /// The capacity of the largest such worker.
     largest_bytes: u64,
+    /// Whether shards of the set were moving at the start of the round, so that the workers' fullness is transient.
+    is_moving: bool,
     random: u64,
 }
 
@@ -42,8 +44,10 @@ struct Candidate<'k> {
     metrics: Metrics,
     /// The worker's free capacity in bytes.
     free: u64,
-    /// The size of this data set's replicas that are moving off the worker.
-    leaving_bytes: u64,
+    /// The size of the replicas that this round has moved off the worker. They are deleted only later.
+    freed_bytes: u64,
+    /// The size of all replicas on the worker, divided by that of this data set's.
+    set_factor: f64,
     /// The worker's number of replicas, including those assigned in this round.
     replicas: u32,
     /// The number of this data set's replicas that are on the worker.
@@ -55,11 +59,6 @@ impl Candidate<'_> {
     /// Returns the used fraction of the worker's capacity after it has stored `bytes` more.
     fn fullness(&self, bytes: u64) -> f64 {
         1.0 - self.free.saturating_sub(bytes) as f64 / self.bytes_max.max(1) as f64
-    }
-
-    /// Returns the used fraction of the worker's capacity once the moving replicas have left it.
-    fn lasting_fullness(&self) -> f64 {
-        self.fullness(0) - self.leaving_bytes as f64 / self.bytes_max.max(1) as f64
     }
 
     /// Returns the number of this data set's replicas per byte of capacity, after `added` more.
@@ -74,20 +73,16 @@ fn is_far_below(load: f64, other: f64) -> bool {
     load * 4.0 < other * 3.0
 }
 
-/// Returns the size of the former replicas of a set that each worker still stores.
-fn leaving_bytes<'a>(
-    coordinator: &Keeper,
-    set: &SetName,
-    shard_configs: &'a [Orders],
-) -> SortedMap<&'a NodeId, u64> {
-    let mut leaving = SortedMap::new();
-    for (part, shard_config) in Part::all().zip(shard_configs) {
-        for worker in &shard_config.places.former {
-            let size = coordinator.size(&PartOf { set: set.clone(), part }, worker).unwrap_or_default();
-            *leaving.entry(worker).or_default() += size.disk_bytes();
+/// Returns the size of all replicas on a worker, divided by that of one set's.
+fn set_factor(inventory: &Inventory, set: &SetName) -> f64 {
+    let (mut all, mut own) = (0, 0);
+    for (shard_id, (_, size)) in &inventory.replicas {
+        all += size.disk_bytes();
+        if shard_id.set == *set {
+            own += size.disk_bytes();
         }
     }
-    leaving
+    if own == 0 { 1.0 } else { all as f64 / own as f64 }
 }
 
 impl<'k> WorkerChooser<'k> {
@@ -102,7 +97,6 @@ impl<'k> WorkerChooser<'k> {
         for worker in shard_configs.iter().flat_map(|shard_config| &shard_config.places.present) {
             *shares.entry(worker).or_default() += 1;
         }
-        let leaving = leaving_bytes(coordinator, set, shard_configs);
 
         let may_store = |worker: &&super::DataWorker| {
             worker.status == NodeStatus::Ready && !policy.avoided.contains(&worker.node)
@@ -117,7 +111,8 @@ impl<'k> WorkerChooser<'k> {
                 worker,
                 metrics,
                 free: inventory.free(),
-                leaving_bytes: leaving.get(&worker.node).copied().unwrap_or_default(),
+                freed_bytes: 0,
+                set_factor: set_factor(inventory, set),
                 replicas,
                 share,
                 bytes_max: inventory.bytes_max,
@@ -135,6 +130,7 @@ impl<'k> WorkerChooser<'k> {
         Self {
             least_load: allowed.clone().map(|it| it.load(1)).fold(f64::INFINITY, f64::min),
             largest_bytes: allowed.map(|it| it.bytes_max).max().unwrap_or_default(),
+            is_moving: shard_configs.iter().any(|shard_config| !shard_config.places.former.is_empty()),
             candidates,
             spread: policy.spread.clone(),
             requirements: Requirements { selector: policy.selector.clone(), ..Requirements::default() },
@@ -184,16 +180,18 @@ impl<'k> WorkerChooser<'k> {
         let is_excluded = !self.requirements.selector.matches(&holder.worker.labels);
         let crowded = crowd(holder);
         let load = holder.load(0);
-        let fullness = holder.lasting_fullness();
-        let needs_relief = fullness > NEARLY_FULL && bytes > 0;
+        let fullness = holder.fullness(0) - holder.freed_bytes as f64 / holder.bytes_max.max(1) as f64;
+        let needs_relief = fullness > NEARLY_FULL && bytes > 0 && !self.is_moving;
         if !is_excluded && crowded == 0 && !needs_relief && !is_far_below(self.least_load, load) {
             return None;
         }
 
-        let fullness_max = fullness.max(SHARING_FULLNESS_MAX);
+        // The coordinators of the worker's other sets see the same reports, and move as large a part of theirs.
+        let expected_bytes = (bytes as f64 * holder.set_factor) as u64;
+        let fullness_max = fullness.clamp(SHARING_FULLNESS_MAX, NEARLY_FULL - FULLNESS_MARGIN);
         let is_better = |it: &Candidate<'k>| {
-            let evens_out = (is_far_below(it.load(1), load) && it.fullness(bytes) <= fullness_max)
-                || (needs_relief && it.fullness(bytes) + FULLNESS_MARGIN < fullness);
+            let evens_out = (is_far_below(it.load(1), load) && it.fullness(expected_bytes) <= fullness_max)
+                || (needs_relief && it.fullness(expected_bytes) + FULLNESS_MARGIN < fullness);
             // A worker without the label is not known to be in another zone.
             let spreads = crowd(it) < crowded && zone(it).is_some();
             let keeps_spread = crowd(it) <= crowded && (zone(it).is_some() || spread.is_none());
@@ -203,8 +201,8 @@ impl<'k> WorkerChooser<'k> {
 
         let holder = &mut self.candidates[index];
         holder.share = holder.share.saturating_sub(1);
-        holder.leaving_bytes += bytes;
-        self.assign(&chosen, bytes);
+        holder.freed_bytes += expected_bytes;
+        self.assign(&chosen, expected_bytes);
         Some(chosen)
     }
 

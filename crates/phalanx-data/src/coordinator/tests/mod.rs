@@ -19,6 +19,8 @@ struct Cluster {
     policy: Policy,
     shard_configs: Vec<Orders>,
     workers: SortedMap<NodeId, (DataWorker, Disk)>,
+    /// The number of further sets that always have the same entries and replicas.
+    twins: u64,
 }
 
 /// A worker's model disk. Each replica's entries are a set of numbers.
@@ -56,6 +58,7 @@ impl Cluster {
             policy,
             shard_configs: vec![Orders::default(); usize::from(crate::PARTS)],
             workers: SortedMap::new(),
+            twins: 0,
         };
         (0..workers).for_each(|number| cluster.add(number));
         cluster
@@ -86,14 +89,17 @@ impl Cluster {
                     orders: shard_config.clone(),
                     size: size_of_entries(entries),
                 };
+            let mut reports = Vec::from_iter(disk.replicas.iter().map(report));
+            for twin in 0..self.twins {
+                for mut report in disk.replicas.iter().map(report) {
+                    report.of.set = format!("twin-{twin}").parse().unwrap();
+                    reports.push(report);
+                }
+            }
+
             let bytes_max = disk.bytes_max.unwrap_or(1 << 30);
-            let bytes = if disk.is_full { bytes_max } else { disk.bytes() };
-            self.coordinator.handle_report(
-                node,
-                disk.replicas.iter().map(report).collect(),
-                bytes,
-                bytes_max,
-            );
+            let bytes = if disk.is_full { bytes_max } else { disk.bytes() * (1 + self.twins) };
+            self.coordinator.handle_report(node, reports, bytes, bytes_max);
             let state = |shard_id: &PartOf| {
                 (shard_id.clone(), (ReplicaState::InSync, u64::from(disk.damaged.contains(shard_id))))
             };

@@ -108,3 +108,18 @@ fn shards_leave_a_worker_that_their_growth_has_nearly_filled() {
     let entries = Vec::from_iter((0..).filter(is_on_first).take(1_400));
     fill(&mut cluster, entries.into_iter());
 }
+
+#[test]
+fn sets_that_relieve_the_same_worker_come_to_rest() {
+    let mut cluster = uneven_cluster(2, &[2_000, 3_000, 4_000, 3_000]);
+    cluster.twins = 5;
+    (0..770).for_each(|entry| cluster.write(entry));
+
+    let first = &mut cluster.workers.values_mut().next().unwrap().1;
+    first.bytes_max = Some(first.bytes() * 6);
+    cluster.rebalance();
+
+    for (node, (_, disk)) in &cluster.workers {
+        assert!(disk.bytes() * 6 * 10 < disk.bytes_max.unwrap() * 9, "{node} is nearly full");
+    }
+}
