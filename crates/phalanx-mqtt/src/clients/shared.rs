@@ -16,8 +16,10 @@ use crate::access::Readable;
 pub(super) struct ShareState {
     /// The assigned messages that have not been sent yet.
     queue: VecDeque<Shared>,
-    /// The messages in flight that return to their groups if the connection ends, by packet ID.
-    sent: SortedMap<u16, Sent>,
+    /// The shared subscription through which each unacknowledged QoS 1 message was delivered, by packet ID.
+    sent: SortedMap<u16, Filter>,
+    /// The QoS 2 messages in the chunk of output that is being built for a durable session.
+    handovers: Vec<Handover>,
     /// Whether the client is queued in `Clients::members`, because its capacity for share group messages may
     /// have changed and has yet to be reported.
     is_dirty: bool,
@@ -28,14 +30,13 @@ pub(super) struct ShareState {
     denied: SortedSet<Filter>,
 }
 
+/// A QoS 2 message that passes from its share group to a durable session. One transaction stores it in the session's
+/// record and reports it as consumed, so that a crash neither loses it nor gives it to a second member.
 #[derive(Debug)]
-struct Sent {
-    group: Filter,
+pub(super) struct Handover {
+    pub(super) group: Filter,
     /// The group's own reference to the message. A stored group counts the message as consumed once it is dropped.
-    message: Arc<Message>,
-    /// For QoS 2, the version of the durable session from which the message belongs to that session. The client
-    /// does not get the message before that version is saved.
-    handover_version: Option<u64>,
+    pub(super) message: Arc<Message>,
 }
 
 impl Clients {
@@ -209,37 +210,38 @@ impl Client {
             return true;
         }
 
-        let message = delivery.message.clone();
-        if is_once {
-            delivery.message = Arc::new(Message::clone(&message));
-        }
+        // A QoS 2 message that a member may have received never goes to another [MQTT-4.8.2-4, MQTT-4.8.2-5].
+        let handover = is_once.then(|| {
+            let own = Arc::new(Message::clone(&delivery.message));
+            std::mem::replace(&mut delivery.message, own)
+        });
+
         let id = self.window.next_id();
         let before = self.window.len();
         self.put(now, out, delivery, counters);
 
-        // A QoS 2 message that a member may have received never goes to another [MQTT-4.8.2-4, MQTT-4.8.2-5].
-        let handover_version =
-            if is_once { self.durable.as_ref().map(|state| state.version()) } else { None };
         if self.window.len() > before
-            && (!is_once || handover_version.is_some())
             && let Some(sharing) = &mut self.sharing
         {
-            sharing.sent.insert(id, Sent { group, message, handover_version });
+            match handover {
+                Some(message) if self.durable.is_some() => {
+                    sharing.handovers.push(Handover { group, message })
+                }
+                Some(_) => {}
+                None => _ = sharing.sent.insert(id, group),
+            }
         }
         true
     }
 
-    /// Returns whether the QoS 1 message in flight with this packet ID belongs to a share group, and not to the session.
+    /// Returns whether the message in flight with this packet ID still belongs to a share group.
     pub(super) fn is_shared(&self, id: u16) -> bool {
-        let sent = self.sharing.as_ref().and_then(|sharing| sharing.sent.get(&id));
-        sent.is_some_and(|sent| sent.handover_version.is_none())
+        self.sharing.as_ref().is_some_and(|sharing| sharing.sent.contains_key(&id))
     }
 
-    /// Takes the QoS 2 messages over from their groups that the session's record has as of `version`.
-    pub(super) fn take_over_shared(&mut self, version: u64, members: &mut Vec<SubscriberId>) {
-        let Some(sharing) = &mut self.sharing else { return };
-        sharing.sent.retain(|_, sent| sent.handover_version.is_none_or(|needed| needed > version));
-        self.mark_capacity_changed(members);
+    /// Takes the QoS 2 messages that a durable session has got from its share groups since the last call.
+    pub(super) fn take_handovers(&mut self) -> Vec<Handover> {
+        self.sharing.as_mut().map(|sharing| std::mem::take(&mut sharing.handovers)).unwrap_or_default()
     }
 
     /// Stops tracking a message of a shared subscription once the client has acknowledged it.
@@ -254,8 +256,8 @@ impl Client {
         let Some(sharing) = &mut self.sharing else { return Vec::new() };
         let mut sent = std::mem::take(&mut sharing.sent);
         let mut returned = Vec::new();
-        for (id, _) in self.window.take(|id| sent.contains_key(&id)) {
-            returned.extend(sent.remove(&id).map(|sent| (sent.group, sent.message)));
+        for (id, delivery) in self.window.take(|id| sent.contains_key(&id)) {
+            returned.extend(sent.remove(&id).map(|group| (group, delivery.message)));
         }
         returned.extend(sharing.queue.drain(..).map(|shared| (shared.group, shared.delivery.message)));
         returned

@@ -437,6 +437,25 @@ fn offline_session_that_fills_the_log_loses_only_its_own_oldest_messages() {
 }
 
 #[test]
+fn offline_sessions_lose_unacknowledged_messages_instead_of_blocking_publishers() {
+    let mut world = World::new(1);
+    let (publisher, _) = world.join(0, transient("p"));
+    for id in ["a", "b", "c", "d"] {
+        let phone = world.subscriber(0, persistent(id), id, Qos::AtLeastOnce);
+        for _ in 0..20 {
+            let picture = once(id, "x".repeat(20_000), 1);
+            assert_eq!(world.exchange(0, publisher, picture), [ServerPacket::PubAck(1, 0)], "{id}");
+        }
+        world.node(0).lose(phone);
+        world.settle();
+    }
+
+    let dropped = world.node(0).clients.find("a").unwrap().dropped as usize;
+    let (phone, _) = world.join(0, persistent("a"));
+    assert!(dropped > 0 && world.node(0).texts(phone).len() == 20 - dropped, "{dropped}");
+}
+
+#[test]
 fn long_backlog_survives_a_short_absence() {
     let mut settings = ClientSettings::default();
     settings.queue_messages_max = 3;
@@ -461,16 +480,21 @@ fn connected_session_that_fills_the_log_is_held_back_alone() {
     let mut world = World::new(1);
     world.subscriber(0, Connect { receive_maximum: 1, ..persistent("viewer") }, "#", Qos::AtLeastOnce);
     world.offline_subscriber("siren", "alarm");
+    world.offline_subscriber("till", "orders");
+    (0..100).for_each(|number| world.offline_subscriber(&format!("idle-{number}"), "nothing"));
     let (publisher, _) = world.join(0, transient("p"));
+    world.exchange(0, publisher, once("orders", "x".repeat(20_000), 1));
+
     let accepts = |world: &mut World, topic, bytes| {
         world.exchange(0, publisher, once(topic, "x".repeat(bytes), 1)) != [ServerPacket::PubAck(1, 0x97)]
     };
-    assert_eq!((0..60).filter(|_| accepts(&mut world, "camera", 20_000)).count(), 46);
+    assert_eq!((0..60).filter(|_| accepts(&mut world, "camera", 20_000)).count(), 45);
+    assert_eq!(world.node(0).clients.find("till").unwrap().dropped, 0);
     assert!(accepts(&mut world, "alarm", 4));
     assert_eq!(["viewer", "siren"].map(|id| world.node(0).clients.find(id).unwrap().is_held), [true, false]);
     world.join(0, transient("viewer"));
     world.advance_secs(1);
-    assert!(accepts(&mut world, "camera", 20_000) && world.log_bytes() < 1_000);
+    assert!(accepts(&mut world, "camera", 20_000) && world.log_bytes() < 21_000);
 }
 
 #[test]

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use phalanx_mqtt::{Connect, ConnectionId, Packet};
+use phalanx_mqtt::{Connect, ConnectionId, Packet, Subscribe};
 use phalanx_topics::Qos;
 
-use crate::kit::{ack, numbered, persistent, transient};
+use crate::kit::{ack, numbered, persistent, transient, wanted};
 use crate::packets::ServerPacket;
 use crate::world::{World, once};
 
@@ -83,26 +83,43 @@ fn qos_2_message_stays_with_its_member_through_a_lost_connection_and_a_crash() {
 }
 
 #[test]
-fn qos_2_message_returns_to_its_group_if_the_member_leaves_before_it_is_sent() {
-    let mut world = World::new(1);
-    let member = world.subscriber(0, persistent("m"), GROUP, Qos::ExactlyOnce);
-    let (publisher, _) = world.join(0, transient("p"));
-    world.node(0).send(publisher, Packet::Publish(numbered("q", "1", Qos::ExactlyOnce, 1)));
+fn qos_2_message_reaches_one_member_whenever_its_node_crashes() {
+    for commits in 1..=5 {
+        let mut world = World::new(1);
+        world.subscriber(0, persistent("m"), GROUP, Qos::ExactlyOnce);
+        let (publisher, _) = world.join(0, transient("p"));
+        world.node(0).send(publisher, Packet::Publish(numbered("q", "1", Qos::ExactlyOnce, 1)));
+        for _ in 0..commits {
+            world.follow(0);
+            world.commit(0);
+        }
+        world.restart(0);
 
-    // The message waits for the write that gives it a packet ID.
-    while world.node(0).clients.find("m").unwrap().in_flight == 0 {
-        world.commit(0);
-        world.follow(0);
+        let (other, _) = world.join(0, persistent("other"));
+        let filters = vec![wanted(GROUP, Qos::ExactlyOnce)];
+        world.node(0).send(other, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
+        world.advance_secs(2);
+        let (member, _) = world.join(0, persistent("m"));
+
+        let seen = [world.node(0).seen(other), world.node(0).seen(member)];
+        let count = seen.iter().flatten().filter(|it| matches!(it, ServerPacket::Publish(_))).count();
+        assert_eq!(count, 1, "after {commits} commits: {seen:?}");
     }
-    assert_eq!(world.node(0).seen(member), []);
+}
+
+#[test]
+fn deserted_groups_of_one_member_share_the_space_that_is_protected() {
+    let mut world = World::new(1);
+    let (member, _) = world.join(0, persistent("m"));
+    let filters = (0..12).map(|group| wanted(&format!("$share/g/{group}"), Qos::AtLeastOnce)).collect();
+    world.exchange(0, member, Packet::Subscribe(Subscribe { id: 9, subscription_id: None, filters }));
     world.node(0).lose(member);
 
-    world.advance_secs(2);
-    assert_eq!(world.node(0).clients.find("m").unwrap().in_flight, 0);
-
-    let (member, _) = world.join(0, persistent("m"));
-    let seen = world.node(0).seen(member);
-    assert!(matches!(&seen[..], [ServerPacket::Publish(message)] if !message.dup), "{seen:?}");
+    let (publisher, _) = world.join(0, transient("p"));
+    for number in 0..120 {
+        let message = once(&(number % 12).to_string(), "x".repeat(20_000), 1);
+        assert_eq!(world.exchange(0, publisher, message), [ServerPacket::PubAck(1, 0)], "{number}");
+    }
 }
 
 #[test]

@@ -87,10 +87,6 @@ impl DurableState {
         fits
     }
 
-    pub(in crate::clients) fn version(&self) -> u64 {
-        self.version
-    }
-
     pub(in crate::clients) fn has_queued(&self) -> bool {
         !self.queue.is_empty()
     }
@@ -313,6 +309,12 @@ impl Clients {
         else {
             return chunk.map(send);
         };
+
+        let handovers = client.take_handovers();
+        if !handovers.is_empty() {
+            durable.handovers.entry(client.id.clone()).or_default().extend(handovers);
+        }
+
         let Some(state) = &mut client.durable else {
             self.adopt(now, exchange, subscriber);
             return chunk.map(send);
@@ -442,10 +444,7 @@ impl Clients {
         if let Some((_, bytes)) = state.parked.take_if(|(needed, _)| *needed <= version) {
             self.closing.push_back(Output::Send(link.id, bytes));
         }
-
-        let has_subscribed = subscribes > link.mirrored_subscribes;
-        client.take_over_shared(version, &mut self.members);
-        has_subscribed
+        subscribes > link.mirrored_subscribes
     }
 
     /// Sends the SUBACKs of a connection's first `subscribes` SUBSCRIBE packets.

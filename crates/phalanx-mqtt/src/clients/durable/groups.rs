@@ -102,10 +102,10 @@ impl Groups {
         group.filter(|group| !group.is_deserted()).map_or(0, |group| group.queue.bytes)
     }
 
-    /// Returns the size of the longest queue of a group that has no connected member.
-    pub(super) fn longest_deserted_queue(&self) -> usize {
+    /// Returns the queue size of each group that has no connected member.
+    pub(super) fn deserted_bytes(&self) -> impl Iterator<Item = usize> {
         let deserted = self.by_id.values().filter(|group| group.is_deserted());
-        deserted.map(|group| group.queue.waiting_bytes(&group.queue.progress)).max().unwrap_or(0)
+        deserted.map(|group| group.queue.waiting_bytes(&group.queue.progress))
     }
 
     /// Schedules a group and returns it, if it is stored.
@@ -120,8 +120,9 @@ impl Group {
         self.queue.reports.values().all(|report| report.members == 0)
     }
 
-    /// Passes the waiting assignments to local members, and returns this node's current report.
-    fn serve(&mut self, now: Now, exchange: &mut Exchange, me: &Boot) -> Report {
+    /// Passes the waiting assignments to local members, and returns this node's current report, in which the
+    /// `handed` messages are consumed.
+    fn serve(&mut self, now: Now, exchange: &mut Exchange, me: &Boot, handed: &[Arc<Message>]) -> Report {
         let tickets = self.queue.progress.assigned.get(me);
         self.assignments.retain(|ticket, _| tickets.is_some_and(|tickets| tickets.contains_key(ticket)));
         let waiting =
@@ -145,9 +146,12 @@ impl Group {
         }
         let (members, window) = exchange.local_members(&self.name);
         let mut report = Report { boot: me.clone(), members, window, settled: BTreeMap::new() };
+        let is_handed = |sent: &Weak<Message>| handed.iter().any(|it| Arc::as_ptr(it) == sent.as_ptr());
         for (ticket, assignment) in &self.assignments {
             match assignment {
-                Assignment::Sent(message) if message.strong_count() > 0 => report.window += 1,
+                Assignment::Sent(message) if message.strong_count() > 0 && !is_handed(message) => {
+                    report.window += 1
+                }
                 Assignment::Sent(_) => _ = report.settled.insert(*ticket, Outcome::Consumed),
                 Assignment::Returned => _ = report.settled.insert(*ticket, Outcome::Returned),
             }
@@ -199,17 +203,19 @@ impl Durable {
         group.assignments.extract_if(is_same).next().is_some()
     }
 
-    /// Serves a group's local members, and returns the write that the group needs from this node.
+    /// Serves a group's local members, and returns the write that the group needs from this node. The same
+    /// transaction stores the `handed` messages in their sessions.
     pub(super) fn plan_group(
         &mut self,
         now: Now,
         exchange: &mut Exchange,
         id: &Arc<str>,
+        handed: &[Arc<Message>],
     ) -> Option<GroupWrite> {
         let deserted_bytes_max = if self.needs_space(0) { self.offline_bytes_max() } else { usize::MAX };
         let (group, me) = (self.groups.by_id.get_mut(id)?, &self.ledger.me);
         let (report, is_durable) =
-            (group.serve(now, exchange, me), self.ledger.groups.contains_key(&group.name));
+            (group.serve(now, exchange, me, handed), self.ledger.groups.contains_key(&group.name));
         let is_busy = !group.assignments.is_empty() || group.blocked_since.is_some();
         if is_busy {
             self.groups.schedule.at(now.at + RETURN_DELAY, id);

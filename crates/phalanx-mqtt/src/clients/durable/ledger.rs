@@ -33,6 +33,8 @@ pub(super) struct Session {
     /// The matching messages after the record's cursor, each with its size.
     pub(super) queue: VecDeque<(Position, usize)>,
     pub(super) queue_bytes: usize,
+    /// The logged messages that the record has in flight, except those that this node has dropped.
+    in_flight: VecDeque<Position>,
     /// The number of messages that this node has counted as dropped from the queue.
     pub(super) dropped: u64,
     /// When this node read that the client is offline, and the time then by the clock that dated the record.
@@ -62,17 +64,43 @@ impl Session {
         self.queue.len() - uncounted >= messages_max
     }
 
-    /// Removes the queued messages that the log no longer has, and adds them to `dropped`.
-    fn drop_deleted(&mut self, log: &mut Log, dropped: &mut Dropped) {
-        self.queue.retain(|(position, bytes)| {
-            let is_logged = log.get(*position).is_some();
-            if !is_logged {
+    /// Returns the size of the messages that the session keeps in the log.
+    fn logged_bytes(&self, log: &Log) -> usize {
+        self.queue_bytes + self.in_flight.iter().map(|position| log.message_bytes(*position)).sum::<usize>()
+    }
+
+    /// Forgets the `deleted` messages, and adds those that the session had to `dropped`.
+    fn drop_deleted(&mut self, deleted: &SortedSet<Position>, log: &mut Log, dropped: &mut Dropped) {
+        let mut keeps = |position: &Position| {
+            let is_deleted = deleted.contains(position);
+            if is_deleted {
                 log.unpin(*position);
-                self.queue_bytes -= bytes;
                 dropped.push((self.id.clone(), *position));
             }
-            is_logged
-        });
+            !is_deleted
+        };
+
+        self.in_flight.retain(&mut keeps);
+        self.queue.retain(|(position, _)| keeps(position));
+        self.queue_bytes = self.queue.iter().map(|(_, bytes)| bytes).sum();
+    }
+
+    /// Drops the oldest messages, beginning with those in flight, until the session keeps at most `bytes_max` in the log.
+    fn shorten(&mut self, bytes_max: usize, log: &mut Log, dropped: &mut Dropped) {
+        let mut bytes = self.logged_bytes(log);
+        while bytes > bytes_max
+            && let Some(oldest) = self.in_flight.pop_front()
+        {
+            bytes -= log.message_bytes(oldest);
+            log.unpin(oldest);
+            dropped.push((self.id.clone(), oldest));
+        }
+
+        while self.queue_bytes > bytes_max
+            && let Some(oldest) = self.pop(log)
+        {
+            dropped.push((self.id.clone(), oldest));
+        }
     }
 
     fn pop(&mut self, log: &mut Log) -> Option<Position> {
@@ -261,29 +289,26 @@ impl Ledger {
             self.enqueue(settings, position, position > before, &mut applied);
         }
 
-        if self.log.has_removed_pinned() {
+        let deleted = self.log.take_removed_pinned();
+        if !deleted.is_empty() {
             for session in self.sessions.values_mut() {
-                session.drop_deleted(&mut self.log, &mut applied.dropped);
+                session.drop_deleted(&deleted, &mut self.log, &mut applied.dropped);
             }
         }
         applied
     }
 
-    /// Returns the size of the longest queue of an offline session.
-    pub(super) fn longest_offline_queue(&self) -> usize {
+    /// Returns the size of the messages that each offline session keeps in the log.
+    pub(super) fn offline_bytes(&self) -> impl Iterator<Item = usize> {
         let offline = self.sessions.values().filter(|session| session.is_offline());
-        offline.map(|session| session.queue_bytes).max().unwrap_or(0)
+        offline.map(|session| session.logged_bytes(&self.log))
     }
 
-    /// Drops the oldest messages of each offline session until its queue has at most `bytes_max`, and returns them.
+    /// Drops the oldest messages of each offline session until it has at most `bytes_max`, and returns them.
     pub(super) fn shorten_offline_queues(&mut self, bytes_max: usize) -> Dropped {
         let mut dropped = Dropped::new();
         for session in self.sessions.values_mut().filter(|session| session.is_offline()) {
-            while session.queue_bytes > bytes_max
-                && let Some(oldest) = session.pop(&mut self.log)
-            {
-                dropped.push((session.id.clone(), oldest));
-            }
+            session.shorten(bytes_max, &mut self.log, &mut dropped);
         }
         dropped
     }
@@ -325,6 +350,7 @@ impl Ledger {
             is_local: false,
             queue: VecDeque::new(),
             queue_bytes: 0,
+            in_flight: VecDeque::new(),
             dropped: 0,
             clock: None,
             is_backlog: false,
@@ -333,8 +359,9 @@ impl Ledger {
         (session.revision, session.bytes) = (revision, bytes);
         session.is_local = record.owner.boot == self.me;
         let old = mem::replace(&mut session.record, record);
-        session.record.pinned().for_each(|position| self.log.pin(position));
-        old.pinned().for_each(|position| self.log.unpin(position));
+        let was_in_flight = mem::replace(&mut session.in_flight, session.record.pinned().collect());
+        session.in_flight.iter().for_each(|position| self.log.pin(*position));
+        was_in_flight.into_iter().for_each(|position| self.log.unpin(position));
         applied.is_reordered |= session.record.cursor < old.cursor;
         while session.queue.front().is_some_and(|(position, _)| *position <= session.record.cursor) {
             session.pop(&mut self.log);

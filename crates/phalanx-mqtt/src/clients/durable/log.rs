@@ -100,10 +100,15 @@ impl Log {
         self.removed.extend(known.into_keys());
     }
 
-    /// Returns whether a queue still refers to a message that was removed since the last call. That happens when another
-    /// node has made space.
-    pub(super) fn has_removed_pinned(&mut self) -> bool {
-        std::mem::take(&mut self.removed).iter().any(|position| self.pins.contains_key(position))
+    /// Returns the messages that were removed since the last call although a session refers to them. That happens when
+    /// another node has made space.
+    pub(super) fn take_removed_pinned(&mut self) -> SortedSet<Position> {
+        self.removed.drain(..).filter(|position| self.pins.contains_key(position)).collect()
+    }
+
+    /// Returns the size of a message, or 0 if it is not in the log.
+    pub(super) fn message_bytes(&self, position: Position) -> usize {
+        self.get(position).map_or(0, |logged| logged.message.bytes())
     }
 
     /// Returns the stored size of a chunk.

@@ -35,6 +35,7 @@ use self::round::{Append, Round};
 use self::schedule::Schedule;
 use self::steps::Action;
 use self::takeover::Connecting;
+use super::shared::Handover;
 use super::{ClientInfo, Clients, ClientsStatus};
 
 /// How long writes may fail before the node reports it and refuses the messages that it would have to log.
@@ -132,8 +133,10 @@ pub(super) struct Durable {
     /// message, or a resent message would be discarded as a duplicate of one that was never logged.
     unlogged: SortedSet<(u64, u16)>,
     trim_at: Option<Instant>,
-    /// The size of the longest queue without a connected client, or 0 while the log has plenty of space.
-    longest_offline_bytes: usize,
+    /// The queues that may be shortened, or none while the log has plenty of space.
+    offline: share::OfflineQueues,
+    /// The shared QoS 2 messages that no committed record has yet, by client ID.
+    handovers: SortedMap<Arc<str>, Vec<Handover>>,
     round: Option<Round>,
     /// The number of transactions that this node has planned.
     turn: u64,
@@ -210,10 +213,7 @@ impl Durable {
         let delay = if is_urgent { Duration::ZERO } else { TRIM_DELAY };
         let at = now.at + if is_first { delay } else { STANDBY_TRIM_DELAY };
 
-        let has_long_queue = is_urgent
-            && self.can_make_space()
-            && self.ledger.longest_offline_queue() > self.offline_bytes_max();
-        let is_due = has_long_queue || !self.ledger.log.candidates.is_empty();
+        let is_due = !self.ledger.log.candidates.is_empty() || (is_urgent && self.has_long_offline_session());
         self.trim_at = is_due.then(|| self.trim_at.map_or(at, |earlier| earlier.min(at)));
     }
 }
@@ -243,7 +243,8 @@ impl Clients {
             append_bytes: 0,
             unlogged: SortedSet::new(),
             trim_at: None,
-            longest_offline_bytes: 0,
+            offline: share::OfflineQueues::default(),
+            handovers: SortedMap::new(),
             round: None,
             turn: 0,
             replicating: SortedMap::new(),

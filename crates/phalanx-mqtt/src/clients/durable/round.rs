@@ -17,6 +17,7 @@ use super::record::{SESSIONS, StoredChunk, StoredMessage, chunk_key, encode};
 use super::steps::{Action, Step};
 use super::{Durable, StateWrite, WriteResult};
 use crate::clients::Clients;
+use crate::clients::shared::Handover;
 
 /// The size in bytes that a transaction exceeds only if it has a single item.
 const ROUND_BYTES_MAX: usize = 512 << 10;
@@ -68,6 +69,8 @@ pub(super) struct Round {
     appends: Vec<Append>,
     trims: Vec<(u64, Trim)>,
     groups: Vec<(Arc<str>, GroupWrite)>,
+    /// The shared messages that the steps store, by client ID.
+    handovers: Vec<(Arc<str>, Vec<Handover>)>,
     bytes: usize,
     /// The number of expected filters whose subscriptions the transaction stores.
     expected: usize,
@@ -148,12 +151,29 @@ impl Durable {
     fn add_groups(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
         for _ in 0..EXAMINED_MAX {
             let Some(id) = self.groups.schedule.pop(now.at) else { return };
-            let Some(write) = self.plan_group(now, exchange, &id) else { continue };
+            let Some(write) = self.plan_group(now, exchange, &id, &[]) else { continue };
             let values: usize = write.changes.values().flatten().map(bytes::Bytes::len).sum();
             if !round.reserve(values + write.changes.len() * GROUP_KEY_BYTES) {
                 return self.groups.schedule.urgently(&id);
             }
             round.groups.push((id, write));
+        }
+    }
+
+    /// Reports the shared QoS 2 messages in the transaction's records as consumed. This may exceed the size of a round.
+    fn add_handovers(&mut self, now: Now, exchange: &mut Exchange, round: &mut Round) {
+        round.handovers.extend(round.steps.keys().filter_map(|id| self.handovers.remove_entry(id)));
+
+        let mut by_group = SortedMap::<Arc<str>, Vec<Arc<Message>>>::new();
+        for Handover { group, message } in round.handovers.iter().flat_map(|(_, handovers)| handovers) {
+            by_group.entry(Exchange::group_id(group)).or_default().push(message.clone());
+        }
+
+        for (id, handed) in by_group {
+            round.groups.retain(|(planned, _)| *planned != id);
+            if let Some(write) = self.plan_group(now, exchange, &id, &handed) {
+                round.groups.push((id, write));
+            }
         }
     }
 
@@ -233,6 +253,9 @@ impl Durable {
     fn retry(&mut self, now: Now, round: Round, result: WriteResult) {
         round.steps.keys().for_each(|id| self.schedule.urgently(id));
         round.groups.iter().for_each(|(id, _)| self.groups.schedule.urgently(id));
+        for (id, handovers) in round.handovers {
+            self.handovers.entry(id).or_default().extend(handovers);
+        }
         for append in round.appends.into_iter().rev() {
             self.unlogged.extend(append.packet);
             self.appends.push_front(append);
@@ -306,6 +329,7 @@ impl Clients {
             }
         }
         let durable = self.durable.as_deref_mut()?;
+        durable.add_handovers(now, exchange, &mut round);
         let write = durable.encode_round(exchange.cluster_time(now), &round);
         if write.changes.is_empty() {
             durable.ledger.forget_expected(round.expected);

@@ -8,6 +8,14 @@ use phalanx_topics::{Filter, TopicName};
 use super::Durable;
 use super::ledger::{Dropped, Session};
 
+/// The queues of offline sessions, and of share groups without a connected member.
+#[derive(Debug, Default)]
+pub(super) struct OfflineQueues {
+    /// The number of those that are not empty.
+    count: usize,
+    longest_bytes: usize,
+}
+
 impl Durable {
     fn free_bytes(&self) -> usize {
         self.mode.capacity.saturating_sub(self.stored_bytes() + self.append_bytes)
@@ -24,27 +32,36 @@ impl Durable {
 
     /// Returns the size below which no queue is shortened. Together, such queues take at most a quarter of the log.
     fn protected_bytes(&self) -> usize {
-        self.mode.capacity / (4 * self.ledger.len().max(1))
+        self.mode.capacity / (4 * self.offline.count.max(1))
     }
 
-    /// Finds the longest queue without a connected client. Call this after the log or the records have changed.
+    /// Measures the queues without a connected client. Call this after the log or the records have changed.
     pub(super) fn measure_offline_queues(&mut self) {
+        self.offline = OfflineQueues::default();
         // The search visits every session, so it is skipped while no queue can be in the way.
-        self.longest_offline_bytes = if self.stored_bytes() > self.mode.capacity / 2 {
-            self.ledger.longest_offline_queue().max(self.groups.longest_deserted_queue())
-        } else {
-            0
-        };
+        if self.stored_bytes() <= self.mode.capacity / 2 {
+            return;
+        }
+
+        for bytes in self.ledger.offline_bytes().chain(self.groups.deserted_bytes()) {
+            self.offline.count += usize::from(bytes > 0);
+            self.offline.longest_bytes = self.offline.longest_bytes.max(bytes);
+        }
     }
 
     /// Returns whether space can be freed by shortening offline queues.
     pub(super) fn can_make_space(&self) -> bool {
-        self.longest_offline_bytes > self.protected_bytes()
+        self.offline.longest_bytes > self.protected_bytes()
     }
 
     /// Returns the size to which offline queues are shortened next. Each step takes an eighth of the longest.
     pub(super) fn offline_bytes_max(&self) -> usize {
-        (self.longest_offline_bytes - self.longest_offline_bytes.div_ceil(8)).max(self.protected_bytes())
+        (self.offline.longest_bytes - self.offline.longest_bytes.div_ceil(8)).max(self.protected_bytes())
+    }
+
+    /// Returns whether [`make_space`](Self::make_space) would drop a message.
+    pub(super) fn has_long_offline_session(&self) -> bool {
+        self.can_make_space() && self.ledger.offline_bytes().any(|bytes| bytes > self.offline_bytes_max())
     }
 
     /// Shortens the longest queues of offline sessions, and returns the dropped messages. A group's dispatcher does the

@@ -9,6 +9,7 @@ use super::Durable;
 use super::record::{Record, encode};
 use crate::clients::Clients;
 use crate::clients::client::Client;
+use crate::clients::shared::Handover;
 
 /// How long the clients of a dead node have to reconnect before they count as offline.
 const GRACE: Duration = Duration::from_secs(10);
@@ -66,6 +67,9 @@ impl Durable {
         let (mut record, epoch) = (parting.record.clone(), parting.record.owner.epoch);
         if !self.owns(id, epoch, parting.is_stored) {
             self.parting.remove(id);
+            for Handover { group, message } in self.handovers.remove(id).unwrap_or_default() {
+                self.take_back(&group, &message);
+            }
             return None;
         }
         self.keep_subscription_starts(id, &mut record);
