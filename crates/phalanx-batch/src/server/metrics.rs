@@ -7,6 +7,7 @@ use phalanx_node::internal::{Definition, Families, Reservation, Service, Service
 
 use super::BatchService;
 use crate::model::BatchState;
+use crate::model::entry::Entry;
 
 /// The number of unfinished batches with their own series. The rest are summed under the name `other`.
 const NAMES_MAX: usize = 100;
@@ -46,21 +47,23 @@ impl Service for BatchService {
     }
 
     fn collect<'a>(&'a self, families: &'a mut Families) -> BoxFuture<'a, ()> {
-        let mut batches = self.0.parts.catalog.select(|_| true);
-        batches.retain(|(_, stored)| self.0.owned.is_assigned(&stored.entry.header.spec.name));
-        let entries = || batches.iter().map(|(_, stored)| &stored.entry);
+        let is_own = |entry: &Entry| self.0.owned.is_assigned(&entry.header.spec.name);
+
+        // Thousands of finished batches may be kept, so they are only counted.
+        let all = self.0.parts.catalog.entries();
+        let is_counted = |entry: &&Entry| !entry.is_template() && is_own(entry);
+        let states = Vec::from_iter(all.borrow().values().filter(is_counted).map(Entry::state));
         for (state, label) in STATES {
-            families.count(
-                BATCHES,
-                &[label],
-                entries().filter(|entry| entry.state() == state).count() as u64,
-            );
+            families.count(BATCHES, &[label], states.iter().filter(|it| **it == state).count() as u64);
         }
+
+        let batches = self.0.parts.catalog.select(|entry| !entry.state().is_finished() && is_own(entry));
+
         let (used, capacity) = self.0.parts.catalog.state_usage();
         families.count(STATE_BYTES, &[], used);
         families.count(STATE_CAPACITY, &[], capacity);
         let mut items = SortedMap::<[&str; 2], u64>::new();
-        for (number, entry) in entries().filter(|entry| !entry.state().is_finished()).enumerate() {
+        for (number, entry) in batches.iter().map(|(_, stored)| &stored.entry).enumerate() {
             let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };
             *items.entry([name, "succeeded"]).or_default() += entry.succeeded();
             *items.entry([name, "failed"]).or_default() += entry.failed();
