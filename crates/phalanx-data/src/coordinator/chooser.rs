@@ -35,6 +35,8 @@ pub(super) struct WorkerChooser<'k> {
     largest_bytes: u64,
     /// Whether shards of the set were moving at the start of the round, so that the workers' fullness is transient.
     is_moving: bool,
+    /// A random number that stays the same for the round.
+    round_seed: u64,
     random: u64,
 }
 
@@ -131,6 +133,7 @@ impl<'k> WorkerChooser<'k> {
             least_load: allowed.clone().map(|it| it.load(1)).fold(f64::INFINITY, f64::min),
             largest_bytes: allowed.map(|it| it.bytes_max).max().unwrap_or_default(),
             is_moving: shard_configs.iter().any(|shard_config| !shard_config.places.former.is_empty()),
+            round_seed: random,
             candidates,
             spread: policy.spread.clone(),
             requirements: Requirements { selector: policy.selector.clone(), ..Requirements::default() },
@@ -188,10 +191,15 @@ impl<'k> WorkerChooser<'k> {
 
         // The coordinators of the worker's other sets see the same reports, and move as large a part of theirs.
         let expected_bytes = (bytes as f64 * holder.set_factor) as u64;
+        // If the sets have few objects, that part is too much for any worker. About one set per round then moves alone.
+        let moves_alone =
+            holder.freed_bytes == 0 && self.round_seed.is_multiple_of(holder.set_factor.ceil() as u64);
+        let relieved_bytes = if moves_alone { bytes } else { expected_bytes };
+
         let fullness_max = fullness.clamp(SHARING_FULLNESS_MAX, NEARLY_FULL - FULLNESS_MARGIN);
         let is_better = |it: &Candidate<'k>| {
             let evens_out = (is_far_below(it.load(1), load) && it.fullness(expected_bytes) <= fullness_max)
-                || (needs_relief && it.fullness(expected_bytes) + FULLNESS_MARGIN < fullness);
+                || (needs_relief && it.fullness(relieved_bytes) + FULLNESS_MARGIN < fullness);
             // A worker without the label is not known to be in another zone.
             let spreads = crowd(it) < crowded && zone(it).is_some();
             let keeps_spread = crowd(it) <= crowded && (zone(it).is_some() || spread.is_none());

@@ -21,6 +21,7 @@ struct Cluster {
     workers: SortedMap<NodeId, (DataWorker, Disk)>,
     /// The number of further sets that always have the same entries and replicas.
     twins: u64,
+    seed: u64,
 }
 
 /// A worker's model disk. Each replica's entries are a set of numbers.
@@ -59,6 +60,7 @@ impl Cluster {
             shard_configs: vec![Orders::default(); usize::from(crate::PARTS)],
             workers: SortedMap::new(),
             twins: 0,
+            seed: 7,
         };
         (0..workers).for_each(|number| cluster.add(number));
         cluster
@@ -106,7 +108,7 @@ impl Cluster {
             let shards = disk.filled.iter().map(state).collect();
             self.coordinator.handle_states(node, ReplicaStates { shards, others: ReplicaState::Filling });
         }
-        self.coordinator.steps(self.now, (&set(), &self.policy, &self.shard_configs), true, 7)
+        self.coordinator.steps(self.now, (&set(), &self.policy, &self.shard_configs), true, self.seed)
     }
 
     fn execute(&mut self, step: &Step) {

@@ -123,3 +123,17 @@ fn sets_that_relieve_the_same_worker_come_to_rest() {
         assert!(disk.bytes() * 6 * 10 < disk.bytes_max.unwrap() * 9, "{node} is nearly full");
     }
 }
+
+#[test]
+fn one_of_many_sets_with_a_single_object_relieves_their_worker() {
+    let mut cluster = uneven_cluster(1, &[11, 11]);
+    cluster.twins = 9;
+    cluster.write(0);
+
+    // Each set has its own seed.
+    let moves = (0..10).filter(|seed| {
+        cluster.seed = *seed;
+        cluster.poll().iter().any(|step| matches!(step, Step::Place(shard, _) if shard.part.number() == 0))
+    });
+    assert_eq!(moves.count(), 1);
+}
