@@ -123,6 +123,21 @@ fn deserted_groups_of_one_member_share_the_space_that_is_protected() {
 }
 
 #[test]
+fn messages_that_a_member_has_returned_do_not_block_publishers() {
+    let mut world = World::new(1);
+    let (publisher, _) = world.join(0, transient("p"));
+    for topic in ["a", "b", "c", "d", "e", "f", "g", "h"] {
+        let member = world.subscriber(0, persistent(topic), &format!("$share/g/{topic}"), Qos::AtLeastOnce);
+        let message = once(topic, "x".repeat(200_000), 1);
+        assert_eq!(world.exchange(0, publisher, message), [ServerPacket::PubAck(1, 0)], "{topic}");
+
+        world.node(0).lose(member);
+        world.advance_secs(1);
+    }
+    assert!(world.node(0).clients.status().overflowed > 0);
+}
+
+#[test]
 fn full_queue_or_log_drops_the_oldest_messages_of_a_deserted_group() {
     let mut world = World::new(1);
     world.mode.capacity = 64 << 20;

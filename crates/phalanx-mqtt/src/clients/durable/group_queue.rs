@@ -164,24 +164,32 @@ impl GroupQueue {
         progress
     }
 
-    /// Returns the size of the chunks that wait for an assignment.
+    /// Returns the size of the chunks with messages that wait for an assignment.
     pub(super) fn waiting_bytes(&self, progress: &Progress) -> usize {
-        let passed: usize = self.chunks.range(..=progress.cursor).map(|(_, chunk)| chunk.bytes).sum();
-        self.bytes - passed
+        let passed =
+            self.chunks.range(..=progress.cursor).filter(|(last, chunk)| !progress.awaits(chunk, **last));
+        self.bytes - passed.map(|(_, chunk)| chunk.bytes).sum::<usize>()
     }
 
-    /// Drops the oldest chunks that wait for an assignment, until at most `bytes_max` do. Returns the number of
-    /// dropped messages.
+    /// Drops the waiting messages of the oldest chunks, until the chunks with such messages have at most `bytes_max`.
+    /// Returns the number of dropped messages.
     pub(super) fn truncate(&self, progress: &mut Progress, bytes_max: usize) -> usize {
         let mut bytes = self.waiting_bytes(progress);
         let mut dropped = 0;
-        for (last, chunk) in self.chunks.range((Excluded(progress.cursor), Unbounded)) {
+
+        for (last, chunk) in &self.chunks {
             if bytes <= bytes_max {
                 break;
             }
+            if !progress.awaits(chunk, *last) {
+                continue;
+            }
+
+            dropped += progress.returned.extract_if(chunk.first..=*last, |_| true).count();
             dropped +=
                 self.messages.range(chunk.first..=*last).filter(|(at, _)| **at > progress.cursor).count();
-            (bytes, progress.cursor) = (bytes - chunk.bytes, *last);
+            progress.cursor = progress.cursor.max(*last);
+            bytes -= chunk.bytes;
         }
         dropped
     }
@@ -207,6 +215,11 @@ impl GroupQueue {
 }
 
 impl Progress {
+    /// Returns whether the chunk that ends at `last` has a message that is new or was returned.
+    fn awaits(&self, chunk: &Chunk, last: Position) -> bool {
+        last > self.cursor || self.returned.range(chunk.first..=last).next().is_some()
+    }
+
     /// Picks the next node that has capacity, by round robin weighted by the number of members.
     fn pick<'a>(&self, reports: &[&'a Report]) -> Option<&'a Report> {
         let load = |report: &Report| self.assigned.get(&report.boot).map_or(0, BTreeMap::len);
