@@ -375,6 +375,11 @@ async fn cli_and_rust_save_the_same_files_of_a_pipeline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn doubtful_items_are_refused_unless_their_key_has_added_them() {
+    // An addition from Rust to a cached queue opens the table of hashes in the user's cache.
+    if test_kit::rerun_in_own_process() {
+        return;
+    }
+
     let fixture = Fixture::start().await;
     let form = echo(json!({"open": true, "cache": true, "strict": true, "out_name": "{/}"}));
 
