@@ -198,7 +198,9 @@ impl<'k> WorkerChooser<'k> {
 
         let fullness_max = fullness.clamp(SHARING_FULLNESS_MAX, NEARLY_FULL - FULLNESS_MARGIN);
         let is_better = |it: &Candidate<'k>| {
-            let evens_out = (is_far_below(it.load(1), load) && it.fullness(expected_bytes) <= fullness_max)
+            let has_capacity =
+                it.fullness(bytes) <= SHARING_FULLNESS_MAX || it.fullness(expected_bytes) <= fullness_max;
+            let evens_out = (is_far_below(it.load(1), load) && has_capacity)
                 || (needs_relief && it.fullness(relieved_bytes) + FULLNESS_MARGIN < fullness);
             // A worker without the label is not known to be in another zone.
             let spreads = crowd(it) < crowded && zone(it).is_some();
