@@ -166,7 +166,7 @@ impl Target {
             return cluster.connect().await;
         }
 
-        // `--address` overrides `PHALANX_SOCKET`, which the argument parser cannot tell from the flag.
+        // `--address` conflicts with `--socket`, but overrides `PHALANX_SOCKET`. Clap's `conflicts_with` rejects both.
         if !self.address.is_empty() && self.flag() == Some("--socket") {
             return Err(Failure::usage("--address cannot be used with --socket; pass only one of them"));
         }

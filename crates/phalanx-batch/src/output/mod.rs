@@ -174,7 +174,7 @@ pub struct Directory {
     /// The record of the saved results, if the batch keeps one.
     manifest: Option<RefCell<Manifest>>,
     names: TemporaryNames,
-    /// What a file with each mode gets when it is created in the delegation's scratch directory.
+    /// The owners, permissions and ACLs of a new file in the delegation's scratch directory, by requested mode.
     scratch_access: RefCell<SortedMap<RawMode, Access>>,
     /// Set if a worker saves the files on behalf of the batch's submitter.
     delegation: Option<Delegation>,

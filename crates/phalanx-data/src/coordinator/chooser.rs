@@ -77,13 +77,15 @@ fn is_far_below(load: f64, other: f64) -> bool {
 
 /// Returns the size of all replicas on a worker, divided by that of one set's.
 fn set_factor(inventory: &Inventory, set: &SetName) -> f64 {
-    let (mut all, mut own) = (0, 0);
+    let mut all = 0;
+    let mut own = 0;
     for (shard_id, (_, size)) in &inventory.replicas {
         all += size.disk_bytes();
         if shard_id.set == *set {
             own += size.disk_bytes();
         }
     }
+
     if own == 0 { 1.0 } else { all as f64 / own as f64 }
 }
 

@@ -488,7 +488,15 @@ fn connected_session_that_fills_the_log_is_held_back_alone() {
     let accepts = |world: &mut World, topic, bytes| {
         world.exchange(0, publisher, once(topic, "x".repeat(bytes), 1)) != [ServerPacket::PubAck(1, 0x97)]
     };
-    assert_eq!((0..60).filter(|_| accepts(&mut world, "camera", 20_000)).count(), 45);
+
+    let mut accepted = 0;
+    for _ in 0..60 {
+        if accepts(&mut world, "camera", 20_000) {
+            accepted += 1;
+        }
+    }
+    assert_eq!(accepted, 45);
+
     assert_eq!(world.node(0).clients.find("till").unwrap().dropped, 0);
     assert!(accepts(&mut world, "alarm", 4));
     assert_eq!(["viewer", "siren"].map(|id| world.node(0).clients.find(id).unwrap().is_held), [true, false]);
