@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use phalanx_base::sorted::{SortedMap, SortedSet};
-use phalanx_topics::{Delivery, Exchange, Filter, Message, Now, SubscriberId, TopicName};
+use phalanx_topics::{
+    Correction, Delivery, Exchange, Filter, Message, Missed, Now, SubscribedAt, SubscriberId, TopicName,
+};
 
 use super::queue::{Queue, QueuedMessage};
 
@@ -34,6 +36,7 @@ struct Reader {
     /// The progress of delivering retained messages to this subscriber. It is kept for [`LATE_MAX`] after the
     /// last of them has been delivered.
     catch_up: Option<CatchUp>,
+    subscribed_at: Instant,
     /// When the subscriber was first served retained messages.
     read_at: Option<Instant>,
     has_missed: bool,
@@ -53,9 +56,11 @@ struct CatchUp {
 impl Readers {
     /// Adds a subscriber, which receives live messages from now on. It receives retained messages when it
     /// [catches up](Self::catch_up).
-    pub(super) fn add(&mut self, id: SubscriberId, filter: Filter, queue: Arc<Queue>) {
+    pub(super) fn add(&mut self, now: Now, id: SubscriberId, filter: Filter, queue: Arc<Queue>) {
         let catch_up = Some(CatchUp::default());
-        self.readers.insert(id, Reader { filter, queue, catch_up, read_at: None, has_missed: false });
+        let reader =
+            Reader { filter, queue, catch_up, subscribed_at: now.at, read_at: None, has_missed: false };
+        self.readers.insert(id, reader);
     }
 
     pub(super) fn remove(&mut self, id: SubscriberId) {
@@ -131,17 +136,30 @@ impl Readers {
         }
     }
 
-    /// Delivers a result of [`Exchange::poll_backfill`] to the readers that were served before `at`, unless
-    /// [`handle_retained`](Self::handle_retained) has covered it.
-    pub(super) fn backfill(&mut self, at: Instant, message: &Arc<Message>) {
+    /// Delivers a result of [`Exchange::poll_backfill`] to the readers that lack its message.
+    pub(super) fn backfill(&mut self, Correction { message, at, .. }: &Correction) {
+        // A recent reader gets new values, but no removals, from `handle_retained`.
         let covered = if message.payload.is_empty() { Duration::ZERO } else { LATE_MAX };
-        for reader in self.readers.values() {
-            if reader.read_at.is_some_and(|read_at| read_at + covered < at)
-                && reader.filter.matches(&message.topic)
-            {
+
+        for reader in self.readers.values().filter(|reader| reader.filter.matches(&message.topic)) {
+            let has_other_value = reader.catch_up.as_ref().is_some_and(|it| it.seen.contains(&message.topic));
+            if has_other_value || reader.read_at.is_some_and(|read_at| read_at + covered < *at) {
                 self.missed +=
                     reader.queue.push(QueuedMessage { message: message.clone(), is_retained: true });
             }
+        }
+    }
+
+    /// Handles a result of [`Exchange::poll_missed`]. The number of messages is unknown, so they count as one.
+    pub(super) fn handle_missed(&mut self, missed: Missed) {
+        let Some(reader) = self.readers.get(&missed.subscriber) else { return };
+
+        if missed.affects(SubscribedAt { first: reader.subscribed_at, last: reader.subscribed_at }) {
+            reader.queue.add_missed(1);
+            tracing::warn!(
+                filter = %reader.filter,
+                "a subscriber may have missed messages while control nodes could not reach each other"
+            );
         }
     }
 

@@ -209,6 +209,7 @@ impl Service {
                 () = alarm.wait(next) => {}
             }
             now = self.now();
+            self.broker.tick(now, &mut self.exchange);
             self.broker.set_store_failing(self.retained_store.is_failing());
             while !self.is_stopped
                 && let Some(input) = batch.next()
@@ -230,6 +231,7 @@ impl Service {
         live.retain(|node| !without_services.contains(node));
 
         let now = self.now();
+        self.broker.tick(now, &mut self.exchange);
         self.exchange.handle_peers(now, &known, &live);
         self.broker.handle_peers(
             now,
@@ -246,7 +248,7 @@ impl Service {
                 // The highest QoS, so that messages are delivered with the QoS that they were published with.
                 let options = Subscription { qos: Qos::ExactlyOnce, ..Subscription::default() };
                 let waiting = self.exchange.subscribe(now, id, &filter, options).waiting;
-                self.readers.add(id, filter, queue);
+                self.readers.add(now, id, filter, queue);
                 self.wait_for(waiting, done);
             }
             Input::CatchUp(id) if self.exchange.knows_retained() => {
@@ -371,9 +373,17 @@ impl Service {
             self.readers.handle_retained(now, &message);
             self.broker.handle_retained(now, &self.exchange, &message);
         }
-        while let Some((at, message)) = self.exchange.poll_backfill(now) {
-            self.readers.backfill(at, &message);
-            self.broker.backfill(now, &self.exchange, at, &message);
+        while let Some(correction) = self.exchange.poll_backfill(now) {
+            self.readers.backfill(&correction);
+            self.broker.backfill(now, &self.exchange, &correction);
+        }
+    }
+
+    /// Notifies the subscribers that may have missed messages of other nodes.
+    fn report_missed(&mut self, now: Now) {
+        while let Some(missed) = self.exchange.poll_missed() {
+            self.readers.handle_missed(missed);
+            self.broker.handle_missed(now, &mut self.exchange, missed);
         }
     }
 
@@ -402,6 +412,7 @@ impl Service {
             self.exchange.handle_timeout(now);
         }
         self.publish_deferred(now);
+        self.report_missed(now);
         self.deliver_retained(now);
         if !self.early.is_empty() && self.exchange.knows_retained() {
             for input in std::mem::take(&mut self.early) {
@@ -417,7 +428,9 @@ impl Service {
         }
         while let Some(first) = self.waiting.first_entry().filter(|first| first.get().1.into_std() <= now.at)
         {
-            let _ = first.remove().0.send(Err(TopicPublishError::Unconfirmed));
+            let (receipt, (done, _)) = first.remove_entry();
+            self.exchange.withdraw(now, receipt);
+            let _ = done.send(Err(TopicPublishError::Unconfirmed));
         }
         // Flush the broker after the steps above, because it sends their results. Flushing can in turn
         // produce work for the steps below.

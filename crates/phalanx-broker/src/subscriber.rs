@@ -81,6 +81,8 @@ impl<T> TopicMessage<T> {
 
     /// Returns the number of messages dropped immediately before this one because the subscriber read too
     /// slowly. A subscriber's queue holds up to 16,384 messages or 16 MiB.
+    ///
+    /// If messages may have been lost in a network partition, their number is unknown, and they count as one.
     #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed

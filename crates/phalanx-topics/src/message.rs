@@ -1,5 +1,6 @@
 //! Messages, subscription options and deliveries.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -87,6 +88,15 @@ impl Message {
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.size() + size_of::<Self>() + self.properties.as_ref().map_or(0, |_| size_of::<Properties>())
+    }
+
+    /// Returns a hash of the topic and the payload. It is comparable only within one process.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn content_hash(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        (self.topic.as_str(), &self.payload).hash(&mut hasher);
+        hasher.finish()
     }
 }
 

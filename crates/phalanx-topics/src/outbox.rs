@@ -3,8 +3,12 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Instant;
+
+use bytes::Bytes;
 
 use crate::exchange::Receipt;
+use crate::gaps::TopicLog;
 use crate::message::{Message, Qos};
 
 /// The maximum number of bytes queued for one node. At the limit, new messages are rejected, or evict the
@@ -22,25 +26,51 @@ pub(crate) struct Outbox {
     first: u64,
     bytes: usize,
     lost: u64,
+    /// Since when every message for the node has been queued, and none has been dropped.
+    complete_since: Instant,
 }
 
 #[derive(Debug)]
 struct QueuedMessage {
     message: Arc<Message>,
-    /// The publisher's receipt, if the publisher waits for the acknowledgement.
-    receipt: Option<Receipt>,
-}
-
-impl Default for Outbox {
-    fn default() -> Self {
-        Self { waiting: VecDeque::new(), first: 1, bytes: 0, lost: 0 }
-    }
+    /// The message's receipt. A mark has the latest receipt before it, which keeps the queue sorted.
+    receipt: Receipt,
+    /// Whether the receipt waits for the node's acknowledgement.
+    is_awaited: bool,
 }
 
 impl Outbox {
-    pub(crate) fn push(&mut self, message: Arc<Message>, receipt: Option<Receipt>) {
+    /// Creates an empty queue. With `has_gap`, the first sequence number is skipped, which shows the node that
+    /// earlier messages were not queued for it.
+    pub(crate) fn new(now: Instant, has_gap: bool) -> Self {
+        let first = 1 + u64::from(has_gap);
+        Self { waiting: VecDeque::new(), first, bytes: 0, lost: 0, complete_since: now }
+    }
+
+    pub(crate) fn push(&mut self, message: Arc<Message>, receipt: Receipt, is_awaited: bool) {
         self.bytes += message.bytes();
-        self.waiting.push_back(QueuedMessage { message, receipt });
+        self.waiting.push_back(QueuedMessage { message, receipt, is_awaited });
+    }
+
+    /// Empties the message of `receipt`, if it is queued. Returns whether the receipt waited for it.
+    ///
+    /// An expired message stays in its place, because the node would take a missing sequence number for a loss.
+    pub(crate) fn withdraw(&mut self, now: Instant, receipt: Receipt) -> bool {
+        let index = self.waiting.partition_point(|queued| queued.receipt < receipt);
+        let Some(queued) = self.waiting.get_mut(index) else { return false };
+        if queued.receipt != receipt || queued.message.qos == Qos::AtMostOnce {
+            return false;
+        }
+
+        let empty = Message::new(queued.message.topic.clone(), Bytes::new());
+        let expired = Arc::new(Message { expires_at: Some(now), ..empty });
+        self.bytes -= queued.message.bytes() - expired.bytes();
+        queued.message = expired;
+        std::mem::take(&mut queued.is_awaited)
+    }
+
+    pub(crate) fn complete_since(&self) -> Instant {
+        self.complete_since
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -81,38 +111,55 @@ impl Outbox {
     /// `settle`.
     pub(crate) fn acknowledge(&mut self, up_to: u64, mut settle: impl FnMut(Receipt)) {
         while self.first <= up_to {
-            let Some(QueuedMessage { message, receipt }) = self.waiting.pop_front() else { break };
-            self.first += 1;
-            self.bytes -= message.bytes();
-            receipt.into_iter().for_each(&mut settle);
+            let Some(queued) = self.pop() else { break };
+            if queued.is_awaited {
+                settle(queued.receipt);
+            }
         }
     }
 
     /// Passes the receipt of every queued message to `settle`, so that publishers get their acknowledgements
     /// without waiting for an unreachable node. The messages stay queued.
-    pub(crate) fn release_receipts(&mut self, settle: impl FnMut(Receipt)) {
-        self.waiting.iter_mut().filter_map(|waiting| waiting.receipt.take()).for_each(settle);
-    }
-
-    /// Drops the oldest messages until the outbox is below its limit. Used while the node is unreachable.
-    pub(crate) fn drop_oldest(&mut self) {
-        while self.is_full() {
-            let Some(QueuedMessage { message, .. }) = self.waiting.pop_front() else { return };
-            self.first += 1;
-            self.bytes -= message.bytes();
-            self.lost += u64::from(message.qos > Qos::AtMostOnce);
+    pub(crate) fn release_receipts(&mut self, mut settle: impl FnMut(Receipt)) {
+        for queued in &mut self.waiting {
+            if std::mem::take(&mut queued.is_awaited) {
+                settle(queued.receipt);
+            }
         }
     }
 
-    /// Drops all messages and passes their receipts to `settle`. Used when the destination process is gone,
-    /// and its subscribers with it.
-    pub(crate) fn clear(&mut self, settle: impl FnMut(Receipt)) {
+    /// Drops the oldest messages until the outbox is below its limit. Used while the node is unreachable.
+    pub(crate) fn drop_oldest(&mut self, now: Instant, log: &mut TopicLog) {
+        while self.is_full() {
+            self.drop_first(now, log);
+        }
+    }
+
+    /// Drops all messages and passes their receipts to `settle`.
+    pub(crate) fn clear(&mut self, now: Instant, log: &mut TopicLog, settle: impl FnMut(Receipt)) {
         self.release_receipts(settle);
-        let acknowledged =
-            self.waiting.iter().filter(|waiting| waiting.message.qos > Qos::AtMostOnce).count();
-        // Do not reuse sequence numbers: the node may have received some of them.
-        let first = self.first + self.waiting.len() as u64;
-        *self = Self { first, lost: self.lost + acknowledged as u64, ..Self::default() };
+        while !self.is_empty() {
+            self.drop_first(now, log);
+        }
+    }
+
+    /// Drops the oldest message. Its topic is logged again, because the node looks for losses only after its last
+    /// contact, and the message may be older.
+    fn drop_first(&mut self, now: Instant, log: &mut TopicLog) {
+        let Some(QueuedMessage { message, .. }) = self.pop() else { return };
+        self.complete_since = now;
+
+        if message.qos > Qos::AtMostOnce {
+            self.lost += 1;
+            log.record(now, &message.topic);
+        }
+    }
+
+    fn pop(&mut self) -> Option<QueuedMessage> {
+        let queued = self.waiting.pop_front()?;
+        self.first += 1;
+        self.bytes -= queued.message.bytes();
+        Some(queued)
     }
 }
 
@@ -129,9 +176,10 @@ mod tests {
 
     #[test]
     fn acknowledged_messages_are_settled_once_and_others_stay_queued() {
-        let mut outbox = Outbox::default();
+        let now = crate::samples::now().at;
+        let mut outbox = Outbox::new(now, false);
         for number in 1..=5 {
-            outbox.push(message(10), Some(Receipt(number)));
+            outbox.push(message(10), Receipt(number), true);
         }
         let (first, messages) = outbox.first(2 * message(10).bytes(), true);
         assert_eq!((first, messages.count()), (1, 2), "as many as fit");
@@ -140,16 +188,17 @@ mod tests {
         outbox.acknowledge(2, |receipt| settled.push(receipt));
         assert_eq!(settled, [Receipt(1), Receipt(2)]);
         assert_eq!(outbox.first(1, true).0, 3);
-        outbox.clear(|receipt| settled.push(receipt));
+        outbox.clear(now, &mut TopicLog::default(), |receipt| settled.push(receipt));
         assert_eq!((settled.len(), outbox.lost(), outbox.bytes()), (5, 3, 0));
     }
 
     #[test]
     fn large_message_is_sent_alone_and_overflow_drops_the_oldest() {
-        let mut outbox = Outbox::default();
+        let now = crate::samples::now().at;
+        let mut outbox = Outbox::new(now, false);
         for _ in 0..70 {
-            outbox.push(message(1 << 20), None);
-            outbox.drop_oldest();
+            outbox.push(message(1 << 20), Receipt(1), false);
+            outbox.drop_oldest(now, &mut TopicLog::default());
         }
         assert_eq!(outbox.first(1 << 10, true).1.count(), 1);
         assert_eq!(outbox.first(1 << 10, false).1.count(), 0);

@@ -7,13 +7,14 @@ use bytes::Bytes;
 use phalanx_base::{Boot, planted};
 
 use crate::exchange::{Answer, Receipt};
+use crate::gaps::{Doubt, GapReport, TopicLog};
 use crate::now::Now;
 use crate::outbox::Outbox;
 use crate::retained::Retained;
 use crate::route_sync::{RouteChunk, RouteLog, SyncState};
 use crate::routes::PeerIndex;
 use crate::subscriptions::Subscriptions;
-use crate::wire::{self, RouteUpdate, SyncRequest, WireMessage};
+use crate::wire::{self, ResponseTrailer, RouteUpdate, SyncRequest, WireMessage};
 
 /// The maximum size of a request in bytes, unless a single message is larger. It is below the one-megabyte
 /// limit of a call between nodes.
@@ -70,17 +71,29 @@ pub(crate) struct Peer {
     /// The number of requests sent to the peer.
     requests_sent: u64,
     pub(crate) received: Received,
+    /// The reasons to request the peer's recent topics.
+    pub(crate) doubt: Doubt,
+    /// Whether this node may have been unreachable since the peer's last response.
+    pub(crate) may_have_backlog: bool,
 }
 
 /// The latest sequence numbers received from a peer, used to discard duplicates.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Received {
+    /// When the peer's last request arrived. Before the first one, this is when this node started.
+    at: Instant,
     /// The latest epoch seen in the peer's requests. The peer restarts its sequence numbers in each new
     /// epoch.
     epoch: u64,
     request: u64,
     /// The sequence number of the last message received from the peer.
     message: u64,
+}
+
+impl Received {
+    pub(crate) fn nothing(started_at: Instant) -> Self {
+        Self { at: started_at, epoch: 0, request: 0, message: 0 }
+    }
 }
 
 /// A request that is awaiting its response.
@@ -92,10 +105,12 @@ struct InFlight {
     has_routes: bool,
     /// The number of retained-message updates in the request.
     retained: usize,
+    /// The doubt that the response resolves.
+    doubt: Doubt,
 }
 
 impl Peer {
-    pub(crate) fn new(boot: Boot, index: PeerIndex, epoch: u64) -> Self {
+    pub(crate) fn new(boot: Boot, index: PeerIndex, epoch: u64, outbox: Outbox, received: Received) -> Self {
         Self {
             boot,
             index,
@@ -104,7 +119,7 @@ impl Peer {
             is_supported: true,
             is_outdated: false,
             barriers: VecDeque::new(),
-            outbox: Outbox::default(),
+            outbox,
             retained: VecDeque::new(),
             retained_wanted: 0,
             retained_queued: 0,
@@ -116,7 +131,9 @@ impl Peer {
             retry_at: None,
             check_at: None,
             requests_sent: 0,
-            received: Received::default(),
+            received,
+            doubt: Doubt::default(),
+            may_have_backlog: false,
         }
     }
 
@@ -125,9 +142,27 @@ impl Peer {
         self.is_live && self.is_supported
     }
 
-    /// Returns whether the peer has ever sent a request. If not, it has no known subscribers.
-    pub(crate) fn has_sent_request(&self) -> bool {
-        self.received.epoch > 0
+    /// Returns the number of QoS 1 and 2 messages that were dropped from the peer's queue. A peer that has never
+    /// sent a request has no known subscribers, so its messages do not count.
+    pub(crate) fn lost(&self) -> u64 {
+        if self.received.epoch > 0 { self.outbox.lost() } else { 0 }
+    }
+
+    /// Returns whether the peer may have routes of this node. Without any, it forwards every message.
+    pub(crate) fn may_filter_messages(&self) -> bool {
+        self.is_supported && self.requests_sent > 0
+    }
+
+    /// Returns the doubts that no response will resolve, because the peer is being removed.
+    pub(crate) fn remaining_doubt(&self) -> Doubt {
+        let mut doubt = self.doubt;
+        if let Some(in_flight) = &self.in_flight {
+            doubt.add(in_flight.doubt);
+        }
+        if self.may_have_backlog && self.received.epoch > 0 {
+            doubt.add(Doubt::dropped(self.received.at));
+        }
+        doubt
     }
 
     /// Returns how far the peer has caught up with this node's log of route changes, as a position in that
@@ -146,15 +181,25 @@ impl Peer {
         self.barriers.retain(|(_, version)| *version > retained.replicated_version(&self.boot));
     }
 
-    /// Records a request's epoch and sequence number. Returns whether it is newer than all previous requests
+    /// Records a request's epoch and sequence numbers. Returns whether it is newer than all previous requests
     /// from the peer.
-    pub(crate) fn accept_request(&mut self, epoch: u64, request: u64) -> bool {
-        if epoch > self.received.epoch {
-            self.received = Received { epoch, ..Received::default() };
+    pub(crate) fn accept_request(&mut self, now: Now, request: &SyncRequest<'_>) -> bool {
+        let before = self.received;
+        if (request.epoch, request.request) <= (before.epoch, before.request) {
+            return false;
         }
-        let is_later = epoch == self.received.epoch && request > self.received.request;
-        self.received.request = self.received.request.max(if is_later { request } else { 0 });
-        is_later
+
+        // A new epoch means that the peer had removed this node. Versions up to 0.1.15 show that in no other way.
+        let is_new_epoch = request.epoch > before.epoch;
+        let last_message = if is_new_epoch { 0 } else { before.message };
+        let preceding = request.first.saturating_sub(1);
+        if preceding > last_message || (is_new_epoch && before.epoch > 0) {
+            self.doubt.add(Doubt::dropped(before.at));
+        }
+
+        let message = last_message.max(preceding);
+        self.received = Received { at: now.at, epoch: request.epoch, request: request.request, message };
+        true
     }
 
     /// Records a message's sequence number. Returns `false` for a duplicate.
@@ -200,6 +245,7 @@ impl Peer {
                 || !self.retained.is_empty()
                 || self.lacks_retained() && self.confirm_at.is_none_or(|at| at <= now.at)
                 || self.lacks_routes(log)
+                || !self.doubt.is_empty()
                 || self.check_at.is_some_and(|at| at <= now.at))
     }
 
@@ -207,7 +253,8 @@ impl Peer {
     /// sends its empty route list only to peers that have contacted it. Those peers need the list because
     /// they forward every message to this node until they have it.
     fn lacks_routes(&self, log: &RouteLog) -> bool {
-        let is_needed = log.end() > 0 || self.check_at.is_some() || self.received.epoch > 0;
+        let is_needed =
+            log.end() > 0 || self.check_at.is_some() || self.received.epoch > 0 || !self.doubt.is_empty();
         is_needed && self.sync_state.until() != Some(log.end())
     }
 
@@ -243,11 +290,16 @@ impl Peer {
         let (first, messages) = self.outbox.first(remaining, !has_other_content);
         let messages: Vec<WireMessage<'_>> = messages.map(|message| WireMessage::new(now, message)).collect();
         self.messages_deferred = messages.is_empty() && !self.outbox.is_empty();
+
+        // The report must cover the whole time in which the peer lacked routes.
+        let completes_routes = next_state.until() == Some(log.end());
+        let doubt = if completes_routes { std::mem::take(&mut self.doubt) } else { Doubt::default() };
+
         self.in_flight =
-            Some(InFlight { next_state, has_routes: routes.is_some(), retained: retained.len() });
+            Some(InFlight { next_state, has_routes: routes.is_some(), retained: retained.len(), doubt });
         self.requests_sent += 1;
         self.confirm_at = Some(now.at + CONFIRM_INTERVAL);
-        Some(wire::encode(&SyncRequest {
+        let request = SyncRequest {
             from: me.clone(),
             to: self.boot.generation,
             epoch: self.epoch,
@@ -256,30 +308,41 @@ impl Peer {
             retained,
             first,
             messages,
-        }))
+        };
+        Some(if doubt.is_empty() { wire::encode(&request) } else { wire::encode(&(request, true)) })
     }
 
     /// Handles the outcome of the in-flight request, and passes the receipts of acknowledged messages to
-    /// `settle`.
-    pub(crate) fn handle_answer(&mut self, now: Now, answer: &Answer, settle: impl FnMut(Receipt)) {
-        let Some(InFlight { next_state, has_routes, retained }) = self.in_flight.take() else { return };
+    /// `settle`. Returns the doubt that the response resolves, with the peer's report.
+    pub(crate) fn handle_answer(
+        &mut self,
+        now: Now,
+        answer: &Answer,
+        log: &mut TopicLog,
+        settle: impl FnMut(Receipt),
+    ) -> Option<(Doubt, GapReport)> {
+        let InFlight { next_state, has_routes, retained, doubt } = self.in_flight.take()?;
         let response = match answer {
             Answer::NotSupported => {
                 self.is_supported = false;
-                return self.outbox.clear(settle);
+                self.outbox.clear(now.at, log, settle);
+                return None;
             }
             Answer::Reply(bytes) => wire::decode_response(bytes),
             Answer::Failed => None,
         };
         // If another generation of the node responded, it has not processed the request. A membership update
         // will report the restart soon.
-        let Some((response, replicated, version)) =
+        let Some((response, ResponseTrailer { replicated, version, report })) =
             response.filter(|(response, ..)| response.is_known && response.boot == self.boot.generation)
         else {
             self.retry_at = Some(now.at + RETRY_BACKOFF);
-            return;
+            self.doubt.add(doubt);
+            return None;
         };
+
         self.retry_at = None;
+        self.may_have_backlog = false;
         self.retained.drain(..retained);
         // Versions up to 0.1.12 do not report what they have applied, so their response must suffice.
         let sent = self.retained.is_empty().then_some(self.retained_queued);
@@ -294,6 +357,9 @@ impl Peer {
             self.check_at = Some(now.at + CHECK_INTERVAL);
         }
         self.outbox.acknowledge(response.acked, settle);
+
+        // Versions up to 0.1.15 send no report.
+        (!doubt.is_empty()).then(|| (doubt, report.unwrap_or_else(GapReport::unknown)))
     }
 
     /// Returns when the next retry or check is due.

@@ -9,6 +9,7 @@ use phalanx_base::{Boot, Generation};
 use serde::{Deserialize, Serialize};
 
 use crate::fingerprint::{Fingerprint, Shape};
+use crate::gaps::GapReport;
 use crate::message::{Message, Properties, Qos};
 use crate::now::Now;
 use crate::subscriptions::RouteChecksum;
@@ -163,12 +164,37 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Option<T> {
     }
 }
 
-/// Decodes a response and the two versions that follow it: that of the requester's retained messages which the
-/// responder has (since 0.1.13), and that of the responder's own (since 0.1.14). Older releases ignore them.
-pub(crate) fn decode_response(bytes: &[u8]) -> Option<(SyncResponse, Option<u64>, Option<u64>)> {
-    let (response, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
-    let (replicated, rest) = postcard::take_from_bytes::<u64>(rest).ok().unzip();
-    Some((response, replicated, rest.and_then(|rest| postcard::from_bytes(rest).ok())))
+/// Decodes a request, and whether its sender asks for a [`GapReport`]. That flag follows the request since 0.1.16,
+/// and older releases ignore it.
+pub(crate) fn decode_request(bytes: &[u8]) -> Option<(SyncRequest<'_>, bool)> {
+    let (request, mut rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
+    Some((request, take(&mut rest).unwrap_or(false)))
+}
+
+/// The values that follow a [`SyncResponse`]. Older releases neither send nor read them.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct ResponseTrailer {
+    /// The version of the requester's retained messages that the responder has (since 0.1.13).
+    pub(crate) replicated: Option<u64>,
+    /// The version of the responder's own retained messages (since 0.1.14).
+    pub(crate) version: Option<u64>,
+    /// The responder's recent topics, if the request has asked for them (since 0.1.16).
+    pub(crate) report: Option<GapReport>,
+}
+
+pub(crate) fn decode_response(bytes: &[u8]) -> Option<(SyncResponse, ResponseTrailer)> {
+    let (response, mut rest) = postcard::take_from_bytes(bytes.strip_prefix(&[FORMAT_VERSION])?).ok()?;
+    let replicated = take(&mut rest);
+    let version = take(&mut rest);
+    let report = take(&mut rest);
+    Some((response, ResponseTrailer { replicated, version, report }))
+}
+
+/// Decodes the next value of a trailer, and advances `rest` past it.
+fn take<'a, T: Deserialize<'a>>(rest: &mut &'a [u8]) -> Option<T> {
+    let (value, after) = postcard::take_from_bytes(rest).ok()?;
+    *rest = after;
+    Some(value)
 }
 
 #[cfg(test)]
@@ -210,16 +236,20 @@ mod tests {
             &[1, 0, 1, 5, 0],
         ];
         assert_eq!(bytes, expected.concat());
-        let read: SyncRequest<'_> = decode(&bytes).unwrap();
+        let (read, wants_report) = decode_request(&bytes).unwrap();
+        assert!(!wants_report);
+        assert!(decode::<SyncRequest<'_>>(&encode(&(&request, true))).is_some());
         assert_eq!(unpack(&read.routes.unwrap().added), [Fingerprint(1)]);
         let [sent] = read.messages.try_into().unwrap();
         assert_eq!(sent.message(now, &bytes), Some(message));
         let response =
             SyncResponse { boot: Generation::from_u64(8), is_known: true, routes_match: true, acked: 3 };
         assert_eq!(encode(&response), [1, 8, 1, 1, 3].as_slice());
-        assert_eq!(decode_response(&encode(&response)), Some((response, None, None)));
-        assert_eq!(decode_response(&encode(&(response, 9_u64))), Some((response, Some(9), None)));
-        assert_eq!(decode_response(&encode(&(response, 9_u64, 4_u64))), Some((response, Some(9), Some(4))));
+        let read =
+            |replicated, version| Some((response, ResponseTrailer { replicated, version, report: None }));
+        assert_eq!(decode_response(&encode(&response)), read(None, None));
+        assert_eq!(decode_response(&encode(&(response, 9_u64))), read(Some(9), None));
+        assert_eq!(decode_response(&encode(&(response, 9_u64, 4_u64))), read(Some(9), Some(4)));
         assert_eq!(decode(&encode(&(response, 9_u64))), Some(response));
     }
 

@@ -48,6 +48,8 @@ enum Activity {
     Names,
     /// MQTT clients use the control nodes, while faults occur one at a time. There are no workers.
     Mqtt,
+    /// The same, but the cluster is strict for odd seeds.
+    MqttPartitions,
 }
 
 /// The default number of control nodes.
@@ -201,6 +203,13 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         activity: Activity::Mqtt,
     },
     Scenario {
+        name: "mqtt-partitions",
+        description: "partitions, one at a time, while MQTT clients use the nodes; odd seeds have a strict cluster",
+        classes: &[Class::Partition],
+        episodes_per_minute: 0.0,
+        activity: Activity::MqttPartitions,
+    },
+    Scenario {
         name: "tasks",
         description: "tasks with slow handlers, while nodes leave, crash, freeze and are cut off",
         classes: &[
@@ -244,8 +253,11 @@ impl Scenario {
         if seed % 2 == 1 {
             config.jobs.outbox_bytes_max = SMALL_OUTBOX_BYTES;
         }
-        if self.activity == Activity::Mqtt {
-            return cluster().faults(faults.one_at_a_time()).fault_time(fault_time).controls(CONTROLS).mqtt();
+        if matches!(self.activity, Activity::Mqtt | Activity::MqttPartitions) {
+            let sim =
+                cluster().faults(faults.one_at_a_time()).fault_time(fault_time).controls(CONTROLS).mqtt();
+            let is_strict = self.activity == Activity::MqttPartitions && seed % 2 == 1;
+            return if is_strict { sim.control(|builder, _| builder.strict_state()) } else { sim };
         }
         let sim = cluster().config(config).faults(faults).fault_time(fault_time);
         if self.activity == Activity::Topics {

@@ -53,6 +53,14 @@ impl Topics {
         listen(&context, self.0.clone(), &mqtt).await
     }
 
+    /// Returns whether this node has an MQTT listener and accepts new clients. It is unsupported, and may change
+    /// in any release.
+    #[doc(hidden)]
+    pub async fn is_serving_mqtt(&self) -> bool {
+        let has_listener = *self.0.context().has_listener.borrow();
+        has_listener && self.query(Input::IsServing).await
+    }
+
     /// Returns one page of this node's MQTT clients, sorted by ID and starting after `after`. An empty page
     /// marks the end.
     pub async fn mqtt_clients(&self, after: Option<&str>) -> Vec<ClientInfo> {

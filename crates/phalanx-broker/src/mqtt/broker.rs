@@ -12,7 +12,7 @@ use phalanx_mqtt::{
     ClientInfo, ClientQuestion, ClientSettings, Clients, ClientsStatus, Connect, ConnectionId, Contested,
     Malformed, Output, Packet, Peer, Refusal, Rules,
 };
-use phalanx_topics::{Answer, Delivery, Exchange, Message, Now, PublishError, Receipt};
+use phalanx_topics::{Answer, Correction, Delivery, Exchange, Message, Missed, Now, PublishError, Receipt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -54,6 +54,8 @@ pub(crate) enum Input {
         reply: oneshot::Sender<Vec<ClientInfo>>,
     },
     Find(String, oneshot::Sender<Option<ClientInfo>>),
+    /// Asks whether the node accepts new clients.
+    IsServing(oneshot::Sender<bool>),
     /// Disconnects a client and discards its session.
     Kick(String, oneshot::Sender<bool>),
     /// A request about clients from another control node. The reply is `None` if the request cannot be
@@ -188,7 +190,6 @@ impl Broker {
     }
 
     pub(crate) fn handle(&mut self, now: Now, exchange: &mut Exchange, input: Input) {
-        self.clients.tick(now);
         match input {
             Input::Opened { connection, from, connect, is_abandoned, writer, admitted, alive } => {
                 self.writers.add(connection, writer);
@@ -225,6 +226,9 @@ impl Broker {
             }
             Input::Find(id, reply) => {
                 let _ = reply.send(self.clients.find(&id));
+            }
+            Input::IsServing(reply) => {
+                let _ = reply.send(self.clients.is_serving());
             }
             Input::Kick(id, reply) => {
                 if self.clients.kick(now, exchange, &id) {
@@ -276,14 +280,17 @@ impl Broker {
         self.clients.hear_retained(now, exchange, message);
     }
 
-    pub(crate) fn backfill(
-        &mut self,
-        now: Now,
-        exchange: &Exchange,
-        at: std::time::Instant,
-        message: &Arc<Message>,
-    ) {
-        self.clients.backfill(now, exchange, at, message);
+    pub(crate) fn backfill(&mut self, now: Now, exchange: &Exchange, correction: &Correction) {
+        self.clients.backfill(now, exchange, correction);
+    }
+
+    pub(crate) fn handle_missed(&mut self, now: Now, exchange: &mut Exchange, missed: Missed) {
+        self.clients.handle_missed(now, exchange, missed);
+    }
+
+    /// Detects whether the node was frozen. Call it before the exchange handles news from other nodes.
+    pub(crate) fn tick(&mut self, now: Now, exchange: &mut Exchange) {
+        self.clients.tick(now, exchange);
     }
 
     /// Returns the next message that an MQTT client published for an application's subscriber.
@@ -304,7 +311,7 @@ impl Broker {
     /// Writes pending output, up to `OUTPUTS_MAX` items. Returns the next deadline, which is `now` if output
     /// remains.
     pub(crate) fn flush(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
-        self.clients.tick(now);
+        self.clients.tick(now, exchange);
         if self.clients.poll_timeout().is_some_and(|at| at <= now.at) {
             self.clients.handle_timeout(now, exchange);
         }
@@ -318,7 +325,7 @@ impl Broker {
                 self.finish_stop(exchange);
                 return self
                     .clients
-                    .tick(now)
+                    .tick(now, exchange)
                     .into_iter()
                     .chain(self.clients.poll_timeout())
                     .min()

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// The prefix of the markers. A node's marker names its last transaction, and each transaction is conditional
-/// on it, so a transaction with an unknown outcome can be repeated and takes effect once.
+/// on it, so the node can find out whether a transaction has taken effect, and keep it from doing so later.
 const MARKERS: &str = "mqtt/node/";
 
 /// The log may use this fraction of the state's quota, and so may the session records.
@@ -132,9 +132,10 @@ async fn run(
         let records = *status.borrow_and_update();
         let entries = replica.read().await;
         let is_read = entries.is_some();
-        let capacity =
-            usize::try_from(state_status.borrow_and_update().quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
-        let last = StorageMode { capacity, ..reported.unwrap_or_default() };
+        let quota = state_status.borrow_and_update().quota;
+        let capacity = usize::try_from(quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
+        let is_strict = state_status.borrow().is_strict;
+        let last = StorageMode { capacity, is_strict, ..reported.unwrap_or_default() };
         let mode = replica.mode(last, records, is_read, has_failed);
         update.entries = entries.unwrap_or_default();
         let has_news = !update.entries.is_empty() || update.result.is_some() || !update.replies.is_empty();
@@ -306,20 +307,34 @@ fn read_all(view: &View, mut known: SortedMap<String, u64>) -> Result<Vec<Stored
 struct Marker {
     key: String,
     boot: Boot,
-    /// The number of transactions that this process has begun.
+    /// The number of names that this process has given to transactions.
     count: u64,
     /// The key's revision, as far as this process knows.
     revision: Option<u64>,
 }
 
 impl Marker {
-    /// Commits a transaction, and retries for as long as its outcome is unknown.
+    /// Commits a transaction, and returns its definite outcome.
+    ///
+    /// A transaction with an unknown outcome is not repeated, because its publishers may have left by the time that
+    /// there is a quorum again. An empty *fence* takes its place, and only one of the two can change the marker.
     async fn commit(mut self, state: Consensus, write: StateWrite) -> (Self, WriteResult) {
-        self.count += 1;
-        let name = Bytes::from(format!("{:?} {}", self.boot.generation, self.count));
+        let name = self.next_name();
+        let fence = self.next_name();
         let mut is_in_doubt = false;
+
         let result = loop {
-            match state.commit_large(self.transaction(&name, &write)).await {
+            let transaction = if is_in_doubt {
+                self.transaction(&fence, &StateWrite::default())
+            } else {
+                self.transaction(&name, &write)
+            };
+
+            match state.commit_large(transaction).await {
+                Ok(revision) if is_in_doubt => {
+                    self.revision = Some(revision);
+                    break WriteResult::Failed;
+                }
                 Ok(revision) => {
                     self.revision = Some(revision);
                     while !reach(&state, revision).await {
@@ -332,9 +347,12 @@ impl Marker {
                         && let Ok(entry) = state.local_entry(key).await
                     {
                         self.revision = entry.as_ref().map(|entry| entry.revision);
-                        match entry.filter(|entry| entry.value == name) {
-                            Some(entry) => break WriteResult::Committed(entry.revision),
-                            None => continue,
+                        match entry {
+                            Some(entry) if entry.value == name => {
+                                break WriteResult::Committed(entry.revision);
+                            }
+                            Some(entry) if entry.value == fence => break WriteResult::Failed,
+                            _ => continue,
                         }
                     }
                 }
@@ -348,6 +366,11 @@ impl Marker {
             sleep(RETRY_DELAY).await;
         };
         (self, result)
+    }
+
+    fn next_name(&mut self) -> Bytes {
+        self.count += 1;
+        format!("{:?} {}", self.boot.generation, self.count).into()
     }
 
     fn transaction(&self, name: &Bytes, write: &StateWrite) -> Transaction {

@@ -1,4 +1,4 @@
-//! HTTP health probes for orchestrators (`/live`, `/ready` and `/status`), and the metrics endpoints.
+//! HTTP health probes for orchestrators and load balancers, and the metrics endpoints.
 //!
 //! The listener has no authentication. It therefore exposes only what any operator may see, and limits the
 //! number and lifetime of its connections.
@@ -58,6 +58,7 @@ impl Probe {
         let routes = Router::new()
             .route("/live", get(|| async { "live\n" }))
             .route("/ready", get(ready))
+            .route("/ready/mqtt", get(mqtt_ready))
             .route("/status", get(status))
             .merge(metrics::routes())
             .with_state(node);
@@ -76,6 +77,23 @@ async fn ready(State(node): State<Operated>) -> impl IntoResponse {
     let readiness = node.readiness();
     let code = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (code, escape::text(&readiness.explanation).into_owned() + "\n")
+}
+
+async fn mqtt_ready(State(node): State<Operated>) -> (StatusCode, &'static str) {
+    // The broker of a node that is not ready may not respond yet.
+    if !node.readiness().ready {
+        return (StatusCode::SERVICE_UNAVAILABLE, "the node is not ready; see /ready\n");
+    }
+
+    match node {
+        Operated::Control(control) if control.topics().is_serving_mqtt().await => {
+            (StatusCode::OK, "accepting MQTT clients\n")
+        }
+        _ => (
+            StatusCode::SERVICE_UNAVAILABLE,
+            "the node has no MQTT listener, is stopping, or sees no majority of its strict cluster\n",
+        ),
+    }
 }
 
 async fn status(State(node): State<Operated>) -> impl IntoResponse {

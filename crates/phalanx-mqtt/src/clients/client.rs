@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use phalanx_base::NodeId;
 use phalanx_base::sorted::SortedMap;
-use phalanx_topics::{Exchange, Filter, Receipt, SubscriberId, TopicName};
+use phalanx_topics::{Exchange, Filter, Receipt, SubscribedAt, SubscriberId, TopicName};
 
 use super::ConnectionId;
 use super::durable::DurableState;
@@ -16,7 +16,7 @@ use super::id_conflict::TakeoverStreak;
 use super::late_retained::SeenRetained;
 use super::mailbox::Mailbox;
 use super::migration::{Gate, OutboundMigration};
-use super::replies::Replies;
+use super::replies::{PendingAck, Replies};
 use super::retained::Cursor;
 use super::shared::ShareState;
 use super::window::Window;
@@ -83,7 +83,7 @@ pub(super) struct Connection {
     pub(super) receiving: u16,
     /// The pending acknowledgements of the client's PUBLISH packets. `subacks` holds those of its SUBSCRIBE
     /// packets.
-    pub(super) acks: Replies<(AckKind, u16, Reason)>,
+    pub(super) acks: Replies<PendingAck>,
     pub(super) subacks: Replies<PendingSubAck>,
     /// The number of SUBSCRIBE packets that have been replicated to the session's backup node. The SUBACK for
     /// a later SUBSCRIBE is delayed until that packet has been replicated too.
@@ -121,7 +121,9 @@ pub(super) struct Client {
     /// The retained messages that the client has received since its last SUBSCRIBE. Set only for a short time
     /// after that, while retained messages from other nodes may still arrive.
     pub(super) seen_retained: Option<Box<SeenRetained>>,
-    /// When the client was first served retained messages.
+    /// When the session subscribed on this node.
+    pub(super) subscribed: Option<SubscribedAt>,
+    /// When the client was first served retained messages, or its subscriptions were restored on this node.
     pub(super) retained_read_at: Option<Instant>,
     pub(super) subscriptions: usize,
     /// One topic filter for each new filter shape that this client has introduced. A shape is defined by the
@@ -171,6 +173,7 @@ impl Client {
             is_ready: false,
             awaits_retained: false,
             seen_retained: None,
+            subscribed: None,
             retained_read_at: None,
             subscriptions: 0,
             shapes: Vec::new(),
@@ -187,6 +190,11 @@ impl Client {
             outbound: None,
             gate: None,
         }
+    }
+
+    pub(super) fn note_subscription(&mut self, at: Instant) {
+        let first = self.subscribed.map_or(at, |subscribed| subscribed.first);
+        self.subscribed = Some(SubscribedAt { first, last: at });
     }
 
     /// Adds the client to `ready` if it has output to send and its connection can be written to.
@@ -278,14 +286,14 @@ impl Client {
         if connection.acks.is_empty() {
             connection.ack(kind, id, reason);
         } else {
-            connection.acks.push(0, (kind, id, reason));
+            connection.acks.push(0, PendingAck { kind, id, reason, waiting: None });
         }
     }
 
     /// Encodes the delayed acknowledgements and SUBACKs that are now ready to be sent.
     pub(super) fn release(&mut self) {
         let Some(connection) = &mut self.connection else { return };
-        while let Some((kind, id, reason)) = connection.acks.pop() {
+        while let Some(PendingAck { kind, id, reason, .. }) = connection.acks.pop() {
             connection.ack(kind, id, reason);
         }
         while let Some(pending) = connection.subacks.pop() {

@@ -4,8 +4,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use phalanx_base::sorted::SortedSet;
-use phalanx_topics::{Delivery, Exchange, Message, Now, TopicName};
+use phalanx_base::sorted::SortedMap;
+use phalanx_topics::{Correction, Delivery, Exchange, Message, Now, Qos, TopicName};
 
 use super::Clients;
 
@@ -20,27 +20,27 @@ const SEEN_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct SeenRetained {
     until: Instant,
-    /// The topics whose retained message the client already has.
-    topics: SortedSet<TopicName>,
+    /// The topics on which the client already has a retained message, each with the last one's content hash.
+    topics: SortedMap<TopicName, u64>,
 }
 
 impl SeenRetained {
     pub(super) fn new(now: Now) -> Self {
-        Self { until: now.at + LATE_MAX, topics: SortedSet::new() }
+        Self { until: now.at + LATE_MAX, topics: SortedMap::new() }
     }
 
     pub(super) fn until(&self) -> Instant {
         self.until
     }
 
-    pub(super) fn add(&mut self, topic: &TopicName) {
-        if self.topics.len() < SEEN_MAX {
-            self.topics.insert(topic.clone());
+    pub(super) fn add(&mut self, message: &Message) {
+        if self.topics.len() < SEEN_MAX || self.has(&message.topic) {
+            self.topics.insert(message.topic.clone(), message.content_hash());
         }
     }
 
     pub(super) fn has(&self, topic: &TopicName) -> bool {
-        self.topics.contains(topic)
+        self.topics.contains_key(topic)
     }
 }
 
@@ -68,16 +68,26 @@ impl Clients {
         self.deliveries = deliveries;
     }
 
-    /// Delivers a result of [`Exchange::poll_backfill`] to the clients that were served before `at`.
+    /// Delivers a result of [`Exchange::poll_backfill`] to the clients that lack its message.
     #[doc(hidden)]
-    pub fn backfill(&mut self, now: Now, exchange: &Exchange, at: Instant, message: &Arc<Message>) {
+    pub fn backfill(&mut self, now: Now, exchange: &Exchange, correction: &Correction) {
+        let Correction { message, at, is_first_sync } = correction;
         let mut deliveries = Vec::new();
         exchange.find_subscribers(message, &mut deliveries);
+
         for delivery in deliveries {
             let Some(client) = self.registry.get(delivery.to) else { continue };
-            let is_seen =
-                client.seen_retained.as_ref().is_some_and(|it| it.until > at && it.has(&message.topic));
-            if !is_seen && client.retained_read_at.is_some_and(|read_at| read_at < at) {
+            // After an outage, a durable session gets the message from the log.
+            if client.durable.is_some() && delivery.qos > Qos::AtMostOnce && !is_first_sync {
+                continue;
+            }
+
+            let seen = client.seen_retained.as_ref().filter(|seen| seen.until > *at);
+            let lacks_message = match seen.and_then(|seen| seen.topics.get(&message.topic)) {
+                Some(hash) => *hash != message.content_hash(),
+                None => client.retained_read_at.is_some_and(|read_at| read_at < *at),
+            };
+            if lacks_message {
                 self.accept(now, Delivery { retain: true, ..delivery });
             }
         }

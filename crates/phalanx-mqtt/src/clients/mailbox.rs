@@ -46,6 +46,11 @@ impl Mailbox {
         self.dropped += u64::from(self.pop().is_some());
     }
 
+    /// Counts an unknown number of messages that never reached this queue as one dropped message.
+    pub(super) fn count_missed(&mut self) {
+        self.dropped += 1;
+    }
+
     pub(super) fn front(&self) -> Option<&Delivery> {
         self.queue.front()
     }

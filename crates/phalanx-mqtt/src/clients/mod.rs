@@ -2,6 +2,7 @@
 
 mod admission;
 mod client;
+mod cut_off;
 mod durable;
 mod id_conflict;
 mod info;
@@ -310,7 +311,7 @@ impl Clients {
         if delivery.message.retain {
             client.seen_retained = client.seen_retained.take().filter(|seen| seen.until() > now.at);
             if let Some(seen) = &mut client.seen_retained {
-                seen.add(&delivery.message.topic);
+                seen.add(&delivery.message);
             }
         }
         let (bytes_max, overflowed) = (self.settings.queue_bytes_for(&client.id), self.counters.overflowed);

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use phalanx_topics::{Now, Qos};
+use phalanx_topics::{Exchange, Now, Qos};
 
 use super::Clients;
 use super::client::Connection;
@@ -37,12 +37,13 @@ impl PauseDetector {
 impl Clients {
     /// Notes that the node runs. Call this before each input, and again by the returned time.
     #[doc(hidden)]
-    pub fn tick(&mut self, now: Now) -> Option<Instant> {
+    pub fn tick(&mut self, now: Now, exchange: &mut Exchange) -> Option<Instant> {
         let PauseDetector { tick_at, last } = &mut self.pauses;
         if let Some(due) = tick_at.take_if(|due| *due <= now.at)
             && now.at >= due + DELAY_MIN
         {
             *last = Some((now.at, now.at + now.at.duration_since(due).min(BACKOFF_MAX)));
+            exchange.note_outage(now);
         }
         if self.registry.len() > 0 && self.migrations.has_had_peers() {
             tick_at.get_or_insert(now.at + TICK_INTERVAL);

@@ -8,7 +8,7 @@ use phalanx_topics::{Exchange, Message, Now, PublishError, Qos, Receipt, Subscri
 use super::Clients;
 use super::client::{Client, Connection, Received};
 use super::refusals::{PUBLISH_DENIED, PUBLISH_REFUSED};
-use super::replies::{ReplyKind, Waiter};
+use super::replies::{PendingAck, ReplyKind, Waiter};
 use super::settings::TOPIC_ALIASES_MAX;
 use crate::codec::{Ack, AckKind, Packet, Publish, Reason, Version, ack, ping_response};
 
@@ -154,7 +154,10 @@ impl Clients {
                 let reply_kind = ReplyKind::Publish((kind == AckKind::PubRec).then_some(id));
                 let waiter =
                     Waiter { subscriber, connection: link.id, kind: reply_kind, number: link.acks.next() };
-                link.acks.push(1, (kind, id, Reason::SUCCESS));
+                link.acks.push(
+                    1,
+                    PendingAck { kind, id, reason: Reason::SUCCESS, waiting: Some((receipt, now.at)) },
+                );
                 self.waiting.add(now.at, receipt, waiter);
             }
             _ => {

@@ -121,12 +121,14 @@ impl Clients {
     }
 }
 
-/// Describes why the server closes a connection. Returns `None` for a reason that is not the client's fault.
+/// Describes why the server closes a connection. Returns `None` for a reason that is routine, or that
+/// the caller reports.
 pub(super) fn of_disconnect(reason: Reason) -> Option<&'static str> {
     Some(match reason {
-        Reason::SESSION_TAKEN_OVER | Reason::SERVER_SHUTTING_DOWN | Reason::ADMINISTRATIVE_ACTION => {
-            return None;
-        }
+        Reason::SESSION_TAKEN_OVER
+        | Reason::SERVER_SHUTTING_DOWN
+        | Reason::ADMINISTRATIVE_ACTION
+        | Reason::UNSPECIFIED => return None,
         Reason::KEEP_ALIVE_TIMEOUT => "disconnected a client that sent nothing for 1.5 times its Keep Alive",
         Reason::RECEIVE_MAXIMUM_EXCEEDED => {
             "disconnected a client with too many messages in flight; raise mqtt-in-flight-max"

@@ -8,6 +8,7 @@ use phalanx_topics::{Receipt, SubscriberId};
 
 use super::ConnectionId;
 use super::settings::TIMEOUT_GRACE;
+use crate::codec::{AckKind, Reason};
 
 /// How long a publisher waits for all nodes to receive its message. Its connection is then closed, so that it
 /// resends the message.
@@ -36,6 +37,10 @@ impl<T> Replies<T> {
         self.queue.len()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = &T> {
+        self.queue.iter().map(|(_, reply)| reply)
+    }
+
     /// Returns the sequence number that the next acknowledgement will get.
     pub(super) fn next(&self) -> u64 {
         self.first + self.queue.len() as u64
@@ -62,6 +67,16 @@ impl<T> Replies<T> {
         self.first += 1;
         Some(reply)
     }
+}
+
+/// A PUBACK or PUBREC that has not been sent yet.
+#[derive(Debug)]
+pub(super) struct PendingAck {
+    pub(super) kind: AckKind,
+    pub(super) id: u16,
+    pub(super) reason: Reason,
+    /// The message's receipt and the start of the wait, unless this only waits for earlier acknowledgements.
+    pub(super) waiting: Option<(Receipt, Instant)>,
 }
 
 /// The kind of MQTT packet whose acknowledgement is delayed until other nodes have the message or

@@ -54,6 +54,7 @@ impl Clients {
             let id = subscribe.subscription_id;
             let options = Subscription { qos, id, no_local, retain_as_published };
             let subscribed = exchange.subscribe(now, subscriber, &filter, options);
+            client.note_subscription(now.at);
             client.subscriptions += usize::from(subscribed.is_new);
             if let Some(receipt) = subscribed.waiting {
                 receipts += 1;

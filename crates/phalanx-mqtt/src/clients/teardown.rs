@@ -57,7 +57,7 @@ impl Clients {
         self.expire_inbound(now, exchange);
         self.expire_takeovers(now);
         self.fail_over_sessions(now, exchange);
-        self.handle_will_timeout(now, exchange);
+        self.release_replies(now);
         while let Some(waiter) = self.waiting.overdue(now.at) {
             if self.registry.find_by_connection(waiter.connection) == Some(waiter.subscriber) {
                 self.close(now, exchange, waiter.subscriber, Reason::SERVER_BUSY);
@@ -159,6 +159,7 @@ impl Clients {
         client.discard_unsaved_output();
         let link = client.connection.take()?;
         self.registry.remove_connection(link.id);
+        self.withdraw_unacknowledged(now, exchange, subscriber, &link);
         self.requeue_shared(now, exchange, subscriber);
         let client = self.registry.get_mut(subscriber)?;
         self.wills.handle_disconnect(client);

@@ -6,14 +6,13 @@
 //! node publishes the message that the will replaced again. Its write follows the will, so it wins on every
 //! node, whatever the clocks show.
 //!
-//! Subscribers can receive a will last although it has not replaced the retained message: from the log, or
-//! from a node that returns after a partition. The client's node then repeats the retained message.
+//! A durable session can receive a will last from the log, although it has not replaced the retained message. The
+//! client's node then repeats the retained message.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use phalanx_base::Boot;
 use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{
     Displaced, Exchange, Filter, Message, Now, PublishError, Qos, Receipt, SubscriberId, TopicName, WillTag,
@@ -25,9 +24,6 @@ use super::client::Client;
 /// How long a client that connects to another node waits for the will of its previous connection.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The time that a node has after a partition to deliver the wills that it has published meanwhile.
-const RETURN_DELAY: Duration = Duration::from_secs(3);
-
 #[derive(Debug, Default)]
 pub(super) struct Wills {
     /// The connected clients that have a retained will, by the hash of their client ID. The value is whether
@@ -38,8 +34,6 @@ pub(super) struct Wills {
     receipts: SortedMap<u64, Receipt>,
     /// The replies to claims that wait for a will, in the order of their deadlines.
     delayed: VecDeque<(Instant, Receipt, (u64, Bytes))>,
-    /// The nodes that have become reachable again, each with the time at which to look for its wills.
-    returned: VecDeque<(Instant, Boot)>,
 }
 
 impl Client {
@@ -79,15 +73,8 @@ impl Wills {
         self.connected.get(&client).filter(|(_, has_published)| *has_published).map(|(client, _)| *client)
     }
 
-    pub(super) fn handle_return(&mut self, now: Now, boot: &Boot) {
-        if !self.connected.is_empty() {
-            self.returned.push_back((now.at + RETURN_DELAY, boot.clone()));
-        }
-    }
-
     pub(super) fn poll_timeout(&self) -> Option<Instant> {
-        let delayed = self.delayed.front().map(|(at, ..)| *at);
-        delayed.into_iter().chain(self.returned.front().map(|(at, _)| *at)).min()
+        self.delayed.front().map(|(at, ..)| *at)
     }
 }
 
@@ -141,28 +128,12 @@ impl Clients {
         self.release_replies(now);
     }
 
-    fn release_replies(&mut self, now: Now) {
+    pub(super) fn release_replies(&mut self, now: Now) {
         let Wills { delayed, unsettled, .. } = &mut self.wills;
         while let Some((.., reply)) =
             delayed.pop_front_if(|(at, receipt, _)| *at <= now.at || !unsettled.contains_key(receipt))
         {
             self.migrations.replies.push_back(reply);
-        }
-    }
-
-    pub(super) fn handle_will_timeout(&mut self, now: Now, exchange: &mut Exchange) {
-        self.release_replies(now);
-        while let Some((_, boot)) = self.wills.returned.pop_front_if(|(at, _)| *at <= now.at) {
-            let announced = self.wills.connected.iter().filter(|(_, (_, has_published))| *has_published);
-            let outdated = announced.filter_map(|(hash, (subscriber, _))| {
-                let client = self.registry.get(*subscriber)?;
-                let topic = client.retained_will_topic()?;
-                let will = exchange.will_from(topic, &boot)?;
-                (will.client() == *hash && will != client.will_tag()).then(|| (*subscriber, topic.clone()))
-            });
-            for (subscriber, topic) in outdated.collect::<Vec<_>>() {
-                self.repeat_retained(now, exchange, subscriber, topic);
-            }
         }
     }
 

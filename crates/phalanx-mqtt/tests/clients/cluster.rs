@@ -29,6 +29,10 @@ pub(crate) struct Cluster {
     down: BTreeSet<usize>,
     /// The node that is partitioned from all others, if any. It may still be running.
     partitioned: Option<usize>,
+    /// Whether the other nodes have declared the partitioned node dead.
+    is_evicted: bool,
+    /// The killed nodes that all others have declared dead.
+    removed: BTreeSet<usize>,
     /// The percentage of requests and responses that are lost.
     pub(crate) loss_percent: u64,
     /// A node whose requests about topics fail, so that it cannot replicate its retained messages.
@@ -52,6 +56,8 @@ impl Cluster {
             last_request: 0,
             down,
             partitioned: None,
+            is_evicted: false,
+            removed: BTreeSet::new(),
             loss_percent: 0,
             unreplicated: None,
             random: seed,
@@ -89,7 +95,11 @@ impl Cluster {
             let live: Vec<Boot> = all.iter().filter(|boot| is_seen(boot)).cloned().collect();
             let names: Vec<NodeId> =
                 names.iter().filter(|name| live.iter().any(|boot| boot.node == **name)).cloned().collect();
-            node.exchange.handle_peers(node.now, all, &names);
+            let evicted = self.partitioned.filter(|apart| self.is_evicted && *apart != at);
+            let known =
+                (0..all.len()).filter(|other| Some(*other) != evicted && !self.removed.contains(other));
+            let known: Vec<Boot> = known.map(|other| all[other].clone()).collect();
+            node.exchange.handle_peers(node.now, &known, &names);
             let has_majority = live.len() * 2 > all.len();
             node.clients.handle_peers(node.now, &mut node.exchange, &all[at], &live, has_majority);
         }
@@ -106,8 +116,21 @@ impl Cluster {
         self.partitioned = Some(at);
     }
 
+    /// Makes the other nodes declare the partitioned node dead.
+    pub(crate) fn evict(&mut self) {
+        self.is_evicted = true;
+        self.update_membership();
+    }
+
+    /// Kills a node, and makes the others declare it dead.
+    pub(crate) fn remove(&mut self, at: usize) {
+        self.removed.insert(at);
+        self.kill(at);
+    }
+
     /// Heals the partition, and updates the membership.
     pub(crate) fn heal(&mut self) {
+        self.is_evicted = false;
         self.partitioned = None;
         self.update_membership();
     }

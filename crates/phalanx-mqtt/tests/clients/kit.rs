@@ -217,8 +217,11 @@ impl Node {
         while let Some(message) = self.exchange.poll_retained() {
             self.clients.hear_retained(self.now, &self.exchange, &message);
         }
-        while let Some((at, message)) = self.exchange.poll_backfill(self.now) {
-            self.clients.backfill(self.now, &self.exchange, at, &message);
+        while let Some(correction) = self.exchange.poll_backfill(self.now) {
+            self.clients.backfill(self.now, &self.exchange, &correction);
+        }
+        while let Some(missed) = self.exchange.poll_missed() {
+            self.clients.handle_missed(self.now, &mut self.exchange, missed);
         }
         while let Some(receipt) = self.exchange.poll_settled() {
             self.clients.settled(self.now, receipt);

@@ -6,6 +6,7 @@ mod access;
 mod acknowledgements;
 mod chaos;
 mod cluster;
+mod cut_off;
 mod delivery;
 mod durable;
 mod failover;

@@ -398,7 +398,12 @@ fn client_gets_the_messages_queued_on_both_sides_of_a_partition() {
         cluster.advance(Duration::from_millis(100));
         cluster.run(20);
         device.read(&mut cluster);
+        // Node 0 did not know that the session was on node 2, so node 2 closes the connection once.
+        if device.codes.pop().is_some() {
+            device.reconnect(&mut cluster, 2);
+        }
     }
+    assert_eq!(device.sessions, [false, true, true]);
     assert_eq!(numbers(&device.received, 0), [1]);
     let clients = cluster.nodes.iter().map(|node| usize::from(node.clients.find("d").is_some()));
     assert_eq!(clients.sum::<usize>(), 1);

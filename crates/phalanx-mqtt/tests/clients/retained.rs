@@ -144,9 +144,9 @@ fn node_that_was_frozen_does_not_retain_an_unread_message() {
         let mut cluster = Cluster::new(2, 1);
         let old = join(&mut cluster, 0, "p");
         let node = &mut cluster.nodes[0];
-        node.clients.tick(node.now);
+        node.clients.tick(node.now, &mut node.exchange);
         node.now.at += Duration::from_millis(millis);
-        node.clients.tick(node.now);
+        node.clients.tick(node.now, &mut node.exchange);
         node.publish(old, retain(numbered("x", "old", Qos::AtLeastOnce, 1)));
         let retained = |node: &Node| node.exchange.next_retained(node.now, &Filter::new("x").unwrap(), None);
         assert_eq!((node.closed.contains(&old), retained(node).is_none()), (is_dropped, is_dropped));

@@ -42,6 +42,7 @@ impl World {
             is_behind: false,
             lease: None,
             creates_sessions: true,
+            is_strict: false,
             capacity: 1 << 20,
         };
         let mut world =
@@ -69,6 +70,25 @@ impl World {
         for Replica { node, boot, .. } in &mut self.replicas {
             node.clients.handle_peers(node.now, &mut node.exchange, boot, &live, true);
         }
+    }
+
+    /// Makes a node see itself alone, with or without a majority.
+    pub(crate) fn set_majority(&mut self, at: usize, has_majority: bool) {
+        let Replica { node, boot, .. } = &mut self.replicas[at];
+        node.clients.handle_peers(
+            node.now,
+            &mut node.exchange,
+            boot,
+            std::slice::from_ref(boot),
+            has_majority,
+        );
+        node.pump();
+    }
+
+    /// Fails a node's transaction in flight, as if there were no quorum.
+    pub(crate) fn fail(&mut self, at: usize) {
+        self.replicas[at].write.take().unwrap();
+        self.replicas[at].result = Some(WriteResult::Failed);
     }
 
     pub(crate) fn node(&mut self, at: usize) -> &mut Node {

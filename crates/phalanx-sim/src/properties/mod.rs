@@ -201,7 +201,11 @@ pub mod name {
     /// Every acknowledged QoS 1 or QoS 2 message reaches every persistent session that was subscribed.
     pub const MQTT_ARRIVES: &str =
         "eventually: an acknowledged message reaches every persistent session within 60 s";
-    /// Every control node retains the last acknowledged retained message of each topic.
+    /// A subscriber with a clean session receives every message that is acknowledged while it stays connected.
+    pub const MQTT_NO_SILENT_LOSS: &str =
+        "eventually: a connected MQTT subscriber has every acknowledged message within 60 s";
+    /// Every control node retains the last acknowledged retained message of each topic, and every connected
+    /// subscriber has received it last.
     pub const MQTT_RETAINED: &str =
         "eventually: every control node has each acknowledged retained message within 60 s";
     /// The retained will of a connected client does not replace its birth message.
@@ -215,6 +219,7 @@ pub mod name {
         MQTT_IN_ORDER,
         MQTT_SERVES,
         MQTT_ARRIVES,
+        MQTT_NO_SILENT_LOSS,
         MQTT_RETAINED,
         MQTT_ONLINE,
     ];

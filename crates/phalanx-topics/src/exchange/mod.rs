@@ -1,6 +1,7 @@
 //! The message router of one control node: local subscriptions, the routes of other control nodes, and the
 //! messages queued for them.
 
+mod gaps;
 mod hold;
 mod retain;
 mod status;
@@ -17,8 +18,10 @@ use phalanx_base::{Boot, NodeId, planted};
 
 use crate::filter::Filter;
 use crate::fingerprint::{Hasher, Levels};
+use crate::gaps::{Doubt, GapReport, TopicLog};
 use crate::message::{Delivery, MESSAGE_BYTES_MAX, Message, Qos, SubscriberId, Subscription};
 use crate::now::Now;
+use crate::outbox::Outbox;
 use crate::peer::{Peer, Received};
 use crate::retained::{Retained, RetainedError, RetainedPlace};
 use crate::route_sync::RouteLog;
@@ -26,7 +29,7 @@ use crate::routes::{PeerIndex, Routes};
 use crate::share::{Shared, Shares};
 use crate::subscriptions::{RouteChecksum, Subscriptions};
 use crate::topic::TopicName;
-use crate::wire::{self, RouteUpdate, SyncRequest, SyncResponse};
+use crate::wire::{self, RouteUpdate, SyncResponse};
 
 pub use status::ExchangeStatus;
 
@@ -105,6 +108,24 @@ pub enum Answer {
     Failed,
 }
 
+/// The state of a receipt that is not settled yet.
+#[derive(Debug, Default)]
+struct Pending {
+    /// The number of confirmations that the receipt waits for.
+    waits: usize,
+    is_withdrawn: bool,
+}
+
+/// The state that is kept of a removed peer, in case it returns without having restarted.
+#[derive(Debug)]
+struct RemovedPeer {
+    boot: Boot,
+    /// The sequence numbers already received, to detect duplicates.
+    received: Received,
+    /// Since when the peer may lack routes of this node.
+    unrouted_since: Instant,
+}
+
 /// A state machine that routes published messages to local subscribers and to other control nodes.
 ///
 /// After each call, drain [`poll_question`](Self::poll_question) and [`poll_settled`](Self::poll_settled).
@@ -113,6 +134,7 @@ pub enum Answer {
 #[derive(Debug)]
 pub struct Exchange {
     me: Boot,
+    started_at: Instant,
     subscriptions: Subscriptions,
     log: RouteLog,
     routes: Routes,
@@ -122,10 +144,10 @@ pub struct Exchange {
     peers: SortedMap<NodeId, Peer>,
     /// The node ID for each peer index used in `routes`.
     nodes_by_index: SortedMap<PeerIndex, NodeId>,
-    /// Pending publish receipts, each with the number of nodes that have yet to acknowledge the message.
-    publishers: SortedMap<Receipt, usize>,
-    /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and a
-    /// deadline.
+    /// The receipts of published messages that are not settled yet.
+    publishers: SortedMap<Receipt, Pending>,
+    /// Pending subscribe receipts, oldest first, each with the route log position that peers must reach and the
+    /// time of the subscription.
     subscribers: VecDeque<(u64, Receipt, Instant)>,
     /// The receipts of retained messages, oldest first, each with the version that peers must confirm.
     unconfirmed: VecDeque<(u64, Receipt)>,
@@ -134,9 +156,10 @@ pub struct Exchange {
     receipts: u64,
     /// The epoch number that was most recently assigned to a peer. Each added peer gets the next number.
     last_epoch: u64,
-    /// The sequence numbers already received from peers that have since been removed. They are kept to detect
-    /// duplicates if such a peer returns without having restarted.
-    removed_peers: VecDeque<(Boot, Received)>,
+    removed_peers: VecDeque<RemovedPeer>,
+    topic_log: TopicLog,
+    /// The fields of each [`Missed`](crate::Missed) that has not been polled.
+    missed: SortedMap<(SubscriberId, Option<Instant>), Instant>,
     last_sender: Option<NodeId>,
     counters: status::Counters,
 }
@@ -163,6 +186,9 @@ impl Exchange {
             receipts: 0,
             last_epoch: 0,
             removed_peers: VecDeque::new(),
+            topic_log: TopicLog::default(),
+            missed: SortedMap::new(),
+            started_at: now.at,
             last_sender: None,
             counters: status::Counters::default(),
             me,
@@ -189,12 +215,14 @@ impl Exchange {
             .values()
             .filter(|peer| peer.is_available())
             .all(|peer| peer.subscribed_until() >= Some(end));
-        let waiting = (!is_known).then(|| {
-            let receipt = self.next_receipt();
-            self.subscribers.push_back((end, receipt, now.at + PROPAGATION_TIMEOUT));
-            receipt
-        });
-        Subscribed { is_new, waiting }
+        if is_known {
+            self.note_unrouted(end, now.at);
+            return Subscribed { is_new, waiting: None };
+        }
+
+        let receipt = self.next_receipt();
+        self.subscribers.push_back((end, receipt, now.at));
+        Subscribed { is_new, waiting: Some(receipt) }
     }
 
     /// Removes a subscription. Returns whether it existed.
@@ -278,11 +306,17 @@ impl Exchange {
         self.counters.published += 1;
         let message = Arc::new(message);
         self.subscriptions.deliver_at(&levels, from, &message, deliveries);
-        let mut receipt = self.send(&message, wanted);
-        if message.retain && message.qos > Qos::AtMostOnce {
-            receipt = self.confirm_retained(receipt);
+
+        let receipt = self.next_receipt();
+        self.send(now, &message, wanted, receipt);
+        if message.qos > Qos::AtMostOnce {
+            self.topic_log.record(now.at, &message.topic);
+            if message.retain {
+                self.confirm_retained(receipt);
+            }
         }
-        Ok(self.share(now, &levels, &message, receipt))
+        self.share(now, &levels, &message, receipt);
+        Ok(self.publishers.contains_key(&receipt).then_some(receipt))
     }
 
     /// Returns the first retained message that matches `filter` and follows the topic `after` in topic order.
@@ -353,7 +387,7 @@ impl Exchange {
     #[must_use]
     pub fn poll_timeout(&self) -> Option<Instant> {
         let peers = self.peers.values().filter_map(Peer::poll_timeout);
-        let subscribers = self.subscribers.front().map(|(_, _, deadline)| *deadline);
+        let subscribers = self.subscribers.front().map(|(_, _, since)| *since + PROPAGATION_TIMEOUT);
         let others = [self.retained.poll_timeout(), self.shares.poll_timeout()].into_iter().flatten();
         peers.chain(subscribers).chain(others).min()
     }
@@ -392,31 +426,31 @@ impl Exchange {
 
     /// Queues a message for the nodes in `wanted`. QoS 1 and 2 messages are also queued for an unreachable
     /// node, to be delivered when it returns, but the publisher does not wait for that delivery.
-    fn send(&mut self, message: &Arc<Message>, wanted: crate::routes::NodeSet) -> Option<Receipt> {
+    fn send(&mut self, now: Now, message: &Arc<Message>, wanted: crate::routes::NodeSet, receipt: Receipt) {
         let is_acknowledged = message.qos > Qos::AtMostOnce;
-        let (mut receipt, mut nodes) = (None, 0);
+        let is_awaited = is_acknowledged && !planted!("ack-before-taken");
+        let mut nodes = 0;
+
         for index in wanted {
             let peer = self.nodes_by_index.get(&index).and_then(|node| self.peers.get_mut(node));
             let Some(peer) = peer.filter(|peer| peer.is_supported) else { continue };
             if peer.is_live {
-                if is_acknowledged && receipt.is_none() && !planted!("ack-before-taken") {
-                    self.receipts += 1;
-                    receipt = Some(Receipt(self.receipts));
-                }
                 if message.retain {
                     // The peer's next subscriber must not read a value that is older than this message.
                     peer.retained_wanted = self.retained.version();
                 }
                 nodes += 1;
-                peer.outbox.push(message.clone(), receipt);
-            } else if is_acknowledged && peer.has_sent_request() {
-                peer.outbox.drop_oldest();
-                peer.outbox.push(message.clone(), None);
+                peer.outbox.push(message.clone(), receipt, is_awaited);
+            } else if is_acknowledged {
+                peer.outbox.drop_oldest(now.at, &mut self.topic_log);
+                peer.outbox.push(message.clone(), receipt, false);
             }
         }
+
         self.counters.forwarded += nodes as u64;
-        self.publishers.extend(receipt.map(|receipt| (receipt, nodes)));
-        receipt
+        if is_awaited && nodes > 0 {
+            self.publishers.entry(receipt).or_default().waits += nodes;
+        }
     }
 }
 
@@ -445,7 +479,7 @@ impl Exchange {
         }
         for node in nodes {
             match self.peers.get_mut(node) {
-                Some(peer) => peer.outbox.push(message.clone(), None),
+                Some(peer) => peer.outbox.push(message.clone(), Receipt(self.receipts), false),
                 None => deliveries.push(delivery(message.clone())),
             }
         }
@@ -488,10 +522,10 @@ impl Exchange {
         self.shares.handle_peers(now, known, live);
         let gone = self.peers.values().filter(|peer| !known.contains(&peer.boot));
         for node in gone.map(|peer| peer.boot.node.clone()).collect::<Vec<_>>() {
-            self.remove_peer(&node);
+            self.remove_peer(now, &node);
         }
         for boot in known {
-            self.add_peer(boot);
+            self.add_peer(now, boot);
         }
         for peer in self.peers.values_mut() {
             peer.is_live = live.contains(&peer.boot.node);
@@ -519,7 +553,12 @@ impl Exchange {
     pub fn handle_answer(&mut self, now: Now, from: &NodeId, answer: &Answer) {
         let Some(peer) = self.peers.get_mut(from) else { return };
         let (publishers, settled) = (&mut self.publishers, &mut self.settled);
-        peer.handle_answer(now, answer, |receipt| settle(publishers, settled, receipt));
+        let resolved = peer
+            .handle_answer(now, answer, &mut self.topic_log, |receipt| settle(publishers, settled, receipt));
+        if let Some((doubt, report)) = resolved {
+            self.resolve_doubt(now, doubt, &report);
+        }
+
         self.settle_retained();
         self.settle_subscribers(now);
     }
@@ -533,17 +572,20 @@ impl Exchange {
         body: &Bytes,
         deliveries: &mut Vec<Delivery>,
     ) -> Option<Bytes> {
-        let request: SyncRequest<'_> = wire::decode(body)?;
+        let (request, wants_report) = wire::decode_request(body)?;
         let boot = self.me.generation;
         // The sender may be unknown here, because one of the two nodes can have outdated membership.
         let peer = self.peers.get_mut(&request.from.node).filter(|peer| peer.boot == request.from);
-        let is_known = request.to == boot
-            && peer.is_some_and(|peer| peer.accept_request(request.epoch, request.request));
+        let is_known = request.to == boot && peer.is_some_and(|peer| peer.accept_request(now, &request));
         if !is_known {
             let response = SyncResponse { boot, is_known, routes_match: false, acked: 0 };
             return Some(wire::encode(&response));
         }
+
         let from = &request.from.node;
+        if self.peers.get(from).is_some_and(|peer| peer.doubt.dropped_since.is_some()) {
+            self.retained.note_outage(now);
+        }
         for message in request.retained {
             self.retained.handle_message(now, from, message);
         }
@@ -572,14 +614,20 @@ impl Exchange {
                 }
                 Some(message) => {
                     self.counters.received += 1;
-                    self.retained.handle_forwarded(&message);
+                    self.retained.handle_forwarded(now, from, &message);
                     self.subscriptions.deliver(None, &Arc::new(message), deliveries);
                 }
                 None => {}
             }
         }
         let response = SyncResponse { boot, is_known, routes_match, acked: peer.last_received() };
-        let response = wire::encode(&(response, self.retained.replicated_version(&request.from), version));
+        let response = (response, self.retained.replicated_version(&request.from), version);
+        let response = if wants_report {
+            wire::encode(&(response, self.topic_log.report(now.at, peer.outbox.complete_since())))
+        } else {
+            wire::encode(&response)
+        };
+
         if self.last_sender.as_ref() != Some(&request.from.node) {
             self.last_sender = Some(request.from.node);
         }
@@ -594,11 +642,13 @@ impl Exchange {
         let known = available.map(|peer| peer.subscribed_until().unwrap_or(0)).min();
         let known = known.unwrap_or_else(|| self.log.end());
         self.log.truncate_before(known);
-        while let Some((end, receipt, deadline)) = self.subscribers.front()
-            && (*end <= known || *deadline <= now.at)
+
+        while let Some((end, receipt, since)) = self
+            .subscribers
+            .pop_front_if(|(end, _, since)| *end <= known || *since + PROPAGATION_TIMEOUT <= now.at)
         {
-            self.settled.push_back(*receipt);
-            self.subscribers.pop_front();
+            self.note_unrouted(end, since);
+            self.settled.push_back(receipt);
         }
     }
 
@@ -625,7 +675,7 @@ impl Exchange {
     }
 
     /// Adds the control node process `boot` as a peer, unless it is this node or is already a peer.
-    fn add_peer(&mut self, boot: &Boot) {
+    fn add_peer(&mut self, now: Now, boot: &Boot) {
         if boot.node == self.me.node || self.peers.contains_key(&boot.node) {
             return;
         }
@@ -634,30 +684,49 @@ impl Exchange {
         let Some(index) = free else { return };
         self.last_epoch += 1;
         self.nodes_by_index.insert(index, boot.node.clone());
-        let mut peer = Peer::new(boot.clone(), index, self.last_epoch);
+
+        let outbox = Outbox::new(now.at, !self.topic_log.is_empty());
+        let mut peer =
+            Peer::new(boot.clone(), index, self.last_epoch, outbox, Received::nothing(self.started_at));
         peer.retained_wanted = self.unconfirmed.back().map_or(0, |(version, _)| *version);
-        if let Some(at) = self.removed_peers.iter().position(|(former, _)| former == boot) {
-            peer.received = self.removed_peers.remove(at).map(|(_, received)| received).unwrap_or_default();
+        if let Some(at) = self.removed_peers.iter().position(|removed| removed.boot == *boot)
+            && let Some(removed) = self.removed_peers.remove(at)
+        {
+            peer.received = removed.received;
+            peer.doubt = Doubt::unrouted(removed.unrouted_since);
         }
+
         self.peers.insert(boot.node.clone(), peer);
         // The peer's routes are not known yet, so forward every message to it.
         self.routes.set_forward_all(index, true);
     }
 
-    fn remove_peer(&mut self, node: &NodeId) {
-        if let Some(mut peer) = self.peers.remove(node) {
-            self.nodes_by_index.remove(&peer.index);
-            if !planted!("stale-routes") {
-                self.routes.remove(peer.index);
-            }
-            let (publishers, settled) = (&mut self.publishers, &mut self.settled);
-            peer.outbox.clear(|receipt| settle(publishers, settled, receipt));
-            self.counters.lost += peer.outbox.lost();
-            if self.removed_peers.len() == REMOVED_PEERS_MAX {
-                self.removed_peers.pop_front();
-            }
-            self.removed_peers.push_back((peer.boot, peer.received));
+    fn remove_peer(&mut self, now: Now, node: &NodeId) {
+        let Some(mut peer) = self.peers.remove(node) else { return };
+        self.nodes_by_index.remove(&peer.index);
+        if !planted!("stale-routes") {
+            self.routes.remove(peer.index);
         }
+
+        let (publishers, settled) = (&mut self.publishers, &mut self.settled);
+        peer.outbox.clear(now.at, &mut self.topic_log, |receipt| settle(publishers, settled, receipt));
+        self.counters.lost += peer.lost();
+
+        // A peer that lacks routes is usually dead, so that doubt matters only if the peer returns.
+        let doubt = peer.remaining_doubt();
+        if let Some(since) = doubt.dropped_since {
+            self.resolve_doubt(now, Doubt::dropped(since), &GapReport::unknown());
+        }
+
+        if self.removed_peers.len() == REMOVED_PEERS_MAX {
+            self.removed_peers.pop_front();
+        }
+        let unrouted_since = doubt.unrouted_since.unwrap_or(now.at);
+        self.removed_peers.push_back(RemovedPeer {
+            boot: peer.boot,
+            received: peer.received,
+            unrouted_since,
+        });
     }
 
     /// Returns the route checksum of each live peer, for status reports.
@@ -666,11 +735,11 @@ impl Exchange {
     }
 }
 
-/// Decrements the number of nodes that a publish receipt waits for, and settles the receipt at zero.
-fn settle(publishers: &mut SortedMap<Receipt, usize>, settled: &mut VecDeque<Receipt>, receipt: Receipt) {
-    if let Some(nodes) = publishers.get_mut(&receipt) {
-        *nodes -= 1;
-        if *nodes == 0 {
+/// Decrements the number of confirmations that a publish receipt waits for, and settles the receipt at zero.
+fn settle(publishers: &mut SortedMap<Receipt, Pending>, settled: &mut VecDeque<Receipt>, receipt: Receipt) {
+    if let Some(pending) = publishers.get_mut(&receipt) {
+        pending.waits -= 1;
+        if pending.waits == 0 {
             publishers.remove(&receipt);
             settled.push_back(receipt);
         }
@@ -741,23 +810,12 @@ impl Exchange {
         Subscribed { is_new, waiting: waits.then_some(receipt) }
     }
 
-    /// Passes a message to the matching share groups. Returns the receipt that the publisher waits on. That
-    /// wait now also covers every node that the message was assigned to.
-    fn share(
-        &mut self,
-        now: Now,
-        levels: &Levels,
-        message: &Arc<Message>,
-        waiting: Option<Receipt>,
-    ) -> Option<Receipt> {
-        let receipt = waiting.unwrap_or(Receipt(self.receipts + 1));
+    /// Passes a message to the matching share groups, and makes `receipt` wait for the nodes that it is assigned to.
+    fn share(&mut self, now: Now, levels: &Levels, message: &Arc<Message>, receipt: Receipt) {
         let nodes = self.shares.publish(now, levels, message, receipt, self.stores_for_groups(message));
-        if nodes == 0 {
-            return waiting;
+        if nodes > 0 {
+            self.publishers.entry(receipt).or_default().waits += nodes;
         }
-        self.receipts = self.receipts.max(receipt.0);
-        *self.publishers.entry(receipt).or_default() += nodes;
-        Some(receipt)
     }
 
     /// Collects the receipts of publishes and subscribes that have finished waiting for confirmation from

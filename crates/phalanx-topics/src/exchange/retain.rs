@@ -1,11 +1,9 @@
 //! The exchange's writes of retained messages, and their confirmation by the other control nodes.
 
-use phalanx_base::Boot;
-
 use super::{Exchange, PublishError, Receipt, settle};
 use crate::message::{Message, Qos};
 use crate::now::Now;
-use crate::retained::{Displaced, WillTag};
+use crate::retained::{Correction, Displaced, WillTag};
 use crate::topic::TopicName;
 
 /// The maximum number of retained messages that wait for confirmation. Only a live node that rejects this
@@ -30,16 +28,13 @@ impl Exchange {
         if is_acknowledged { Err(PublishError::NotRetained(error)) } else { Ok(()) }
     }
 
-    /// Extends the publisher's wait, `waiting`, until all live nodes have this node's retained messages.
-    pub(super) fn confirm_retained(&mut self, waiting: Option<Receipt>) -> Option<Receipt> {
+    /// Makes `receipt` wait until all live nodes have this node's retained messages.
+    pub(super) fn confirm_retained(&mut self, receipt: Receipt) {
         let version = self.replicate_retained();
-        if !self.peers.values().any(|peer| peer.lacks_retained()) {
-            return waiting;
+        if self.peers.values().any(|peer| peer.lacks_retained()) {
+            self.publishers.entry(receipt).or_default().waits += 1;
+            self.unconfirmed.push_back((version, receipt));
         }
-        let receipt = waiting.unwrap_or_else(|| self.next_receipt());
-        *self.publishers.entry(receipt).or_default() += 1;
-        self.unconfirmed.push_back((version, receipt));
-        Some(receipt)
     }
 
     /// Has every peer confirm the writes so far. Returns their version.
@@ -68,16 +63,9 @@ impl Exchange {
         self.replicate_retained();
     }
 
-    /// Returns the will that `origin` has retained on `topic`. It stays known for a few minutes after a newer
-    /// message has replaced it.
-    #[must_use]
-    pub fn will_from(&self, topic: &TopicName, origin: &Boot) -> Option<WillTag> {
-        self.retained.will_from(topic, origin)
-    }
-
-    /// Returns the next retained message, or removal, that this node has learned only from its first sync
-    /// with another, and when. Subscribers that read the retained messages before then lack it.
-    pub fn poll_backfill(&mut self, now: Now) -> Option<(std::time::Instant, std::sync::Arc<Message>)> {
+    /// Returns the next retained message, or removal, that subscribers lack because this node was out of touch
+    /// with another.
+    pub fn poll_backfill(&mut self, now: Now) -> Option<Correction> {
         self.retained.poll_backfill(now)
     }
 
@@ -88,7 +76,13 @@ impl Exchange {
 
     /// Returns a receipt that settles once all live nodes have this node's retained messages, unless they do.
     pub fn flush_retained(&mut self) -> Option<Receipt> {
-        (self.unconfirmed.len() < UNCONFIRMED_MAX).then(|| self.confirm_retained(None)).flatten()
+        if self.unconfirmed.len() >= UNCONFIRMED_MAX {
+            return None;
+        }
+
+        let receipt = self.next_receipt();
+        self.confirm_retained(receipt);
+        self.publishers.contains_key(&receipt).then_some(receipt)
     }
 
     /// Corrects `now` if the wall clocks of most nodes agree on another time.

@@ -1,6 +1,7 @@
 //! Counters and gauges of the exchange.
 
 use super::Exchange;
+use crate::peer::Peer;
 
 /// Message counters since the node started.
 #[derive(Debug, Clone, Copy, Default)]
@@ -76,8 +77,7 @@ impl Exchange {
     pub fn status(&self) -> ExchangeStatus {
         let (retained, retained_bytes) = self.retained.size();
         let waiting = self.peers.values().map(|peer| peer.outbox.bytes() as u64);
-        let unconfirmed =
-            self.counters.lost + self.peers.values().map(|peer| peer.outbox.lost()).sum::<u64>();
+        let unconfirmed = self.counters.lost + self.peers.values().map(Peer::lost).sum::<u64>();
         ExchangeStatus {
             routes: self.subscriptions.checksum().count,
             routes_of_others: self.peer_checksums().map(|sum| sum.count).sum(),

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use backfill::Correction;
 use bytes::Bytes;
 use index::Index;
 pub use index::RetainedPlace;
@@ -198,7 +199,7 @@ impl Retained {
         self.apply_events(now);
         // Local subscribers get this message from the publish itself.
         self.updates.truncate(update_count);
-        self.backfill.cancel(&message.topic);
+        self.backfill.handle_delivered(now.at, None, message);
         written
     }
 
@@ -228,11 +229,6 @@ impl Retained {
     pub(crate) fn tag_will(&mut self, now: Now, topic: &TopicName, tag: WillTag) {
         self.metadata.set_tag(&self.key(topic), Order(tag.client, tag.since_unix_ms));
         self.apply_events(now);
-    }
-
-    pub(crate) fn will_from(&self, topic: &TopicName, origin: &Boot) -> Option<WillTag> {
-        let Order(client, since_unix_ms) = self.metadata.tag_from(&self.key(topic), origin)?;
-        Some(WillTag { client, since_unix_ms })
     }
 
     pub(crate) fn poll_displaced(&mut self) -> Option<Displaced> {
@@ -321,7 +317,9 @@ impl Retained {
             self.metadata.handle_peer_up(now.at, boot);
         }
         self.peers = others;
-        self.backfill.set_peers(known.iter().map(|boot| &boot.node).filter(|node| **node != self.me.node));
+
+        let others = known.iter().map(|boot| &boot.node).filter(|node| **node != self.me.node);
+        self.backfill.set_peers(others.map(|node| (node, live.contains(node))));
         self.apply_events(now);
     }
 
@@ -333,22 +331,27 @@ impl Retained {
         self.refused += u64::from(!is_accepted);
         // Even a rejected update may have been applied in part.
         self.apply_events(now);
-        self.backfill.end_update(|node| self.metadata.has_synced_with(node));
+        self.backfill.end_update(now.at, |node| self.metadata.has_synced_with(node));
     }
 
     /// Notes that local subscribers receive a message from another node.
-    pub(crate) fn handle_forwarded(&mut self, message: &Message) {
+    pub(crate) fn handle_forwarded(&mut self, now: Now, from: &NodeId, message: &Message) {
         if message.retain {
-            self.backfill.handle_forwarded(&message.topic);
+            self.backfill.handle_delivered(now.at, Some(from), message);
         }
     }
 
-    pub(crate) fn poll_backfill(&mut self, now: Now) -> Option<(Instant, Arc<Message>)> {
-        let (at, topic) = self.backfill.poll(now.at)?;
-        let current = self.entries.get(&self.key(&topic)).map(|entry| entry.message.clone());
-        let current = current.filter(|message| message.expires_at.is_none_or(|at| at > now.at));
-        let removal = || Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) });
-        Some((at, current.unwrap_or_else(removal)))
+    /// Notes that other nodes may have written or queued messages while they could not reach this one.
+    pub(crate) fn note_outage(&mut self, now: Now) {
+        self.backfill.note_outage(now.at);
+    }
+
+    pub(crate) fn poll_backfill(&mut self, now: Now) -> Option<Correction> {
+        self.backfill.poll(now.at, |topic| {
+            let stored = self.entries.get(&key_of(&self.table, &topic)).map(|entry| entry.message.clone());
+            let current = stored.filter(|message| message.expires_at.is_none_or(|at| at > now.at));
+            current.unwrap_or_else(|| Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) }))
+        })
     }
 
     /// Returns the next replication message for a node. The protocol tolerates its loss.
@@ -389,12 +392,8 @@ impl Retained {
         Ok(())
     }
 
-    /// Returns the key under which a topic is stored in the metadata table. Topics can be longer than keys,
-    /// so the key is a 160-bit hash of the topic. The hash is long enough that a client cannot find a
-    /// collision and use it to overwrite a topic without permission.
     fn key(&self, topic: &TopicName) -> Key {
-        let hash = blake3::hash(topic.as_str().as_bytes()).to_hex();
-        Key::new(self.table.clone(), &hash[..40]).expect("40 hex digits are a valid key name")
+        key_of(&self.table, topic)
     }
 
     /// Corrects `now` to the time that most nodes agree on, so that a node with a wrong clock neither expires
@@ -525,6 +524,14 @@ impl Retained {
         }
         self.apply_events(now);
     }
+}
+
+/// Returns the key under which a topic is stored in the metadata table. Topics can be longer than keys, so the key
+/// is a 160-bit hash of the topic. The hash is long enough that a client cannot find a collision and use it to
+/// overwrite a topic without permission.
+fn key_of(table: &Table, topic: &TopicName) -> Key {
+    let hash = blake3::hash(topic.as_str().as_bytes()).to_hex();
+    Key::new(table.clone(), &hash[..40]).expect("40 hex digits are a valid key name")
 }
 
 #[cfg(test)]

@@ -159,6 +159,11 @@ impl Subscriptions {
         self.deliver_at(&self.levels(&message.topic), from, message, out);
     }
 
+    /// Returns the subscriber of each subscription.
+    pub(crate) fn subscribers(&self) -> impl Iterator<Item = SubscriberId> {
+        self.positions.keys().map(|(subscriber, _)| *subscriber)
+    }
+
     /// Hashes the levels of a topic, for [`deliver_at`](Self::deliver_at) and
     /// [`Routes::find_at`](crate::routes::Routes::find_at).
     pub(crate) fn levels(&self, topic: &TopicName) -> Levels {

@@ -13,7 +13,7 @@ use phalanx_base::sorted::{SortedMap, SortedSet};
 use phalanx_topics::{Delivery, Exchange, Filter, Now, Qos, RetainedPlace, SubscriberId, Subscription};
 
 use super::Parting;
-use super::overlap::{Overlap, content_hash};
+use super::overlap::Overlap;
 use super::record::{InFlight, Owner, Position, Record, Source, StoredSubscription, StoredWill};
 use super::steps::{Action, Step};
 use crate::WorkerClient;
@@ -62,8 +62,8 @@ pub(in crate::clients) struct DurableState {
     parked: Option<(u64, Bytes)>,
     /// Whether the client's last QoS 2 message is already in the log, and goes only to the exchange.
     pub(super) is_republishing: bool,
-    /// The received packet IDs whose messages a dead node has logged, but may not have forwarded.
-    pub(super) unrouted: SortedSet<u16>,
+    /// The received packet IDs whose messages a dead or cut-off node has logged, but may not have forwarded.
+    pub(in crate::clients) unrouted: SortedSet<u16>,
     pub(super) filter_bytes: usize,
     /// Whether the records of all sessions have used up their space.
     is_out_of_space: bool,
@@ -94,6 +94,11 @@ impl DurableState {
     /// Returns whether the record protects the session, so that it needs no backup node.
     pub(in crate::clients) fn is_stored(&self) -> bool {
         self.is_stored
+    }
+
+    /// Returns whether the session depends on the cluster state alone, because it is not being adopted.
+    pub(in crate::clients) fn is_established(&self, now: Now) -> bool {
+        self.is_stored && self.overlap.as_ref().is_none_or(|overlap| overlap.is_over(now))
     }
 
     /// Notes that a message has been sent with a new packet ID.
@@ -257,7 +262,7 @@ impl Clients {
             if client.recent.len() == RECENT_MAX {
                 client.recent.pop_front();
             }
-            client.recent.push_back(content_hash(&delivery.message));
+            client.recent.push_back(delivery.message.content_hash());
         }
         false
     }
@@ -379,7 +384,7 @@ impl Clients {
                 && state.overlap(now).is_none_or(|overlap| overlap.takes_logged(&delivery.message))
             {
                 if let Some(seen) = client.seen_retained.as_mut().filter(|_| delivery.message.retain) {
-                    seen.add(&delivery.message.topic);
+                    seen.add(&delivery.message);
                 }
                 state.queue.push_back((*position, delivery));
             }

@@ -95,6 +95,8 @@ pub struct StorageMode {
     pub lease: Option<Instant>,
     /// Whether new persistent sessions become durable on this node.
     pub creates_sessions: bool,
+    /// Whether the cluster is strict, so that the node serves no client without a majority.
+    pub is_strict: bool,
     /// The limit on the size of the log in bytes. The same limit applies to all session records together.
     pub capacity: usize,
 }
@@ -173,6 +175,15 @@ impl Durable {
         last.or(self.live.first()).is_none_or(|boot| boot.node == self.ledger.me.node)
     }
 
+    pub(super) fn is_strict(&self) -> bool {
+        self.mode.is_strict
+    }
+
+    /// Returns whether the node has failed to reach a quorum for the duration of a lease.
+    pub(super) fn has_lost_lease(&self, now: Now) -> bool {
+        self.mode.lease.is_some_and(|until| until <= now.at)
+    }
+
     fn is_stalled(&self, now: Now) -> bool {
         self.pending_since.is_some_and(|since| since + STALLED_AFTER <= now.at)
     }
@@ -184,9 +195,7 @@ impl Durable {
 
     /// Returns whether a message needs no storage if it matches no subscription in the replica.
     fn knows_subscriptions(&self, now: Now) -> bool {
-        self.mode.is_current
-            && !self.may_miss_subscriptions()
-            && self.mode.lease.is_none_or(|until| now.at < until)
+        self.mode.is_current && !self.may_miss_subscriptions() && !self.has_lost_lease(now)
     }
 
     fn stored_bytes(&self) -> usize {
@@ -274,6 +283,7 @@ impl Clients {
             durable.pending_since = None;
         }
         let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
+        let has_become_strict = mode.is_strict && !durable.mode.is_strict;
         durable.mode = mode;
         self.quarantine.note_lease(now, mode.lease);
         durable.groups.apply(now, &entries, is_backlog);
@@ -299,6 +309,9 @@ impl Clients {
         applied.fed.iter().for_each(|id| self.feed(now, id));
         let revision = result.and_then(|result| self.finish_round(now, exchange, result));
         self.correct_logged_wills(now, exchange);
+        if has_become_strict {
+            self.enforce_majority(now, exchange);
+        }
         revision
     }
 

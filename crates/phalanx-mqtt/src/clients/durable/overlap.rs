@@ -5,7 +5,6 @@
 //! the exchange has yet to bring, and the session can return to memory at any time without a duplicate.
 
 use std::collections::VecDeque;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
 use phalanx_base::sorted::SortedMap;
@@ -20,12 +19,6 @@ const MESSAGES_MAX: usize = 1 << 16;
 
 /// The size of the withheld messages at which the second phase ends early.
 const WITHHELD_BYTES_MAX: usize = 16 << 20;
-
-pub(super) fn content_hash(message: &Message) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    (message.topic.as_str(), &message.payload).hash(&mut hasher);
-    hasher.finish()
-}
 
 fn is_same(one: &Delivery, other: &Delivery) -> bool {
     one.message.topic == other.message.topic && one.message.payload == other.message.payload
@@ -74,7 +67,7 @@ impl Overlap {
         delivery: &Delivery,
         logged: &mut VecDeque<(Position, Delivery)>,
     ) -> bool {
-        let hash = content_hash(&delivery.message);
+        let hash = delivery.message.content_hash();
         // If an equal message was delivered, this one's logged copy may be discarded in its place.
         if !self.is_first_phase(now) && !self.delivered.contains_key(&hash) {
             self.withheld_bytes += delivery.message.bytes();
@@ -90,7 +83,7 @@ impl Overlap {
 
     /// Returns whether to queue a message from the log, which is so unless it was delivered.
     pub(super) fn takes_logged(&mut self, message: &Message) -> bool {
-        let hash = content_hash(message);
+        let hash = message.content_hash();
         let Some(count) = self.delivered.remove(&hash) else { return true };
         self.delivered.extend((count > 1).then_some((hash, count - 1)));
         false

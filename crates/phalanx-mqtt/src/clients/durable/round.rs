@@ -62,6 +62,15 @@ pub(super) struct Append {
     will_of: Option<(u64, u64)>,
 }
 
+impl Append {
+    /// Returns whether the publisher has left without an acknowledgement, and resends the message. A QoS 2 message
+    /// from a durable session is never withdrawn from the log, because the session's record decides about it.
+    fn is_withdrawn(&self, exchange: &Exchange) -> bool {
+        let follows_record = self.from.is_some() && self.message.qos == Qos::ExactlyOnce;
+        !follows_record && self.receipt.is_some_and(|receipt| exchange.is_withdrawn(receipt))
+    }
+}
+
 /// The contents of a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Round {
@@ -456,6 +465,12 @@ impl Clients {
         while round.steps.len() < 2 * KEYS_MAX
             && let Some(append) = self.durable.as_mut().and_then(|durable| durable.appends.pop_front())
         {
+            if append.is_withdrawn(exchange) {
+                let Some(durable) = self.durable.as_deref_mut() else { return };
+                durable.release(exchange, &append);
+                continue;
+            }
+
             // A QoS 2 message is committed together with its publisher's record.
             let publisher = append.from.as_ref().zip(append.packet);
             let is_owned = publisher.is_none_or(|(id, (epoch, _))| self.is_owned(id, epoch));

@@ -299,6 +299,8 @@ impl Client {
         let StoredSubscription { qos, id, no_local, retain_as_published, wants_retained, .. } = *stored;
         let readable = self.reads(filter);
         self.record_coverage(&readable);
+        self.note_subscription(now.at);
+        self.retained_read_at.get_or_insert(now.at);
         self.subscriptions += 1;
         if filter.shared().is_some() {
             self.sharing.get_or_insert_default();

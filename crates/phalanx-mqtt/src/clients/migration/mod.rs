@@ -104,6 +104,10 @@ impl Migrations {
         client.due().is_some_and(|at| at + ABANDONED_AFTER <= now.at) && self.has_had_peers()
     }
 
+    pub(super) fn lacks_majority(&self) -> bool {
+        matches!(self.seen, Some((_, false)))
+    }
+
     pub(super) fn has_had_peers(&self) -> bool {
         !(self.peers.is_empty() && self.gone.is_empty())
     }
@@ -180,8 +184,6 @@ impl Clients {
         live: &[Boot],
         has_majority: bool,
     ) {
-        let returned = live.iter().filter(|boot| self.migrations.gone.contains_key(*boot));
-        returned.for_each(|boot| self.wills.handle_return(now, boot));
         let others = live.iter().filter(|boot| boot.node != me.node);
         let known = &self.migrations.peers;
         let peers = others.map(|boot| (boot.clone(), known.get(boot).copied().unwrap_or(true))).collect();
@@ -189,6 +191,10 @@ impl Clients {
         let seen = Some((me.clone(), has_majority));
         if self.migrations.seen == seen && self.migrations.peers == peers {
             return;
+        }
+
+        if !has_majority || self.migrations.lacks_majority() {
+            exchange.note_outage(now);
         }
         self.migrations.seen = seen;
         self.quarantine.note_majority(now, has_majority);
@@ -208,6 +214,7 @@ impl Clients {
         let restarted: Vec<&NodeId> = restarted.map(|boot| &boot.node).collect();
         self.drop_dead_mark_senders(&restarted);
         self.reassign_backups(now, &before, has_majority);
+        self.enforce_majority(now, exchange);
     }
 
     /// Returns the next request to send to another node. Any number can be in flight.

@@ -442,6 +442,8 @@ impl Client {
         }
         self.record_coverage(&readable);
         let subscribed = exchange.subscribe(now, self.subscriber, &filter, options);
+        self.note_subscription(now.at);
+        self.retained_read_at.get_or_insert(now.at);
         self.subscriptions += usize::from(subscribed.is_new);
         if filter.shared().is_some() {
             self.sharing.get_or_insert_default();

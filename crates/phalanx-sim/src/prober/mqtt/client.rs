@@ -31,10 +31,22 @@ const RETAINED_PER_TOPIC: u64 = 2;
 pub(super) enum Role {
     /// Subscribes to `stream/#` with QoS 2, once for each session.
     Subscriber,
+    /// Subscribes to all topics with QoS 2, with a clean session.
+    Watcher,
     /// Publishes with QoS 1 and 2 under `stream/`, and retained messages under `last/`.
     Publisher,
     /// Has a retained will, and replaces it with a retained birth message after each CONNACK.
     Device,
+}
+
+impl Role {
+    fn filter(self) -> Option<&'static str> {
+        match self {
+            Self::Subscriber => Some("stream/#"),
+            Self::Watcher => Some("#"),
+            Self::Publisher | Self::Device => None,
+        }
+    }
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -108,6 +120,7 @@ impl Client {
             };
             self.converse(&mut connection).await;
             self.workload.ledger().idle.remove(self.profile.id);
+            self.workload.ledger().watchers.remove(self.profile.id);
             // As after a change of networks, the broker may learn only later that the client is gone.
             let half_open = if self.random.bool() { self.millis(0..20_000) } else { Duration::ZERO };
             connection.trace(format_args!("gives up the connection, which closes in {half_open:?}"));
@@ -128,7 +141,7 @@ impl Client {
         let (mut ping_at, mut publish_at) = (heard_at + PING_INTERVAL, heard_at);
         let move_at = heard_at + self.millis(500..20_000);
         loop {
-            if self.outgoing.is_empty() && self.is_subscribed == (self.profile.role == Role::Subscriber) {
+            if self.outgoing.is_empty() && self.is_subscribed == self.profile.role.filter().is_some() {
                 self.workload.ledger().idle.insert(self.profile.id);
             } else {
                 self.workload.ledger().idle.remove(self.profile.id);
@@ -185,8 +198,10 @@ impl Client {
             let release = Request::Ack { kind: PUBREL, id: packet.id };
             connection.send(if *is_released { release } else { Request::Publish(packet) }).await;
         }
-        if self.profile.role == Role::Subscriber && !self.is_subscribed {
-            connection.send(Request::Subscribe { filter: "stream/#", qos: 2 }).await;
+        if let Some(filter) = self.profile.role.filter()
+            && !self.is_subscribed
+        {
+            connection.send(Request::Subscribe { filter, qos: 2 }).await;
         }
         if let Some(topic) = will {
             self.publish(connection, topic, 1, true).await;
@@ -229,7 +244,9 @@ impl Client {
     async fn handle(&mut self, connection: &mut Connection, reply: Reply) -> Option<()> {
         match reply {
             Reply::Publish(packet) => {
-                if (packet.qos < 2 || self.incoming.insert(packet.id))
+                if self.profile.role == Role::Watcher {
+                    self.workload.ledger().watchers.entry(self.profile.id).or_default().receive(&packet);
+                } else if (packet.qos < 2 || self.incoming.insert(packet.id))
                     && let Err((property, what)) = self.workload.ledger().receive(self.profile.id, &packet)
                 {
                     self.cluster.history().violated(property, what);
@@ -256,7 +273,12 @@ impl Client {
             }
             Reply::SubAck { reason: 2 } => {
                 self.is_subscribed = true;
-                self.workload.ledger().subscribers.insert(self.profile.id);
+                let mut ledger = self.workload.ledger();
+                if self.profile.role == Role::Watcher {
+                    ledger.watchers.entry(self.profile.id).or_default().since = Some(self.cluster.number());
+                } else {
+                    ledger.subscribers.insert(self.profile.id);
+                }
             }
             Reply::Pong => {}
             Reply::SubAck { .. } | Reply::ConnAck { .. } | Reply::Disconnect(_) => return None,

@@ -27,11 +27,29 @@ struct Message {
     received_by: BTreeSet<&'static str>,
 }
 
+/// The messages that a subscriber with a clean session has received on its current connection.
+#[derive(Default)]
+pub(super) struct Watcher {
+    /// Once the SUBACK has arrived, a number below that of every later message.
+    pub(super) since: Option<u64>,
+    received: BTreeSet<u64>,
+    /// The last payload, by topic.
+    latest: BTreeMap<String, String>,
+}
+
+impl Watcher {
+    pub(super) fn receive(&mut self, packet: &Publish) {
+        self.received.extend(packet.payload.parse::<u64>());
+        self.latest.insert(packet.topic.clone(), packet.payload.clone());
+    }
+}
+
 /// Messages are identified by their payload, a number that rises over the run. Each topic has one publisher.
 #[derive(Default)]
 pub(super) struct Ledger {
     messages: BTreeMap<u64, Message>,
     pub(super) subscribers: BTreeSet<&'static str>,
+    pub(super) watchers: BTreeMap<&'static str, Watcher>,
     /// The clients that are connected and wait for no acknowledgement.
     pub(super) idle: BTreeSet<&'static str>,
     /// The highest number received, by subscriber and topic.
@@ -103,8 +121,27 @@ impl Ledger {
         ))
     }
 
-    /// Checks the retained payloads, by topic, that a new subscriber received from `node`.
-    pub(super) fn check_retained(&self, node: &str, found: &BTreeMap<String, String>) -> Result<(), Finding> {
+    /// Checks that each connected watcher has the messages since its subscription, and the latest retained values.
+    pub(super) fn check_watchers(&self) -> Result<(), Finding> {
+        for (id, Watcher { since, received, latest }) in &self.watchers {
+            let Some(since) = since else { continue };
+            let mut owed = self.acknowledged().filter(|(number, _)| *number > since);
+
+            if let Some((number, message)) = owed.find(|(number, _)| !received.contains(number)) {
+                let what = format!("{id} is connected, but lacks message {number} on {}", message.topic);
+                return Err((name::MQTT_NO_SILENT_LOSS, what));
+            }
+            self.check_retained(id, latest)?;
+        }
+        Ok(())
+    }
+
+    /// Checks the retained payloads, by topic, that `holder` has: a watcher, or the node of a new subscriber.
+    pub(super) fn check_retained(
+        &self,
+        holder: &str,
+        found: &BTreeMap<String, String>,
+    ) -> Result<(), Finding> {
         let retained = self.acknowledged().filter(|(_, message)| message.retain);
         let expected: BTreeMap<_, _> = retained.map(|(number, message)| (&message.topic, *number)).collect();
         for (topic, last) in expected {
@@ -115,7 +152,7 @@ impl Ledger {
             });
             if !is_valid {
                 let property = if payload == OFFLINE { name::MQTT_ONLINE } else { name::MQTT_RETAINED };
-                return Err((property, format!("{node} retains {payload} on {topic} instead of {last}")));
+                return Err((property, format!("{holder} retains {payload} on {topic} instead of {last}")));
             }
         }
         Ok(())

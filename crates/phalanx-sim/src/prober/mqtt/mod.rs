@@ -23,10 +23,14 @@ use crate::cluster::Cluster;
 use crate::properties::name;
 use crate::world::World;
 
-const CLIENTS: [Profile; 9] = [
+const CLIENTS: [Profile; 13] = [
     Profile { id: "subscriber-1", role: Role::Subscriber, is_persistent: true, roams: false },
     Profile { id: "subscriber-2", role: Role::Subscriber, is_persistent: true, roams: true },
     Profile { id: "subscriber-3", role: Role::Subscriber, is_persistent: true, roams: true },
+    Profile { id: "watcher-1", role: Role::Watcher, is_persistent: false, roams: false },
+    Profile { id: "watcher-2", role: Role::Watcher, is_persistent: false, roams: false },
+    Profile { id: "watcher-3", role: Role::Watcher, is_persistent: false, roams: false },
+    Profile { id: "watcher-4", role: Role::Watcher, is_persistent: false, roams: false },
     Profile { id: "publisher-1", role: Role::Publisher, is_persistent: true, roams: true },
     Profile { id: "publisher-2", role: Role::Publisher, is_persistent: false, roams: true },
     Profile { id: "device-1", role: Role::Device, is_persistent: false, roams: false },
@@ -104,6 +108,7 @@ impl MqttWorkload {
             ));
         }
         self.ledger().check_arrived()?;
+        self.ledger().check_watchers()?;
         for node in self.nodes() {
             let found = self.read_retained(cluster, &node).await;
             let found =

@@ -1,0 +1,243 @@
+//! Tests of a node that is cut off: which subscribers it closes, and which messages it withdraws.
+
+use std::time::Duration;
+
+use phalanx_mqtt::{Connect, Packet, Publish, Reason};
+use phalanx_topics::Qos;
+
+use crate::cluster::{Cluster, Device};
+use crate::kit::{numbered, persistent, transient};
+use crate::migration::subscribe;
+use crate::packets::{ReceivedMessage, ServerPacket};
+use crate::world::{World, once};
+
+/// Runs the cluster for about `seconds`.
+fn run_for(cluster: &mut Cluster, seconds: u64) {
+    for _ in 0..seconds * 10 {
+        cluster.run(8);
+        cluster.advance(Duration::from_millis(100));
+    }
+}
+
+fn connected(cluster: &mut Cluster, at: usize, connect: Connect) -> Device {
+    let mut device = Device::new(cluster, at, connect);
+    run_for(cluster, 1);
+    device.read(cluster);
+    assert_eq!(device.sessions.len(), 1, "{:?}", device.codes);
+    device
+}
+
+fn subscribed(cluster: &mut Cluster, at: usize, id: &str, filter: &str) -> Device {
+    let mut device = connected(cluster, at, transient(id));
+    device.send(cluster, subscribe(filter, Qos::ExactlyOnce));
+    run_for(cluster, 1);
+    device.read(cluster);
+    assert_eq!(device.granted, 1);
+    device
+}
+
+/// Returns the payloads that a subscriber has received, or `None` if its connection was closed.
+fn outcome(cluster: &mut Cluster, device: &mut Device) -> Option<Vec<String>> {
+    device.read(cluster);
+    device.codes.is_empty().then(|| device.received.iter().map(ReceivedMessage::text).collect())
+}
+
+fn retain(topic: &str, payload: &'static str) -> Packet {
+    Packet::Publish(Publish { retain: true, ..numbered(topic, payload, Qos::AtLeastOnce, 1) })
+}
+
+#[test]
+fn short_partition_delivers_the_messages_and_closes_nobody() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut reader = subscribed(&mut cluster, 0, "reader", "valve");
+    let sender = connected(&mut cluster, 1, transient("sender"));
+
+    cluster.partition(0);
+    sender.send(&mut cluster, once("valve", 1, 1));
+    run_for(&mut cluster, 5);
+    cluster.heal();
+    run_for(&mut cluster, 3);
+
+    assert_eq!(outcome(&mut cluster, &mut reader).unwrap(), ["1"]);
+}
+
+#[test]
+fn evicted_node_closes_only_the_subscribers_that_missed_messages() {
+    for is_queued_first in [true, false] {
+        let mut cluster = Cluster::new(3, 1);
+        let mut reader = subscribed(&mut cluster, 0, "reader", "valve/+");
+        let mut quiet = subscribed(&mut cluster, 0, "quiet", "pump");
+        let mut other_side = subscribed(&mut cluster, 2, "other", "#");
+        let sender = connected(&mut cluster, 1, transient("sender"));
+        sender.send(&mut cluster, once("pump", 0, 1));
+        run_for(&mut cluster, 3);
+
+        cluster.partition(0);
+        if !is_queued_first {
+            cluster.evict();
+        }
+        sender.send(&mut cluster, once("valve/1", 1, 1));
+        run_for(&mut cluster, 1);
+        cluster.evict();
+        cluster.heal();
+        run_for(&mut cluster, 3);
+
+        assert_eq!(outcome(&mut cluster, &mut reader), None);
+        assert_eq!(outcome(&mut cluster, &mut quiet).unwrap(), ["0"]);
+        assert_eq!(outcome(&mut cluster, &mut other_side).unwrap(), ["0", "1"]);
+    }
+}
+
+#[test]
+fn overflow_of_the_queue_for_an_unreachable_node_closes_its_subscriber() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut reader = subscribed(&mut cluster, 0, "reader", "first");
+    subscribed(&mut cluster, 0, "viewer", "pictures");
+    let sender = connected(&mut cluster, 1, transient("sender"));
+
+    cluster.partition(0);
+    sender.send(&mut cluster, once("first", 1, 1));
+    let picture = bytes::Bytes::from(vec![0; 1_000_000]);
+    for _ in 0..70 {
+        sender
+            .send(&mut cluster, Packet::Publish(numbered("pictures", picture.clone(), Qos::AtLeastOnce, 1)));
+    }
+    cluster.heal();
+    run_for(&mut cluster, 1);
+
+    assert_eq!(outcome(&mut cluster, &mut reader), None);
+}
+
+#[test]
+fn subscription_that_the_other_side_did_not_know_is_closed_if_it_missed_messages() {
+    for is_evicted in [false, true] {
+        for (here, there) in [(0, 1), (1, 0)] {
+            let mut cluster = Cluster::new(3, 1);
+            let mut early = subscribed(&mut cluster, here, "early", "pump");
+            let sender = connected(&mut cluster, there, transient("sender"));
+
+            cluster.partition(0);
+            if is_evicted {
+                cluster.evict();
+            }
+            let mut late = subscribed(&mut cluster, here, "late", "valve");
+            let mut quiet = subscribed(&mut cluster, here, "quiet", "heater");
+            sender.send(&mut cluster, once("valve", 1, 1));
+            run_for(&mut cluster, 1);
+            cluster.heal();
+            run_for(&mut cluster, 3);
+
+            assert_eq!(outcome(&mut cluster, &mut late), None, "evicted: {is_evicted}, on node {here}");
+            assert!(
+                outcome(&mut cluster, &mut early).is_some() && outcome(&mut cluster, &mut quiet).is_some()
+            );
+        }
+    }
+}
+
+#[test]
+fn crash_closes_subscribers_only_on_a_node_that_was_cut_off() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut cut_off = subscribed(&mut cluster, 0, "cut-off", "valve");
+    let mut connected = subscribed(&mut cluster, 2, "connected", "valve");
+
+    cluster.partition(0);
+    run_for(&mut cluster, 1);
+    cluster.remove(1);
+    cluster.heal();
+    run_for(&mut cluster, 3);
+
+    assert_eq!(outcome(&mut cluster, &mut cut_off), None);
+    assert!(outcome(&mut cluster, &mut connected).is_some());
+}
+
+#[test]
+fn subscriber_ends_with_the_latest_retained_value_whichever_queue_arrives_last() {
+    for seed in 0..8 {
+        let mut cluster = Cluster::new(3, seed);
+        let mut reader = subscribed(&mut cluster, 0, "reader", "valve");
+        let first = connected(&mut cluster, 1 + seed as usize % 2, transient("first"));
+        let second = connected(&mut cluster, 2 - seed as usize % 2, transient("second"));
+
+        cluster.partition(0);
+        first.send(&mut cluster, retain("valve", "open"));
+        run_for(&mut cluster, 1);
+        second.send(&mut cluster, retain("valve", "shut"));
+        run_for(&mut cluster, 1);
+        cluster.heal();
+        run_for(&mut cluster, 3);
+
+        let values = outcome(&mut cluster, &mut reader).unwrap();
+        assert!(values == ["open", "shut"] || values == ["shut", "open", "shut"], "seed {seed}: {values:?}");
+    }
+}
+
+#[test]
+fn messages_of_a_publisher_that_timed_out_do_not_arrive_later() {
+    for qos in [Qos::AtLeastOnce, Qos::ExactlyOnce] {
+        let mut cluster = Cluster::new(3, 1);
+        let mut reader = subscribed(&mut cluster, 1, "reader", "valve");
+        let mut sender = connected(&mut cluster, 0, transient("sender"));
+        let other = connected(&mut cluster, 0, transient("other"));
+
+        cluster.partition_silently(0);
+        sender.send(&mut cluster, Packet::Publish(numbered("valve", "old", qos, 1)));
+        run_for(&mut cluster, 12);
+        sender.read(&mut cluster);
+        assert_eq!(sender.codes, [Reason::SERVER_BUSY.0]);
+
+        other.send(&mut cluster, once("valve", "new", 1));
+        cluster.heal();
+        run_for(&mut cluster, 1);
+        assert_eq!(outcome(&mut cluster, &mut reader).unwrap(), ["new"]);
+    }
+}
+
+#[test]
+fn message_of_a_publisher_that_does_not_wait_is_delivered() {
+    let mut cluster = Cluster::new(3, 1);
+    let mut reader = subscribed(&mut cluster, 1, "reader", "valve");
+    let sender = connected(&mut cluster, 0, transient("sender"));
+
+    sender.send(&mut cluster, once("valve", 1, 1));
+    cluster.nodes[0].lose(sender.connection);
+    run_for(&mut cluster, 1);
+
+    assert_eq!(outcome(&mut cluster, &mut reader).unwrap(), ["1"]);
+}
+
+#[test]
+fn withdrawn_message_is_not_logged_when_the_quorum_returns() {
+    let mut world = World::new(1);
+    let reader = world.subscriber(0, persistent("reader"), "valve", Qos::AtLeastOnce);
+    let (sender, _) = world.join(0, transient("sender"));
+
+    world.node(0).send(sender, once("valve", "old", 1));
+    world.follow(0);
+    world.tick(3_000);
+    world.node(0).lose(sender);
+    world.fail(0);
+    world.advance_secs(1);
+
+    let (sender, _) = world.join(0, transient("sender"));
+    world.exchange(0, sender, once("valve", "new", 1));
+    assert_eq!(world.node(0).texts(reader), ["new"]);
+}
+
+#[test]
+fn only_a_strict_node_without_a_majority_serves_no_client() {
+    for is_strict in [true, false] {
+        let mut world = World::new(1);
+        world.mode.is_strict = is_strict;
+        let (earlier, _) = world.join(0, transient("earlier"));
+
+        world.set_majority(0, false);
+        let node = world.node(0);
+        let later = node.connect(transient("later"));
+        let is_refused = matches!(node.seen(later)[..], [ServerPacket::ConnAck { reason: 0x88, .. }]);
+        assert_eq!([node.closed.contains(&earlier), is_refused, !node.clients.is_serving()], [is_strict; 3]);
+
+        world.set_majority(0, true);
+        world.join(0, transient("again"));
+    }
+}
