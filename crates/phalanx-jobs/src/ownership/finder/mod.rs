@@ -10,6 +10,7 @@
 //! the same way. During the first minute it returns to a busy owner or standby, because any other node would spend
 //! a handshake only to redirect the worker there.
 
+mod fallback;
 mod reachability;
 mod target;
 
@@ -19,6 +20,7 @@ use std::time::{Duration, Instant};
 use phalanx_base::sorted::SharedSort;
 use phalanx_base::{Address, NodeId, planted};
 
+use self::fallback::Fallback;
 use self::reachability::Reachability;
 use self::target::PendingDial;
 pub use self::target::{Dialled, Target};
@@ -90,6 +92,11 @@ pub struct Finder {
     /// The control node to dial first, even if the worker currently has an owner. At the start, this is the
     /// last known owner. Later it is the target of a redirect or handover.
     next_owner: Option<Target>,
+    /// The address of the last successful dial, if no known control node advertises it. A worker with an owner
+    /// has one if it is behind a load balancer or a forwarded port.
+    indirect: Option<Address>,
+    /// The search for a handover's receiver at other addresses than its advertised ones.
+    fallback: Option<Fallback>,
     reach: Reachability,
     dialling: Vec<PendingDial>,
     /// The addresses at which dials have failed since the worker last had an owner, oldest first. They are
@@ -124,6 +131,8 @@ impl Finder {
             linked: BTreeSet::new(),
             queue: VecDeque::new(),
             next_owner: last_owner.map(Target::from),
+            indirect: None,
+            fallback: None,
             reach: Reachability::default(),
             dialling: Vec::new(),
             failed: VecDeque::new(),
@@ -140,6 +149,8 @@ impl Finder {
     /// control nodes in order of preference.
     pub fn handle_owned(&mut self, known: Vec<Standby>) {
         self.known = known;
+        self.indirect = self.indirect.take().filter(|address| !self.is_advertised(address));
+        self.fallback = None;
         self.unowned_since = None;
         self.next_round_at = None;
         self.rounds = 0;
@@ -155,6 +166,7 @@ impl Finder {
 
     /// Handles the loss of the worker's owner by starting the search for a new owner immediately.
     pub fn handle_orphaned(&mut self, now: Instant) {
+        self.fallback = None;
         if self.unowned_since.is_none() {
             self.unowned_since = Some(now);
             self.next_round_at = Some(now);
@@ -162,18 +174,43 @@ impl Finder {
     }
 
     /// Handles a redirect to the control node `owner`, which is dialled next. If the worker currently has an
-    /// owner, that session stays open during the dial. Otherwise, the next round of the search is postponed
-    /// to give the dial time to succeed.
+    /// owner, that session stays open during the dial, and discovered addresses serve as a fallback. Otherwise,
+    /// the next round of the search is postponed to give the dial time to succeed.
     pub fn handle_redirect(&mut self, now: Instant, owner: Standby) {
         self.known.retain(|known| known.node != owner.node);
         self.known.insert(0, owner.clone());
         if !self.linked.contains(&owner.node) {
             self.reach.handle_redirect(&owner.node);
+            self.prepare_fallback(&owner.node);
             self.next_owner = Some(owner.into());
         }
         if self.unowned_since.is_some() {
             self.next_round_at = Some(now + self.config.attach_timeout);
         }
+    }
+
+    /// Prepares the search for the receiver of a handover at discovered addresses.
+    fn prepare_fallback(&mut self, receiver: &NodeId) {
+        // A worker without an owner dials those addresses in its rounds.
+        if self.unowned_since.is_some() {
+            return;
+        }
+        // Each further node that the search reaches repeats the redirect.
+        if self
+            .fallback
+            .as_ref()
+            .is_some_and(|fallback| fallback.is_for(receiver) && !fallback.is_exhausted())
+        {
+            return;
+        }
+
+        let discovered = self.discovered.iter().filter(|address| !self.is_advertised(address));
+        self.fallback = Some(Fallback::new(receiver.clone(), self.indirect.as_ref(), discovered));
+    }
+
+    /// Returns whether `address` belongs to the owner, a standby or the target of a redirect.
+    fn is_advertised(&self, address: &Address) -> bool {
+        self.known.iter().any(|known| known.addresses.iter().any(|at| at == address))
     }
 
     /// Adds addresses that discovery found. When the list is full, they displace older addresses, so that a
@@ -203,6 +240,7 @@ impl Finder {
     /// Records a new link to the control node `node`.
     pub fn handle_linked(&mut self, now: Instant, node: NodeId) {
         self.reach.handle_linked(&node);
+        self.fallback.take_if(|fallback| fallback.is_for(&node));
         self.linked.insert(node);
         self.is_reached = true;
         if self.unowned_since.is_some() {
@@ -249,6 +287,24 @@ impl Finder {
         }
         if outcome == Dialled::Failed {
             self.reach.handle_dial_failed(target.node.as_ref());
+        }
+
+        self.update_fallback(target, outcome);
+    }
+
+    fn update_fallback(&mut self, target: &Target, outcome: Dialled) {
+        if outcome == Dialled::Reached {
+            self.indirect = target.addresses.first().filter(|address| !self.is_advertised(address)).cloned();
+        }
+
+        let Some(fallback) = &mut self.fallback else { return };
+        if !target.node.as_ref().is_some_and(|node| fallback.is_for(node)) {
+            return;
+        }
+        match outcome {
+            Dialled::Failed => fallback.handle_missed(target),
+            // Further dials would only add to a busy node's load. The owner repeats the handover later.
+            Dialled::Reached | Dialled::Busy => self.fallback = None,
         }
     }
 
@@ -313,7 +369,8 @@ impl Finder {
         }
         // Avoid opening two links to the same node.
         let next_owner = self.next_owner.take().filter(|owner| !self.is_dialling(owner));
-        let target = next_owner.or_else(|| self.next_from_queue(now))?;
+        let target =
+            next_owner.or_else(|| self.next_from_fallback()).or_else(|| self.next_from_queue(now))?;
         self.dialling.push(PendingDial {
             target: target.clone(),
             is_answered: false,
@@ -325,6 +382,13 @@ impl Finder {
 
     fn is_dialling(&self, target: &Target) -> bool {
         self.dialling.iter().any(|dialling| dialling.target.is_same_node(target))
+    }
+
+    fn next_from_fallback(&mut self) -> Option<Target> {
+        if self.is_answered() {
+            return None;
+        }
+        self.fallback.as_mut()?.poll_dial()
     }
 
     fn next_from_queue(&mut self, now: Instant) -> Option<Target> {
@@ -356,12 +420,8 @@ impl Finder {
         let known = self.known.iter().filter(|known| !self.linked.contains(&known.node));
         self.queue.extend(known.cloned().map(Target::from));
 
-        let mut discovered: Vec<Address> = self
-            .discovered
-            .iter()
-            .filter(|address| !self.known.iter().any(|known| known.addresses.iter().any(|at| at == *address)))
-            .cloned()
-            .collect();
+        let mut discovered: Vec<Address> =
+            self.discovered.iter().filter(|address| !self.is_advertised(address)).cloned().collect();
         // Fisher-Yates shuffle. Otherwise all workers with the same list would dial the same node first.
         for at in (1..discovered.len()).rev() {
             let other = (self.next_random() % (at as u64 + 1)) as usize;

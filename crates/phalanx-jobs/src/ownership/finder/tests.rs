@@ -232,6 +232,88 @@ fn next_owner_is_dialled_while_still_owned() {
     assert_eq!(finder.poll_timeout(), None);
 }
 
+/// Returns the search of a worker that has reached its owner `a` at the discovered port `entry`. The owner has then
+/// started a handover to `b`, and the returned dial to the advertised address of `b` is in flight.
+fn handing_over(entry: u16) -> (Finder, Instant, Target) {
+    let now = Instant::now();
+    let mut finder = Finder::new(FinderConfig::default(), 1, now, None);
+    finder.handle_discovered(now, [address(entry)]);
+    finder.handle_timeout(now);
+    let first = finder.poll_dial(now).unwrap();
+    finder.handle_dialled(now, &first, Dialled::Reached);
+    finder.handle_linked(now, id("a"));
+    finder.handle_owned(vec![standby("a", 1), standby("b", 2), standby("c", 3)]);
+
+    finder.handle_redirect(now, standby("b", 2));
+    let advertised = finder.poll_dial(now).unwrap();
+    assert_eq!(advertised, receiver_at(2));
+    (finder, now, advertised)
+}
+
+fn receiver_at(port: u16) -> Target {
+    standby("b", port).into()
+}
+
+#[test]
+fn handover_redials_a_load_balancer_until_the_receiver_answers() {
+    let (mut finder, now, _) = handing_over(443);
+    for outcome in [Dialled::Failed, Dialled::Failed, Dialled::Reached] {
+        assert_eq!(finder.poll_dial(now), Some(receiver_at(443)));
+        assert_eq!(finder.poll_dial(now), None, "the load balancer gets one dial at a time");
+        finder.handle_dialled(now, &receiver_at(443), outcome);
+    }
+    assert_eq!(finder.poll_dial(now), None);
+
+    finder.handle_linked(now, id("b"));
+    finder.handle_owned(vec![standby("b", 2), standby("c", 3)]);
+    finder.handle_redirect(now, standby("c", 3));
+    assert_eq!(finder.poll_dial(now), Some(standby("c", 3).into()));
+    assert_eq!(
+        finder.poll_dial(now),
+        Some(standby("c", 443).into()),
+        "the next handover takes the same route"
+    );
+}
+
+#[test]
+fn repeated_redirects_do_not_extend_the_dials_to_a_load_balancer() {
+    let (mut finder, now, _) = handing_over(443);
+    for _ in 0..fallback::INDIRECT_DIALS_MAX {
+        assert_eq!(finder.poll_dial(now), Some(receiver_at(443)));
+        finder.handle_redirect(now, standby("b", 2));
+        finder.handle_dialled(now, &receiver_at(443), Dialled::Failed);
+    }
+    assert_eq!(finder.poll_dial(now), None);
+
+    finder.handle_redirect(now, standby("b", 2));
+    assert_eq!(finder.poll_dial(now), Some(receiver_at(443)), "the owner's next attempt starts a new search");
+}
+
+#[test]
+fn busy_node_ends_the_dials_to_a_load_balancer() {
+    let (mut finder, now, _) = handing_over(443);
+    let target = finder.poll_dial(now).unwrap();
+    finder.handle_dialled(now, &target, Dialled::Busy);
+    assert_eq!(finder.poll_dial(now), None);
+}
+
+#[test]
+fn directly_linked_worker_falls_back_to_discovery_only_after_a_failed_dial() {
+    let (mut finder, now, advertised) = handing_over(1);
+    finder.handle_dialled(now, &advertised, Dialled::Failed);
+    assert_eq!(finder.poll_dial(now), None, "the owner's own address cannot lead to the receiver");
+
+    finder.handle_discovered(now, [3, 9].map(address));
+    finder.handle_redirect(now, standby("b", 2));
+    assert_eq!(finder.poll_dial(now), Some(receiver_at(2)));
+    assert_eq!(finder.poll_dial(now), None);
+
+    finder.handle_dialled(now, &advertised, Dialled::Failed);
+    assert_eq!(finder.poll_dial(now), Some(receiver_at(9)));
+    finder.handle_dialled(now, &receiver_at(9), Dialled::Failed);
+    assert_eq!(finder.poll_dial(now), None);
+}
+
 #[test]
 fn late_discovered_address_is_dialled_immediately() {
     let now = Instant::now();
