@@ -43,7 +43,7 @@ impl std::fmt::Debug for Ticket {
 }
 
 impl TicketAcceptor {
-    pub(crate) async fn incoming(&self, Secured { mut io, exporter, route }: Secured) {
+    pub(crate) async fn incoming(&self, Secured { mut io, exporter, route, .. }: Secured) {
         let Some(exporter) = exporter else { return };
         let derive = |claims: &[u8]| {
             let Ticket { claims, key } = Ticket::new(&self.secret, claims.to_vec());

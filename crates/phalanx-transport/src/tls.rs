@@ -22,7 +22,7 @@ use crate::seams::TlsProvider;
 
 /// The ALPN protocol of all links except those over WebSocket.
 pub(crate) const ALPN: &[u8] = b"phalanx/1";
-/// The ALPN protocol of a bulk connection, which carries the bulk streams of a QUIC link.
+/// The ALPN protocol of a bulk connection, which carries the bulk streams of a link.
 pub(crate) const ALPN_BULK: &[u8] = b"phalanx-annex/1";
 /// The ALPN protocol of a ticket connection.
 pub(crate) const ALPN_TICKET: &[u8] = b"phalanx-ticket/1";

@@ -14,6 +14,46 @@ pub(crate) const FRAME_REFUSED: u32 = 2;
 /// The first wire version in which an operator may have more than 16 streams open.
 const MORE_OPERATOR_STREAMS_SINCE: u16 = 8;
 
+/// The code of a signal stream, which is sent in place of a lane code.
+const SIGNAL: u8 = 0x40;
+
+/// The kind of a stream, which its opener announces in one byte.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StreamKind {
+    /// A stream of the application.
+    Lane(Lane),
+    /// A stream on which the two ends negotiate a [bulk connection](crate::bulk).
+    Signal,
+}
+
+impl StreamKind {
+    pub(crate) fn code(self) -> u8 {
+        match self {
+            Self::Lane(lane) => lane.code(),
+            Self::Signal => SIGNAL,
+        }
+    }
+
+    /// Returns `None` if this version does not know `code`.
+    pub(crate) fn from_code(code: u8) -> Option<Self> {
+        if code == SIGNAL { Some(Self::Signal) } else { Lane::from_code(code).map(Self::Lane) }
+    }
+
+    /// Returns the lane whose priority and flow control apply to the stream.
+    pub(crate) fn lane(self) -> Lane {
+        match self {
+            Self::Lane(lane) => lane,
+            Self::Signal => Lane::Control,
+        }
+    }
+}
+
+impl From<Lane> for StreamKind {
+    fn from(lane: Lane) -> Self {
+        Self::Lane(lane)
+    }
+}
+
 /// Returns the priority of a lane's streams. Higher values are sent first.
 pub(crate) fn priority(lane: Lane) -> i32 {
     match lane {

@@ -4,6 +4,7 @@
 
 use ring::digest::SHA256_OUTPUT_LEN;
 use ring::hmac;
+use rustls::ConnectionCommon;
 
 use super::channel::{BytesChannel, Channel as _, ChannelError};
 use crate::handshake::{EXPORTER_BYTES, End};
@@ -14,12 +15,29 @@ use crate::network::ByteStream;
 const NAME_BYTES: usize = 16;
 /// The length of the HMAC key that authenticates a bulk connection.
 pub(crate) const KEY_BYTES: usize = 32;
-/// The TLS exporter label for deriving, from a link's QUIC connection, the HMAC key that authenticates one of
+/// The TLS exporter label for deriving, from a link's own TLS session, the HMAC key that authenticates one of
 /// the link's bulk connections.
 pub(crate) const KEY_LABEL: &[u8] = b"EXPORTER-phalanx/1-annex";
 
 /// A random, single-use identifier that tells the peer which link a new bulk connection belongs to.
 pub(crate) type Name = [u8; NAME_BYTES];
+
+/// The secret from which a link over TCP derives the keys of its bulk connections. It is exported in advance,
+/// because the link's I/O task owns the TLS session.
+#[derive(Debug)]
+pub(crate) struct LinkSecret(hmac::Key);
+
+impl LinkSecret {
+    pub(crate) fn export<Data>(session: &ConnectionCommon<Data>) -> Option<Self> {
+        let secret = session.export_keying_material([0; KEY_BYTES], KEY_LABEL, Some(b"")).ok()?;
+        Some(Self(key(&secret)))
+    }
+
+    /// Derives the key for the bulk connection `name`.
+    pub(crate) fn key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
+        hmac::sign(&self.0, name).as_ref().try_into().ok()
+    }
+}
 
 /// The reason why a bulk connection failed to authenticate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -32,7 +32,7 @@ use crate::quic::carrier::QuicCarrier;
 use crate::quic::long_datagrams::LongDatagrams;
 use crate::quic::lost::link_lost;
 use crate::quic::settings::raise_limits;
-use crate::tcp::{Purpose, Secured, TcpLinks, TcpSide};
+use crate::tcp::{Purpose, Secured, TcpCarrier, TcpLinks, TcpSide};
 use crate::traffic::StreamsMax;
 use crate::trust::{Credential, LocalNode};
 
@@ -174,7 +174,7 @@ impl Authenticator {
                 raise_limits(&connection, end, StreamsMax::between(self.local.role, role, wire), signals_max);
                 let remote = Some(canonical(connection.remote_address()));
                 let peer = Peer { boot, role, remote, dialled: end == End::Dialler, wire };
-                let bulk = BulkSlot::new(self.bulk_connector.clone(), end, role, wire);
+                let bulk = BulkSlot::for_quic(self.bulk_connector.clone(), end, role, wire);
                 let carrier = Arc::new(QuicCarrier::new(connection, self.endpoint_closed.clone(), bulk));
                 self.evidence.watch(&carrier);
                 let link = Link::quic(carrier, peer, handshake_info);
@@ -388,7 +388,7 @@ impl Authenticator {
         &self,
         end: End,
         credential: &Credential,
-        Secured { mut io, exporter, route }: Secured,
+        Secured { mut io, exporter, link_secret, route }: Secured,
         links: &TcpLinks,
         deadline: Instant,
     ) -> Result<Link, AuthError> {
@@ -424,14 +424,18 @@ impl Authenticator {
         };
 
         let peer = Peer { boot, role, remote: Some(route.remote), dialled: end == End::Dialler, wire };
-        let carrier = links.begin(io, end, route, (self.local.role, role), wire);
+        let mux = links.begin(io, end, route, (self.local.role, role), wire);
+        let bulk = BulkSlot::for_tcp(self.bulk_connector.clone(), end, role, wire);
+        let carrier = Arc::new(TcpCarrier::new(mux, link_secret, bulk));
+        links.add(&carrier);
+
         if let Some(reason) = self.endpoint_closed.get() {
             // The endpoint is closing, and the closing task may have missed this link.
             carrier.close(reason.clone());
             return Err(AuthError::Lost(DialError::Closed));
         }
 
-        let link = Link::mux(carrier, peer, HandshakeInfo::from_handshake(&handshake));
+        let link = Link::tcp(carrier, peer, HandshakeInfo::from_handshake(&handshake));
         self.links.add(&self.credential, &link);
         Ok(link)
     }

@@ -1,37 +1,41 @@
-//! The bulk connection state of one link: the current connection, whether another may be attempted, and the
-//! streams received on it.
+//! The bulk connection state of one link: its connections, whether another may be attempted, and the streams
+//! received on them.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use phalanx_base::{Lane, Role};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
-use super::BulkConnector;
 use super::negotiation::establish;
 use super::task::serve;
+use super::{BulkConnector, ParentLink};
 use crate::auth::bulk::Name;
-use crate::close::LinkLost;
+use crate::close::{CloseReason, LinkLost};
 use crate::handshake::End;
 use crate::mux::carrier::{Halves, MuxCarrier};
-use crate::quic::carrier::QuicCarrier;
 
-/// How long a new bulk stream waits for the separate TCP connection that carries bulk data, in addition to
-/// the round trips of the setup. This allows for a busy peer. After that, it is better to start the transfer
-/// over QUIC.
+/// The first wire version in which a link over TCP has a bulk connection.
+const OVER_TCP_SINCE: u16 = 10;
+
+/// How long a new bulk stream of a QUIC link waits for the bulk connection, in addition to the round trips of
+/// the setup. This allows for a busy peer. After that, it is better to start the transfer over QUIC.
 const SETUP_GRACE: Duration = Duration::from_millis(300);
 /// The number of round trips allowed for setting up a bulk connection. They cover sending the name that
 /// identifies the new connection, the TCP and TLS handshakes, exchanging the authentication tags, and
 /// resending one lost packet.
 const ROUND_TRIPS: u32 = 6;
-/// How long bulk streams stay on QUIC after a bulk connection could not be established, or has stalled.
+/// How long bulk streams stay on the link after a bulk connection could not be established, or has stalled.
 /// Firewalls rarely change, and each attempt delays one transfer.
 const RETRY_BACKOFF: Duration = Duration::from_secs(300);
-/// The maximum number of bulk connections per link, counting the current one and those about to close.
-/// Further ones are rejected.
+/// The maximum number of bulk connections per link, counting those about to close. Further ones are rejected.
 const CONNECTIONS_MAX: usize = 4;
+/// The number of bulk connections from which new streams share one with a large transfer. It is below
+/// [`CONNECTIONS_MAX`], because the peer may still count a connection that has ended here.
+const SEPARATE_MAX: usize = 3;
 /// The idle time after which no new stream is opened on a bulk connection. The connection itself is closed a
 /// little later, so that a new stream does not race with the close. The delay is needed because the two ends
 /// see the idle period start at slightly different times.
@@ -39,12 +43,14 @@ pub(super) const IDLE_MAX: Duration = Duration::from_secs(30);
 
 /// The slot for a link's bulk connection, which may be empty.
 pub(crate) struct BulkSlot {
-    /// The connector with which the endpoint establishes bulk connections, or `None` if the network does not
-    /// support TCP.
+    /// The connector with which the endpoint establishes bulk connections, or `None` if the link cannot have
+    /// one.
     pub(super) connector: Option<Arc<BulkConnector>>,
     /// Whether this node dials or accepts the bulk connection. This can differ from which end dialled the
     /// link.
     pub(super) end: End,
+    kind: LinkKind,
+    pub(super) peer_role: Role,
     /// The link's wire version.
     pub(super) wire: u16,
     state: Mutex<State>,
@@ -54,17 +60,24 @@ pub(crate) struct BulkSlot {
     attempt_finished: Notify,
 }
 
+/// The transport of the link to which the bulk connections belong.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LinkKind {
+    Quic,
+    /// TLS or WebSocket, which may pass through a proxy or a load balancer.
+    Tcp,
+}
+
 #[derive(Default)]
 pub(super) struct State {
-    current: Option<Arc<MuxCarrier>>,
+    /// The bulk connections being served, oldest first, including those about to close.
+    connections: Vec<Arc<MuxCarrier>>,
     attempt: Attempt,
     /// When a bulk connection last timed out.
     stalled_at: Option<Instant>,
     /// Streams received on bulk connections and not yet accepted. Bounded by the number of streams that the
     /// peer may have open.
     arrivals: VecDeque<Halves>,
-    /// The number of bulk connections being served, including those about to close.
-    connection_count: usize,
     /// The identifier that the next bulk connection must present to be accepted for this link.
     pub(super) name: Option<Name>,
 }
@@ -81,7 +94,8 @@ enum Attempt {
 /// The path that a new bulk stream takes.
 enum StreamPath {
     Bulk(Arc<MuxCarrier>),
-    Quic,
+    /// The link's own connection.
+    Link,
     /// The stream must wait until a bulk connection (the link's separate connection for large transfers) is
     /// established. If `begin` is set, the caller must start connecting.
     Wait {
@@ -91,22 +105,33 @@ enum StreamPath {
 
 impl State {
     /// Returns whether a bulk connection has timed out recently, although its link survived. This happens on a
-    /// path that silently drops large packets, where QUIC adapts and a new TCP connection would stall again.
+    /// path that silently drops large packets, where a new TCP connection would stall again.
     pub(super) fn has_stalled(&self, now: Instant) -> bool {
-        self.current.as_deref().is_some_and(has_timed_out)
+        self.connections.iter().any(|mux| has_timed_out(mux))
             || self.stalled_at.is_some_and(|at| now < at + RETRY_BACKOFF)
     }
 
-    fn choose_path(&mut self, now: Instant) -> StreamPath {
-        if let Some(mux) = self.current.as_ref().filter(|mux| may_open(mux, now)) {
-            return StreamPath::Bulk(mux.clone());
+    /// Returns the newest connection that takes new streams, preferring one without a large transfer.
+    fn best(&self, now: Instant) -> Option<Arc<MuxCarrier>> {
+        let usable = self.connections.iter().rev().filter(|mux| may_open(mux, now));
+        usable.min_by_key(|mux| mux.has_large_stream()).cloned()
+    }
+
+    fn choose_path(&mut self, now: Instant, kind: LinkKind) -> StreamPath {
+        let best = self.best(now);
+
+        // A large transfer fills a proxy's buffers, and a new stream on its connection would wait behind that data.
+        let may_separate = kind == LinkKind::Tcp && self.connections.len() < SEPARATE_MAX;
+        let needs_connection = best.as_ref().is_none_or(|mux| may_separate && mux.has_large_stream());
+
+        let existing = best.map_or(StreamPath::Link, StreamPath::Bulk);
+        if !needs_connection || self.has_stalled(now) {
+            return existing;
         }
-        if self.has_stalled(now) {
-            return StreamPath::Quic;
-        }
+
         match self.attempt {
             Attempt::InFlight => StreamPath::Wait { begin: false },
-            Attempt::NotBefore(at) if now < at => StreamPath::Quic,
+            Attempt::NotBefore(at) if now < at => existing,
             Attempt::None | Attempt::NotBefore(_) => {
                 self.attempt = Attempt::InFlight;
                 StreamPath::Wait { begin: true }
@@ -125,18 +150,39 @@ fn has_timed_out(mux: &MuxCarrier) -> bool {
 }
 
 impl BulkSlot {
-    /// Creates a slot that holds no bulk connection yet. `theirs` is the role of the link's peer, and `end`
-    /// says whether this node dialled or accepted the link.
-    pub(crate) fn new(connector: Option<Arc<BulkConnector>>, end: End, theirs: Role, wire: u16) -> Self {
+    /// Creates the empty slot of a QUIC link. `theirs` is the role of the link's peer, and `end` says whether this
+    /// node dialled or accepted the link.
+    pub(crate) fn for_quic(connector: Option<Arc<BulkConnector>>, end: End, theirs: Role, wire: u16) -> Self {
         let ours = connector.as_ref().map_or(Role::Worker, |connector| connector.role);
         let end = match (ours, theirs) {
             (Role::Control, Role::Control) => end,
             (Role::Control, Role::Worker | Role::Operator) => End::Acceptor,
             (Role::Worker | Role::Operator, _) => End::Dialler,
         };
+
+        let connector = connector.filter(|connector| end == End::Dialler || connector.listens);
+        Self::new(connector, end, LinkKind::Quic, theirs, wire)
+    }
+
+    /// Creates the empty slot of a link over TCP. Only the end that dialled the link knows a route to the other, so
+    /// it also dials the bulk connection.
+    pub(crate) fn for_tcp(connector: Option<Arc<BulkConnector>>, end: End, theirs: Role, wire: u16) -> Self {
+        let connector = if wire >= OVER_TCP_SINCE { connector } else { None };
+        Self::new(connector, end, LinkKind::Tcp, theirs, wire)
+    }
+
+    fn new(
+        connector: Option<Arc<BulkConnector>>,
+        end: End,
+        kind: LinkKind,
+        peer_role: Role,
+        wire: u16,
+    ) -> Self {
         Self {
             connector,
             end,
+            kind,
+            peer_role,
             wire,
             state: Mutex::default(),
             arrived: Notify::new(),
@@ -149,9 +195,26 @@ impl BulkSlot {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the current bulk connection, even if it no longer takes new streams.
+    /// Returns the newest bulk connection, even if it no longer takes new streams.
+    #[cfg(test)]
     pub(crate) fn current(&self) -> Option<Arc<MuxCarrier>> {
-        self.state().current.clone()
+        self.state().connections.last().cloned()
+    }
+
+    /// Closes the bulk connections with the reason for which their link closes.
+    pub(crate) fn close(&self, reason: &CloseReason) {
+        let connections = self.state().connections.clone();
+        for mux in connections {
+            mux.close(reason.clone());
+        }
+    }
+
+    /// Finishes the streams of the bulk connections, and returns whether the peer has received their data.
+    pub(crate) async fn flush(&self, reason: CloseReason) -> bool {
+        let connections = self.state().connections.clone();
+        let open = connections.iter().filter(|mux| mux.close_reason().is_none());
+        let flushed = join_all(open.map(|mux| mux.flush(reason.clone()))).await;
+        !flushed.contains(&false)
     }
 
     /// Records that the peer has started a connection attempt, so that this end starts no second one. Returns
@@ -184,16 +247,15 @@ impl BulkSlot {
     /// run. Returns `None` if the link has too many.
     pub(super) fn attach(
         &self,
-        link: &Arc<QuicCarrier>,
+        link: &Arc<dyn ParentLink>,
         mux: Arc<MuxCarrier>,
     ) -> Option<impl Future<Output = ()> + Send + 'static> {
         let mut state = self.state();
-        if state.connection_count >= CONNECTIONS_MAX {
+        if state.connections.len() >= CONNECTIONS_MAX {
             return None;
         }
-        state.current = Some(mux.clone());
+        state.connections.push(mux.clone());
         state.attempt = Attempt::None;
-        state.connection_count += 1;
         drop(state);
         self.attempt_finished.notify_waiters();
         Some(serve(link, mux))
@@ -201,15 +263,14 @@ impl BulkSlot {
 
     #[cfg(test)]
     pub(crate) fn connection_count(&self) -> usize {
-        self.state().connection_count
+        self.state().connections.len()
     }
 
     /// Removes a bulk connection that has ended. Every stream that arrived on the connection has already been
     /// queued.
     pub(super) fn detach(&self, mux: &Arc<MuxCarrier>) {
         let mut state = self.state();
-        state.current.take_if(|current| Arc::ptr_eq(current, mux));
-        state.connection_count -= 1;
+        state.connections.retain(|other| !Arc::ptr_eq(other, mux));
         if has_timed_out(mux) {
             state.stalled_at = Some(Instant::now());
         }
@@ -238,19 +299,17 @@ impl BulkSlot {
     /// sent by the peer before the close.
     pub(crate) fn may_arrive(&self) -> bool {
         let state = self.state();
-        state.connection_count > 0 || !state.arrivals.is_empty()
+        !state.connections.is_empty() || !state.arrivals.is_empty()
     }
 
     /// Chooses the path for a new bulk stream, and starts a connection attempt if one is due.
-    fn path(&self, link: &Arc<QuicCarrier>) -> StreamPath {
-        let connector =
-            self.connector.as_ref().filter(|connector| self.end == End::Dialler || connector.listens);
-        let Some(connector) = connector else { return StreamPath::Quic };
+    fn path(&self, link: &Arc<dyn ParentLink>) -> StreamPath {
+        let Some(connector) = &self.connector else { return StreamPath::Link };
         if link.is_closing() {
-            return StreamPath::Quic;
+            return StreamPath::Link;
         }
 
-        let path = self.state().choose_path(Instant::now());
+        let path = self.state().choose_path(Instant::now(), self.kind);
         if let StreamPath::Wait { begin: true } = path {
             connector.spawn.spawn(Box::pin(establish(connector.clone(), link)));
         }
@@ -259,20 +318,26 @@ impl BulkSlot {
 
     /// Returns the bulk connection, establishing one if needed. Returns `None` if that fails or takes too
     /// long.
-    async fn get_or_connect(&self, link: &Arc<QuicCarrier>) -> Option<Arc<MuxCarrier>> {
+    async fn get_or_connect(&self, link: &Arc<dyn ParentLink>) -> Option<Arc<MuxCarrier>> {
         match self.path(link) {
             StreamPath::Bulk(mux) => return Some(mux),
-            StreamPath::Quic => return None,
+            StreamPath::Link => return None,
             StreamPath::Wait { .. } => {}
         }
-        let is_finished =
-            timeout(SETUP_GRACE + ROUND_TRIPS * link.round_trip(), self.attempt_finished()).await.is_ok();
-        if !is_finished {
-            tracing::debug!(remote = %link.remote(), "no bulk connection was established in time; bulk streams use QUIC");
+
+        let limit = match self.kind {
+            // A firewall may drop TCP, and QUIC carries a transfer well.
+            LinkKind::Quic => SETUP_GRACE + ROUND_TRIPS * link.round_trip(),
+            // A load balancer can take several dials, and a transfer on the link would delay calls for longer.
+            LinkKind::Tcp => self.connector.as_ref()?.handshake_timeout,
+        };
+        if timeout(limit, self.attempt_finished()).await.is_err() {
+            let remote = link.bulk_route().remote;
+            tracing::debug!(%remote, "no bulk connection was established in time; bulk streams use the link");
             // The attempt may still succeed after this timeout, in which case its connection is used.
             self.finish_attempt();
         }
-        self.state().current.clone()
+        self.state().best(Instant::now())
     }
 }
 
@@ -287,19 +352,19 @@ impl Drop for BulkSlot {
 
 impl std::fmt::Debug for BulkSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("BulkSlot").field("current", &self.state().current).finish_non_exhaustive()
+        f.debug_struct("BulkSlot").field("connections", &self.state().connections).finish_non_exhaustive()
     }
 }
 
 /// Starts to establish the link's bulk connection, if a new bulk stream would do so.
-pub(crate) fn prepare(link: &Arc<QuicCarrier>) {
+pub(crate) fn prepare(link: &Arc<dyn ParentLink>) {
     link.bulk().path(link);
 }
 
-/// Opens a stream on the link's bulk connection. Returns `None` if the stream should use QUIC instead.
-pub(crate) async fn open(link: &Arc<QuicCarrier>) -> Option<Halves> {
+/// Opens a stream on the link's bulk connection. Returns `None` if the stream should use the link instead.
+pub(crate) async fn open(link: &Arc<dyn ParentLink>) -> Option<Halves> {
     // Boxed because this path is rare and would otherwise enlarge every future that opens a stream.
     let mux = Box::pin(link.bulk().get_or_connect(link)).await?;
     // Fails if the bulk connection has just been lost.
-    mux.open(Lane::Bulk).await.ok()
+    mux.open(Lane::Bulk.into()).await.ok()
 }

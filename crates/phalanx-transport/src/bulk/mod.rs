@@ -1,30 +1,38 @@
-//! Bulk connections. A *bulk connection* is a TLS connection over TCP that belongs to a QUIC link and carries
-//! only its bulk streams. TLS over TCP has several times the throughput of QUIC for the same CPU time, and a
-//! separate connection keeps large transfers from delaying small messages.
+//! Bulk connections. A *bulk connection* is a second connection of a link, over TCP, that carries only its bulk
+//! streams. It keeps large transfers from delaying small messages, which priorities cannot do once the data is in
+//! a proxy's buffer. TLS over TCP also has several times the throughput of QUIC for the same CPU time.
 //!
 //! The connection is established when either end opens or prepares for the first bulk stream, and is closed
-//! after a period without streams. Control nodes listen for TCP on the port of their QUIC socket, so the other
-//! end dials. It does so while it waits for the name:
+//! after a period without streams. On a QUIC link, the end that is not a control node dials, over TLS. On a
+//! link over TCP, the link's dialler dials again along the same route. It does so while it waits for the name:
 //!
 //! ```text
 //! dialler                                listener
 //!   stream on the link   SIGNAL →                       or   ← SIGNAL ‖ name
 //!                                     ← name
-//!   TLS over TCP         name ‖ tag →
+//!   new connection       name ‖ tag →
 //!                                     ← tag
 //! ```
 //!
 //! The name is random and valid for one bulk connection. A tag is an HMAC over the exporter of the bulk
-//! connection's own TLS session, with a key that the QUIC connection's exporter derives for that name. Only
+//! connection's own TLS session, with a key that is derived for that name from the link's TLS session. Only
 //! the two authenticated ends of the link have that key. No other process can therefore attach a connection
 //! to the link or intercept one, and no second handshake or admission is needed. See `auth/bulk.rs`.
 //!
-//! If no bulk connection can be established, bulk streams use QUIC. This happens when a firewall allows only
-//! UDP, the peer does not listen, or an older peer refuses the signal stream. The failure is remembered for a
-//! few minutes, and so is a bulk connection that has timed out.
+//! On a link over TCP, a large transfer keeps its connection to itself: the next stream opens another one in the
+//! same way. Otherwise a small transfer, such as a program's output, would wait in the proxy's buffer.
+//!
+//! A load balancer may pass the connection to another node, which does not know the name and closes the
+//! connection. The dialler then tries again with the same name, up to [`DIALS_MAX`] times.
+//!
+//! If no bulk connection can be established, bulk streams use the link itself. This happens when a firewall
+//! allows only UDP, a proxy allows no further connection, the peer does not listen, or an older peer refuses
+//! the signal stream. The failure is remembered for a few minutes, and so is a bulk connection that has timed out.
 
 mod link;
 mod negotiation;
+mod parent;
+mod signal;
 mod task;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -37,23 +45,46 @@ use tokio::time::{Instant, timeout_at};
 
 pub(crate) use link::{BulkSlot, open, prepare};
 pub(crate) use negotiation::handle_signal;
+pub(crate) use parent::ParentLink;
+pub(crate) use signal::SignalStream;
 
 use crate::auth::Authenticator;
-use crate::auth::bulk::{Name, authenticate_incoming, authenticate_outgoing};
+use crate::auth::bulk::{BulkAuthError, Name, authenticate_incoming, authenticate_outgoing};
 use crate::canonical::canonical;
+use crate::dial_error::DialError;
 use crate::entropy::random_bytes;
 use crate::handshake::End;
+use crate::mux::carrier::Route;
 use crate::mux::windows::BulkScale;
-use crate::quic::carrier::QuicCarrier;
 use crate::seams::Seams;
 use crate::tcp::{Secured, TcpSide};
 
-/// The first byte of a stream that negotiates a bulk connection, sent in place of a lane code. Versions
-/// without bulk connections refuse such a stream.
-pub(crate) const SIGNAL: u8 = 0x40;
-
 /// The maximum number of open streams on which a peer negotiates a bulk connection. A peer needs only one.
 pub(crate) const SIGNALS_MAX: u16 = 1;
+
+/// The maximum number of dials in one attempt. If a load balancer picks one of three nodes at random, all of them
+/// miss the link's peer in one attempt of 650.
+pub(crate) const DIALS_MAX: usize = 16;
+
+/// The reason why one dial produced no bulk connection.
+#[derive(Debug, thiserror::Error)]
+enum BulkDialError {
+    #[error("the peer has declined")]
+    Declined,
+    #[error("the link has ended")]
+    LinkEnded,
+    #[error(transparent)]
+    Connect(DialError),
+    #[error("the process that answered is not the link's peer: {0}")]
+    Authenticate(BulkAuthError),
+}
+
+impl BulkDialError {
+    /// Returns whether a load balancer may have passed the connection to another node, or to one that is down.
+    fn may_be_misrouted(&self) -> bool {
+        matches!(self, Self::Connect(DialError::Lost(_)) | Self::Authenticate(_))
+    }
+}
 
 /// Dials and accepts the bulk connections of all links of an endpoint.
 pub(crate) struct BulkConnector {
@@ -61,13 +92,14 @@ pub(crate) struct BulkConnector {
     /// working, but no new bulk connection is established.
     tcp: Weak<TcpSide>,
     role: Role,
+    /// Whether the endpoint accepts TLS over TCP, which the bulk connections of QUIC links use.
     listens: bool,
     entropy: Arc<dyn Entropy>,
     spawn: Arc<dyn Spawn>,
     handshake_timeout: Duration,
     /// The links that are waiting for a bulk connection. The key is the name with which that connection will
     /// identify itself. Each link has at most one such name.
-    expected: Mutex<SortedMap<Name, Weak<QuicCarrier>>>,
+    expected: Mutex<SortedMap<Name, Weak<dyn ParentLink>>>,
 }
 
 impl BulkConnector {
@@ -90,13 +122,13 @@ impl BulkConnector {
 
     /// Locks the map of links that are waiting for a bulk connection. Poisoning is ignored because no code
     /// that holds the lock can panic.
-    fn expected(&self) -> MutexGuard<'_, SortedMap<Name, Weak<QuicCarrier>>> {
+    fn expected(&self) -> MutexGuard<'_, SortedMap<Name, Weak<dyn ParentLink>>> {
         self.expected.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the random identifier that the next bulk connection must present to show that it belongs to
     /// `link`. The identifier stays the same until it is presented, because both ends may start an attempt at once.
-    pub(crate) fn expect(&self, link: &Arc<QuicCarrier>) -> Name {
+    pub(crate) fn expect(&self, link: &Arc<dyn ParentLink>) -> Name {
         let mut expected = self.expected();
         let mut state = link.bulk().state();
         let unused = state.name.filter(|name| expected.contains_key(name));
@@ -109,30 +141,41 @@ impl BulkConnector {
         self.expected().remove(name);
     }
 
-    /// Dials the bulk connection that the peer expects under `name`, and attaches it to `link`. Returns
-    /// `None` on failure, or as soon as the peer declines to send a name.
-    pub(crate) async fn dial(
-        &self,
-        link: &Weak<QuicCarrier>,
-        name: impl Future<Output = Option<Name>>,
-    ) -> Option<()> {
-        let tcp = self.tcp.upgrade()?;
-        let remote = link.upgrade()?.remote();
-        let connecting = async {
-            tcp.connect_bulk(remote).await.map_err(|error| {
-                tracing::debug!(%remote, %error, "cannot open a bulk connection; bulk streams stay on QUIC");
-            })
-        };
-        let (name, mut secured) =
-            tokio::try_join!(biased; name.map(|name| name.ok_or(())), connecting).ok()?;
-        let exporter = secured.exporter?;
-        let key = link.upgrade()?.bulk_key(&name)?;
-        if let Err(error) = authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await {
-            tracing::debug!(%remote, %error, "cannot open a bulk connection: the process that answered is not the link's peer");
-            return None;
+    /// Dials the bulk connection that the peer expects under `name`, and attaches it to `link`. Gives up as soon
+    /// as the peer declines to send a name.
+    pub(crate) async fn dial(&self, link: &Weak<dyn ParentLink>, name: impl Future<Output = Option<Name>>) {
+        let Some(tcp) = self.tcp.upgrade() else { return };
+        let Some(route) = link.upgrade().map(|link| link.bulk_route()) else { return };
+        let name = name.shared();
+
+        for _ in 0..DIALS_MAX {
+            let Err(error) = self.dial_once(&tcp, link, route, name.clone()).await else { return };
+            tracing::debug!(remote = %route.remote, %error, "cannot open a bulk connection");
+            if !error.may_be_misrouted() {
+                return;
+            }
         }
-        self.attach(&link.upgrade()?, End::Dialler, secured);
-        Some(())
+    }
+
+    async fn dial_once(
+        &self,
+        tcp: &TcpSide,
+        link: &Weak<dyn ParentLink>,
+        route: Route,
+        name: impl Future<Output = Option<Name>>,
+    ) -> Result<(), BulkDialError> {
+        let name = name.map(|name| name.ok_or(BulkDialError::Declined));
+        let connecting = tcp.connect_bulk(route).map(|secured| secured.map_err(BulkDialError::Connect));
+        let (name, mut secured) = tokio::try_join!(biased; name, connecting)?;
+
+        // Keying material is missing only after a session has ended.
+        let key = link.upgrade().and_then(|link| link.bulk_key(&name));
+        let (key, exporter) = key.zip(secured.exporter).ok_or(BulkDialError::LinkEnded)?;
+        let authenticated = authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
+        authenticated.map_err(BulkDialError::Authenticate)?;
+
+        self.attach(&link.upgrade().ok_or(BulkDialError::LinkEnded)?, End::Dialler, secured);
+        Ok(())
     }
 
     /// Verifies an incoming bulk connection and attaches it to its link. Drops the connection if verification
@@ -149,22 +192,29 @@ impl BulkConnector {
         };
         match timeout_at(deadline, authenticate_incoming(&mut secured.io, key, &exporter)).await {
             Ok(Ok(link)) => self.attach(&link, End::Acceptor, secured),
-            Ok(Err(error)) => {
-                tracing::warn!(%remote, %error, "rejected a bulk connection that does not belong to any link of this node")
+            // Both are normal behind a load balancer: the link is at another node, or the dialler has given up.
+            Ok(Err(error @ (BulkAuthError::Unknown | BulkAuthError::Lost(_)))) => {
+                tracing::debug!(%remote, %error, "dropped a bulk connection");
+            }
+            Ok(Err(error @ (BulkAuthError::WrongTag | BulkAuthError::Malformed))) => {
+                tracing::warn!(%remote, %error, "rejected a bulk connection that failed to authenticate")
             }
             Err(_elapsed) => tracing::debug!(%remote, "a bulk connection did not authenticate in time"),
         }
     }
 
-    fn attach(&self, link: &Arc<QuicCarrier>, end: End, secured: Secured) {
+    fn attach(&self, link: &Arc<dyn ParentLink>, end: End, secured: Secured) {
         let Some(tcp) = self.tcp.upgrade() else { return };
         let scale = BulkScale::of_link(link.bulk().wire, link.round_trip());
-        let mux = tcp.links.begin_bulk(secured.io, end, secured.route, scale);
+        let roles = (self.role, link.bulk().peer_role);
+        let remote = secured.route.remote;
+        let mux = tcp.links.begin_bulk(secured.io, end, secured.route, roles, scale);
+
         match link.bulk().attach(link, mux) {
             Some(task) => self.spawn.spawn(Box::pin(task)),
             // Dropping the connection closes it.
             None => {
-                tracing::warn!(remote = %link.remote(), "rejected a bulk connection: the peer has opened too many")
+                tracing::warn!(%remote, "rejected a bulk connection: the peer has opened too many")
             }
         }
     }

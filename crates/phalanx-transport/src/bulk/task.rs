@@ -8,10 +8,11 @@ use futures_util::FutureExt as _;
 use phalanx_base::Lane;
 use tokio::time::sleep;
 
+use super::ParentLink;
 use super::link::IDLE_MAX;
 use crate::close::CloseReason;
 use crate::mux::carrier::MuxCarrier;
-use crate::quic::carrier::QuicCarrier;
+use crate::traffic::StreamKind;
 
 /// The extra time for which an idle bulk connection stays open after [`IDLE_MAX`] has passed. It is long
 /// enough for any stream that was opened earlier to reach the peer.
@@ -20,7 +21,7 @@ const CLOSE_GRACE: Duration = Duration::from_secs(5);
 /// A guard that closes a bulk connection and detaches it from its link when dropped, even if the runtime
 /// shuts down first.
 struct DetachGuard {
-    link: Weak<QuicCarrier>,
+    link: Weak<dyn ParentLink>,
     mux: Arc<MuxCarrier>,
 }
 
@@ -35,41 +36,39 @@ impl Drop for DetachGuard {
 
 /// Returns a future that serves the bulk connection `mux` until it or its link closes.
 pub(super) fn serve(
-    link: &Arc<QuicCarrier>,
+    link: &Arc<dyn ParentLink>,
     mux: Arc<MuxCarrier>,
 ) -> impl Future<Output = ()> + Send + 'static {
-    let connection = link.connection().clone();
+    let mut link_ended = link.ended();
     let guard = DetachGuard { link: Arc::downgrade(link), mux };
 
     async move {
         let DetachGuard { link, mux } = &guard;
-        let closed = connection.closed();
-        tokio::pin!(closed);
         let idle_max = IDLE_MAX + CLOSE_GRACE;
 
         loop {
             tokio::select! {
                 biased;
                 arrived = mux.next_incoming() => match arrived {
-                    Ok((Lane::Bulk, halves)) => {
+                    Ok((StreamKind::Lane(Lane::Bulk), halves)) => {
                         let Some(link) = link.upgrade() else { return };
                         link.bulk().push_arrival(halves);
                     }
-                    Ok((lane, _)) => {
-                        tracing::warn!(?lane, "the peer opened a non-bulk stream on a bulk connection");
+                    Ok((kind, _)) => {
+                        tracing::warn!(?kind, "the peer opened a non-bulk stream on a bulk connection");
                         return mux.close(CloseReason::Violation);
                     }
                     Err(_lost) => {
                         // A lost bulk connection can be the first sign that the peer's process has died. Ping
-                        // the peer: if it is dead, its host answers with ICMP port unreachable (see
-                        // `evidence`).
+                        // the peer: if it is dead, its host answers a QUIC link with ICMP port unreachable
+                        // (see `evidence`).
                         if let Some(link) = link.upgrade() {
                             link.ping();
                         }
                         return;
                     }
                 },
-                _ = &mut closed => break,
+                () = &mut link_ended => break,
                 () = sleep(idle_max) => {
                     if mux.idle_since().is_some_and(|since| since.elapsed() >= idle_max) {
                         return;
@@ -79,7 +78,7 @@ pub(super) fn serve(
         }
 
         // Streams that the peer sent before it closed the link have arrived and can still be accepted.
-        while let Some(Ok((Lane::Bulk, halves))) = mux.next_incoming().now_or_never() {
+        while let Some(Ok((StreamKind::Lane(Lane::Bulk), halves))) = mux.next_incoming().now_or_never() {
             let Some(link) = link.upgrade() else { return };
             link.bulk().push_arrival(halves);
         }

@@ -445,7 +445,7 @@ impl Endpoint {
         let open = carriers.iter().filter(|carrier| carrier.close_reason().is_none());
         let flushed = join_all(open.map(|carrier| carrier.close_flushed(reason.clone(), limit)));
         let over_tcp = self.0.tcp.as_ref().map(|tcp| tcp.links.carriers()).unwrap_or_default();
-        let open = over_tcp.iter().filter(|carrier| carrier.close_reason().is_none());
+        let open = over_tcp.iter().filter(|carrier| carrier.mux().close_reason().is_none());
         let flushed_tcp = join_all(open.map(|carrier| carrier.close_flushed(reason.clone(), limit)));
         let (flushed, flushed_tcp) = tokio::join!(flushed, flushed_tcp);
         self.close(reason);

@@ -25,7 +25,7 @@ pub struct WireRange {
 
 impl WireRange {
     /// The wire versions that this release of the crate supports.
-    pub const SUPPORTED: Self = Self { min: 1, max: 9 };
+    pub const SUPPORTED: Self = Self { min: 1, max: 10 };
 
     /// Returns the highest version in both ranges, or `None` if they do not overlap.
     #[must_use]

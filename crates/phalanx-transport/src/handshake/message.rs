@@ -149,8 +149,8 @@ pub(crate) mod tests {
     /// different layout would be a different message.
     #[test]
     fn the_wire_format_is_pinned() {
-        // The version range, here 1 to 9, is the only field that changes between releases.
-        let mut expected = vec![1, 1, 9, 5];
+        // The version range, here 1 to 10, is the only field that changes between releases.
+        let mut expected = vec![1, 1, 10, 5];
         expected.extend(b"media\x08camera-7");
         expected.extend([0xbc, 0xb5, 0xe2, 0xb3, 0xc5, 0xc6, 0x04, 1]);
         expected.extend([7; NONCE_BYTES]);

@@ -15,12 +15,13 @@ use tokio::time::{Instant, sleep};
 
 use self::memory::MemoryCarrier;
 use self::stream::{RecvHalf, SendHalf};
-use crate::bulk;
+use crate::bulk::{self, ParentLink};
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::{Handshake, Introduction};
 use crate::link_error::DatagramError;
-use crate::mux::carrier::{Halves, MuxCarrier};
+use crate::mux::carrier::Halves;
 use crate::quic::carrier::{Arrival, QuicCarrier};
+use crate::tcp::{TcpArrival, TcpCarrier};
 use crate::traffic::StreamsMax;
 use crate::trust::{Certificate, SecretId};
 
@@ -82,7 +83,7 @@ struct Inner {
 
 enum Carrier {
     Quic(Arc<QuicCarrier>),
-    Mux(Arc<MuxCarrier>),
+    Tcp(Arc<TcpCarrier>),
     Memory(Arc<MemoryCarrier>),
 }
 
@@ -95,8 +96,8 @@ impl Link {
         Self::new(Carrier::Quic(carrier), peer, handshake_info)
     }
 
-    pub(crate) fn mux(carrier: Arc<MuxCarrier>, peer: Peer, handshake_info: HandshakeInfo) -> Self {
-        Self::new(Carrier::Mux(carrier), peer, handshake_info)
+    pub(crate) fn tcp(carrier: Arc<TcpCarrier>, peer: Peer, handshake_info: HandshakeInfo) -> Self {
+        Self::new(Carrier::Tcp(carrier), peer, handshake_info)
     }
 
     /// Creates both ends of an in-memory link, such as between a control node and a worker in the same
@@ -141,7 +142,7 @@ impl Link {
     pub fn transport(&self) -> Option<TransportKind> {
         match &self.0.carrier {
             Carrier::Quic(_) => Some(TransportKind::Quic),
-            Carrier::Mux(mux) => Some(mux.transport()),
+            Carrier::Tcp(tcp) => Some(tcp.mux().route().transport),
             Carrier::Memory(_) => None,
         }
     }
@@ -151,7 +152,7 @@ impl Link {
     pub fn remote(&self) -> Option<SocketAddr> {
         match &self.0.carrier {
             Carrier::Quic(quic) => Some(quic.remote()),
-            Carrier::Mux(mux) => Some(mux.remote()),
+            Carrier::Tcp(tcp) => Some(tcp.mux().route().remote),
             Carrier::Memory(_) => None,
         }
     }
@@ -161,7 +162,7 @@ impl Link {
     pub fn round_trip(&self) -> Duration {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.round_trip(),
-            Carrier::Mux(mux) => mux.round_trip(),
+            Carrier::Tcp(tcp) => tcp.mux().round_trip(),
             Carrier::Memory(_) => Duration::ZERO,
         }
     }
@@ -172,7 +173,7 @@ impl Link {
     pub fn acknowledged(&self) -> Option<u64> {
         match &self.0.carrier {
             Carrier::Quic(quic) => Some(quic.acknowledged()),
-            Carrier::Mux(_) | Carrier::Memory(_) => None,
+            Carrier::Tcp(_) | Carrier::Memory(_) => None,
         }
     }
 
@@ -180,25 +181,26 @@ impl Link {
     /// open streams is reached. The limit is 1,024 between control nodes, 256 towards a worker, 24 from a
     /// worker to a control node, and 16 if one end is an operator.
     ///
-    /// On a QUIC link, bulk streams use a separate TCP connection if possible. That connection has its own
-    /// limit of 256 streams. It is established for the first bulk stream, which may wait for it for up to 300
-    /// ms plus six round trips.
+    /// Bulk streams use a separate TCP connection if possible. That connection has its own limit of 256
+    /// streams, and is established for the first bulk stream. The stream may wait for it for 300 ms plus six
+    /// round trips on a QUIC link, and for the [handshake timeout](crate::EndpointConfig::handshake_timeout) on
+    /// a link over TCP. Such a link opens up to three of them, so that no new stream waits behind a large transfer.
     ///
     /// Cancellation safe: a dropped call leaves nothing behind.
     ///
     /// # Errors
     /// Returns [`LinkLost`] if the link has ended. No stream was opened.
     pub async fn open(&self, lane: Lane) -> Result<(FrameSender, FrameReceiver), LinkLost> {
+        if lane == Lane::Bulk
+            && let Some(parent) = self.bulk_parent()
+            && let Some(halves) = bulk::open(&parent).await
+        {
+            return Ok(bulk_stream(parent, halves));
+        }
+
         Ok(match &self.0.carrier {
-            Carrier::Quic(quic) => {
-                if lane == Lane::Bulk
-                    && let Some(halves) = bulk::open(quic).await
-                {
-                    return Ok(bulk_stream(quic, halves));
-                }
-                quic_stream(quic, quic.open(lane).await?)
-            }
-            Carrier::Mux(mux) => mux_stream(mux.open(lane).await?),
+            Carrier::Quic(quic) => quic_stream(quic, quic.open(lane).await?),
+            Carrier::Tcp(tcp) => tcp_stream(tcp, tcp.mux().open(lane.into()).await?),
             Carrier::Memory(memory) => memory_stream(memory.open(lane).await?),
         })
     }
@@ -206,8 +208,17 @@ impl Link {
     /// Starts to set up the connection for bulk streams, so that one that either end opens soon waits less.
     /// Does nothing if the link has that connection or needs none.
     pub fn prepare_bulk(&self) {
-        if let Carrier::Quic(quic) = &self.0.carrier {
-            bulk::prepare(quic);
+        if let Some(parent) = self.bulk_parent() {
+            bulk::prepare(&parent);
+        }
+    }
+
+    /// Returns the link as the parent of a bulk connection, or `None` for an in-memory link.
+    pub(crate) fn bulk_parent(&self) -> Option<Arc<dyn ParentLink>> {
+        match &self.0.carrier {
+            Carrier::Quic(quic) => Some(quic.clone()),
+            Carrier::Tcp(tcp) => Some(tcp.clone()),
+            Carrier::Memory(_) => None,
         }
     }
 
@@ -223,12 +234,12 @@ impl Link {
         let (lane, (sender, receiver)) = match &self.0.carrier {
             Carrier::Quic(quic) => match quic.accept().await? {
                 Arrival::Quic(lane, send, recv) => (lane, quic_stream(quic, (send, recv))),
-                Arrival::Bulk(halves) => (Lane::Bulk, bulk_stream(quic, halves)),
+                Arrival::Bulk(halves) => (Lane::Bulk, bulk_stream(quic.clone(), halves)),
             },
-            Carrier::Mux(mux) => {
-                let (lane, halves) = mux.accept().await?;
-                (lane, mux_stream(halves))
-            }
+            Carrier::Tcp(tcp) => match tcp.accept().await? {
+                TcpArrival::Link(lane, halves) => (lane, tcp_stream(tcp, halves)),
+                TcpArrival::Bulk(halves) => (Lane::Bulk, bulk_stream(tcp.clone(), halves)),
+            },
             Carrier::Memory(memory) => {
                 let (lane, halves) = memory.accept().await?;
                 (lane, memory_stream(halves))
@@ -245,7 +256,7 @@ impl Link {
     pub fn send_datagram(&self, datagram: Bytes) -> Result<(), DatagramError> {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.send_datagram(datagram),
-            Carrier::Mux(mux) => mux.send_datagram(datagram),
+            Carrier::Tcp(tcp) => tcp.mux().send_datagram(datagram),
             Carrier::Memory(memory) => memory.send_datagram(datagram),
         }
     }
@@ -259,7 +270,7 @@ impl Link {
     pub async fn recv_datagram(&self) -> Result<Bytes, LinkLost> {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.recv_datagram().await,
-            Carrier::Mux(mux) => mux.recv_datagram().await,
+            Carrier::Tcp(tcp) => tcp.mux().recv_datagram().await,
             Carrier::Memory(memory) => memory.recv_datagram().await,
         }
     }
@@ -270,7 +281,7 @@ impl Link {
     pub fn datagram_bytes_max(&self) -> usize {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.datagram_bytes_max(),
-            Carrier::Mux(mux) => mux.datagram_bytes_max(),
+            Carrier::Tcp(tcp) => tcp.mux().datagram_bytes_max(),
             Carrier::Memory(memory) => memory.datagram_bytes_max(),
         }
     }
@@ -280,7 +291,7 @@ impl Link {
     pub fn close(&self, reason: CloseReason) {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.close(reason),
-            Carrier::Mux(mux) => mux.close(reason),
+            Carrier::Tcp(tcp) => tcp.close(reason),
             Carrier::Memory(memory) => memory.close(reason),
         }
     }
@@ -297,7 +308,7 @@ impl Link {
     pub async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.close_flushed(reason, limit).await,
-            Carrier::Mux(mux) => mux.close_flushed(reason, limit).await,
+            Carrier::Tcp(tcp) => tcp.close_flushed(reason, limit).await,
             Carrier::Memory(memory) => {
                 // Data sent on an in-memory link has already arrived.
                 let is_open = memory.close_reason().is_none();
@@ -313,7 +324,7 @@ impl Link {
     pub async fn closed(&self) -> LinkLost {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.closed().await,
-            Carrier::Mux(mux) => mux.closed().await,
+            Carrier::Tcp(tcp) => tcp.mux().closed().await,
             Carrier::Memory(memory) => memory.closed().await,
         }
     }
@@ -323,7 +334,7 @@ impl Link {
     pub fn close_reason(&self) -> Option<LinkLost> {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.close_reason(),
-            Carrier::Mux(mux) => mux.close_reason(),
+            Carrier::Tcp(tcp) => tcp.mux().close_reason(),
             Carrier::Memory(memory) => memory.close_reason(),
         }
     }
@@ -333,7 +344,7 @@ impl Link {
     pub(crate) fn connection(&self) -> &quinn::Connection {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.connection(),
-            Carrier::Mux(_) | Carrier::Memory(_) => panic!("this link does not use QUIC"),
+            Carrier::Tcp(_) | Carrier::Memory(_) => panic!("this link does not use QUIC"),
         }
     }
 
@@ -363,15 +374,15 @@ fn quic_stream(
     )
 }
 
-fn bulk_stream(quic: &Arc<QuicCarrier>, (send, recv): Halves) -> (FrameSender, FrameReceiver) {
-    (
-        FrameSender::new(SendHalf::Bulk(send, quic.clone())),
-        FrameReceiver::new(RecvHalf::Bulk(recv, quic.clone())),
-    )
+fn bulk_stream(parent: Arc<dyn ParentLink>, (send, recv): Halves) -> (FrameSender, FrameReceiver) {
+    (FrameSender::new(SendHalf::Bulk(send, parent.clone())), FrameReceiver::new(RecvHalf::Bulk(recv, parent)))
 }
 
-fn mux_stream((send, recv): Halves) -> (FrameSender, FrameReceiver) {
-    (FrameSender::new(SendHalf::Mux(send)), FrameReceiver::new(RecvHalf::Mux(recv)))
+fn tcp_stream(tcp: &Arc<TcpCarrier>, (send, recv): Halves) -> (FrameSender, FrameReceiver) {
+    (
+        FrameSender::new(SendHalf::Tcp { send, _link: tcp.clone() }),
+        FrameReceiver::new(RecvHalf::Tcp { recv, _link: tcp.clone() }),
+    )
 }
 
 fn memory_stream((send, recv): memory::Halves) -> (FrameSender, FrameReceiver) {
@@ -484,7 +495,7 @@ impl Link {
     fn ping(&self) {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.ping(),
-            Carrier::Mux(mux) => mux.ping(),
+            Carrier::Tcp(tcp) => tcp.mux().ping(),
             Carrier::Memory(_) => {}
         }
     }
@@ -492,7 +503,7 @@ impl Link {
     fn response_count(&self) -> u64 {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.acknowledged(),
-            Carrier::Mux(mux) => mux.answered(),
+            Carrier::Tcp(tcp) => tcp.mux().answered(),
             Carrier::Memory(_) => 0,
         }
     }
@@ -502,7 +513,7 @@ impl Link {
     fn hints(&self) -> u64 {
         match &self.0.carrier {
             Carrier::Quic(quic) => quic.hints(),
-            Carrier::Mux(_) | Carrier::Memory(_) => 0,
+            Carrier::Tcp(_) | Carrier::Memory(_) => 0,
         }
     }
 }

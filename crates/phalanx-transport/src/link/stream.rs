@@ -9,11 +9,13 @@ use bytes::{Bytes, BytesMut};
 use quinn::{ReadError, RecvStream, WriteError};
 
 use super::memory::{MemoryRecv, MemorySend};
+use crate::bulk::ParentLink;
 use crate::frame::{Frame, FrameCaps, FrameDecoder, encode_frames};
 use crate::link_error::StreamError;
 use crate::mux::carrier::{MuxRecv, MuxSend};
 use crate::quic::carrier::QuicCarrier;
 use crate::quic::outgoing::Outgoing;
+use crate::tcp::TcpCarrier;
 use crate::traffic::{ABORTED, FRAME_REFUSED};
 
 /// The maximum number of chunks read from a stream at once. On QUIC, each chunk holds at most one packet of
@@ -22,9 +24,12 @@ const READ_CHUNKS: usize = 16;
 
 pub(super) enum SendHalf {
     Quic(Arc<Outgoing>, Arc<QuicCarrier>),
-    /// A stream on the QUIC link's bulk connection.
-    Bulk(MuxSend, Arc<QuicCarrier>),
-    Mux(MuxSend),
+    /// A stream on the link's bulk connection.
+    Bulk(MuxSend, Arc<dyn ParentLink>),
+    Tcp {
+        send: MuxSend,
+        _link: Arc<TcpCarrier>,
+    },
     Memory(MemorySend),
 }
 
@@ -40,7 +45,7 @@ impl SendHalf {
                 })
             }
             Self::Bulk(send, link) => send.write(chunks).await.map_err(|error| link.bulk_error(error)),
-            Self::Mux(send) => send.write(chunks).await,
+            Self::Tcp { send, .. } => send.write(chunks).await,
             Self::Memory(send) => send.write(chunks).await,
         }
     }
@@ -54,7 +59,7 @@ impl SendHalf {
                     Err(StreamError::Finished)
                 }
             }
-            Self::Bulk(send, _) | Self::Mux(send) => send.finish(),
+            Self::Bulk(send, _) | Self::Tcp { send, .. } => send.finish(),
             Self::Memory(send) => send.finish(),
         }
     }
@@ -62,7 +67,7 @@ impl SendHalf {
     fn reset(&mut self) {
         match self {
             Self::Quic(send, _) => send.reset(ABORTED),
-            Self::Bulk(send, _) | Self::Mux(send) => send.reset(),
+            Self::Bulk(send, _) | Self::Tcp { send, .. } => send.reset(),
             Self::Memory(send) => send.reset(),
         }
     }
@@ -169,9 +174,12 @@ impl fmt::Debug for FrameSender {
 
 pub(super) enum RecvHalf {
     Quic(RecvStream, Arc<QuicCarrier>),
-    /// A stream on the QUIC link's bulk connection.
-    Bulk(MuxRecv, Arc<QuicCarrier>),
-    Mux(MuxRecv),
+    /// A stream on the link's bulk connection.
+    Bulk(MuxRecv, Arc<dyn ParentLink>),
+    Tcp {
+        recv: MuxRecv,
+        _link: Arc<TcpCarrier>,
+    },
     Memory(MemoryRecv),
 }
 
@@ -199,7 +207,7 @@ impl RecvHalf {
             Self::Bulk(recv, link) => {
                 recv.read(|chunk| decoder.push(chunk)).await.map_err(|error| link.bulk_error(error))
             }
-            Self::Mux(recv) => recv.read(|chunk| decoder.push(chunk)).await,
+            Self::Tcp { recv, .. } => recv.read(|chunk| decoder.push(chunk)).await,
             Self::Memory(recv) => match recv.read().await? {
                 Some(chunk) => {
                     decoder.push(chunk);
@@ -214,7 +222,7 @@ impl RecvHalf {
         match self {
             // Fails only if the stream has already ended.
             Self::Quic(recv, _) => drop(recv.stop(code.into())),
-            Self::Bulk(recv, _) | Self::Mux(recv) => recv.stop(code),
+            Self::Bulk(recv, _) | Self::Tcp { recv, .. } => recv.stop(code),
             Self::Memory(recv) => recv.stop(),
         }
     }

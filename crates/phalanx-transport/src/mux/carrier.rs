@@ -1,4 +1,4 @@
-//! The user-facing side of a link over a multiplexed connection.
+//! The user-facing side of a multiplexed connection, which is a link over TCP or a bulk connection.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -8,15 +8,15 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use phalanx_base::{Lane, TransportKind};
-use tokio::time::{Instant, timeout};
+use phalanx_base::TransportKind;
+use tokio::time::Instant;
 
 use super::pipe::{InboundEnd, Pipe, WriteRefused};
 use super::shared::Shared;
 use super::windows::DATAGRAM_BYTES_MAX;
 use crate::close::{CloseReason, LinkLost};
 use crate::link_error::{DatagramError, StreamError};
-use crate::traffic::ABORTED;
+use crate::traffic::{ABORTED, StreamKind};
 
 /// The remote address and the transport of a connection.
 #[derive(Debug, Clone, Copy)]
@@ -47,7 +47,7 @@ impl MuxCarrier {
         Self { shared, route }
     }
 
-    pub(crate) async fn open(self: &Arc<Self>, lane: Lane) -> Result<Halves, LinkLost> {
+    pub(crate) async fn open(self: &Arc<Self>, kind: StreamKind) -> Result<Halves, LinkLost> {
         if let Some(reason) = self.shared.closing.get() {
             return Err(LinkLost::ClosedHere(reason.clone()));
         }
@@ -57,25 +57,25 @@ impl MuxCarrier {
         let permit = self.shared.unless_lost(self.shared.stream_permits.acquire()).await?;
         // The semaphore is never closed. The driver returns the permit when the stream ends.
         permit.map_err(|_| LinkLost::ClosedHere(CloseReason::Dropped))?.forget();
-        let pipe = Arc::new(Pipe::new(lane));
+        let pipe = Arc::new(Pipe::new(kind));
         self.shared.begin_stream();
         self.shared.post(|mailbox| mailbox.opened.push_back(pipe.clone()));
         Ok(self.halves(&pipe))
     }
 
-    pub(crate) async fn accept(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
-        let (lane, halves) = self.next_incoming().await?;
+    pub(crate) async fn accept(self: &Arc<Self>) -> Result<(StreamKind, Halves), LinkLost> {
+        let (kind, halves) = self.next_incoming().await?;
         halves.0.mark_accepted();
-        Ok((lane, halves))
+        Ok((kind, halves))
     }
 
     /// Returns the next stream that the peer has opened. The stream counts against the peer's limit at least
     /// until [`MuxSend::mark_accepted`] is called.
-    pub(crate) async fn next_incoming(self: &Arc<Self>) -> Result<(Lane, Halves), LinkLost> {
+    pub(crate) async fn next_incoming(self: &Arc<Self>) -> Result<(StreamKind, Halves), LinkLost> {
         loop {
             // Streams that arrived before the link was lost are still accepted.
             if let Some(pipe) = self.shared.pop_arrival() {
-                return Ok((pipe.lane, self.halves(&pipe)));
+                return Ok((pipe.kind, self.halves(&pipe)));
             }
             self.shared.unless_lost(self.shared.arrived.notified()).await?;
         }
@@ -117,12 +117,13 @@ impl MuxCarrier {
         self.shared.idle_since()
     }
 
-    pub(crate) fn remote(&self) -> SocketAddr {
-        self.route.remote
+    /// Returns whether an open stream is a large transfer.
+    pub(crate) fn has_large_stream(&self) -> bool {
+        self.shared.has_large_stream()
     }
 
-    pub(crate) fn transport(&self) -> TransportKind {
-        self.route.transport
+    pub(crate) fn route(&self) -> Route {
+        self.route
     }
 
     /// Pings the peer. The value of [`answered`](Self::answered) grows when the reply arrives.
@@ -148,31 +149,29 @@ impl MuxCarrier {
         }
     }
 
-    /// Finishes all streams, waits up to `limit` until the peer has received their data, and closes the link.
-    /// Returns whether the flush completed. The link is also closed if the future is dropped.
-    pub(crate) async fn close_flushed(&self, reason: CloseReason, limit: Duration) -> bool {
-        struct CloseOnDrop<'a>(&'a MuxCarrier);
-        impl Drop for CloseOnDrop<'_> {
-            fn drop(&mut self) {
-                // This reason is ignored, because the real one has already been recorded.
-                self.0.close(CloseReason::Dropped);
-            }
-        }
-        if self.shared.lost().is_some() {
-            return false;
-        }
+    /// Finishes all streams, refuses new ones, and waits until the peer has received their data. Returns `false`
+    /// if the connection is lost first. The caller must then [`close`](Self::close) the connection, for which
+    /// `reason` is recorded.
+    pub(crate) async fn flush(&self, reason: CloseReason) -> bool {
         self.shared.closing.get_or_init(|| reason);
-        let _close = CloseOnDrop(self);
         self.shared.post(|mailbox| mailbox.flush = true);
+
         let flushed = async {
             let mut flushed = self.shared.flushed.subscribe();
             flushed.wait_for(|flushed| *flushed).await.is_ok()
         };
-        timeout(limit, self.shared.unless_lost(flushed)).await.is_ok_and(|outcome| outcome.unwrap_or(false))
+        self.shared.unless_lost(flushed).await.unwrap_or(false)
     }
 
-    pub(crate) async fn closed(&self) -> LinkLost {
-        self.shared.closed().await
+    /// Returns whether this end has closed the connection or is flushing it.
+    pub(crate) fn is_closing(&self) -> bool {
+        self.shared.closing.get().is_some()
+    }
+
+    /// Waits until the connection has ended. The future does not keep the connection open.
+    pub(crate) fn closed(&self) -> impl Future<Output = LinkLost> + Send + use<> {
+        let shared = self.shared.clone();
+        async move { shared.closed().await }
     }
 
     pub(crate) fn close_reason(&self) -> Option<LinkLost> {
@@ -261,7 +260,7 @@ impl MuxRecv {
 
         match outcome {
             Ok(bytes) => {
-                shared.lane_read(self.pipe.lane, bytes);
+                shared.lane_read(self.pipe.kind.lane(), bytes);
                 Ok(true)
             }
             Err(InboundEnd::Finished) => Ok(false),
@@ -272,7 +271,7 @@ impl MuxRecv {
     pub(crate) fn stop(&mut self, code: u32) {
         let (unread, must_notify) = self.pipe.stop(code);
         if unread > 0 {
-            self.carrier.shared.lane_read(self.pipe.lane, unread);
+            self.carrier.shared.lane_read(self.pipe.kind.lane(), unread);
         }
         if must_notify {
             self.carrier.shared.notify_driver(&self.pipe);

@@ -155,7 +155,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         for pipe in mailbox.opened {
             // The caller acquired a stream permit first, so `handle_open` fails only if the link is closed.
             // The caller learns of the close separately.
-            if let Some(id) = self.core.handle_open(pipe.lane) {
+            if let Some(id) = self.core.handle_open(pipe.kind) {
                 // Only the driver assigns IDs, so this cannot already be set.
                 let _ = pipe.id.set(id);
                 self.pipes.insert(id, pipe);
@@ -216,8 +216,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
     fn handle_events(&mut self) {
         while let Some(event) = self.core.poll_event() {
             match event {
-                Event::Opened { stream, lane } => {
-                    let pipe = Arc::new(Pipe::arrived(stream, lane));
+                Event::Opened { stream, kind } => {
+                    let pipe = Arc::new(Pipe::arrived(stream, kind));
                     self.pipes.insert(stream, pipe.clone());
                     self.shared.begin_stream();
                     self.shared.push_arrival(pipe);
@@ -226,7 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
                     let Some(pipe) = self.pipes.get(&stream) else { continue };
                     let unread = pipe.push(bytes);
                     if unread > 0 {
-                        self.shared.lane_read(pipe.lane, unread);
+                        self.shared.lane_read(pipe.kind.lane(), unread);
                     }
                 }
                 Event::Finished { stream } => {
@@ -260,6 +260,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Driver<S> {
         }
 
         self.shared.set_answered(self.core.answered());
+        self.shared.set_has_large_stream(self.core.has_large_stream());
         if let Some(round_trip) = self.core.round_trip() {
             self.shared.set_round_trip(round_trip);
         }

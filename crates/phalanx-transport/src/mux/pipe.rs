@@ -6,9 +6,9 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
-use phalanx_base::Lane;
 
 use super::windows::{GRANT_DIVISOR, pipe_bytes_max, stream_window};
+use crate::traffic::StreamKind;
 
 /// The size below which received chunks are copied, so that a short chunk does not keep a large receive
 /// buffer alive.
@@ -19,7 +19,7 @@ const READ_CHUNKS_MAX: usize = 16;
 /// The buffers and state of both directions of a multiplexed stream.
 #[derive(Debug)]
 pub(crate) struct Pipe {
-    pub(super) lane: Lane,
+    pub(super) kind: StreamKind,
     /// The stream ID, assigned by the driver.
     pub(super) id: OnceLock<u64>,
     state: Mutex<State>,
@@ -102,15 +102,15 @@ pub(super) type MustNotify = bool;
 
 impl Pipe {
     /// Creates the pipe for a stream that this end opens.
-    pub(super) fn new(lane: Lane) -> Self {
-        Self { lane, id: OnceLock::new(), state: Mutex::default() }
+    pub(super) fn new(kind: StreamKind) -> Self {
+        Self { kind, id: OnceLock::new(), state: Mutex::default() }
     }
 
     /// Creates the buffers for a stream that the peer has opened. The stream counts against the peer's limit
     /// on open streams at least until the application accepts it.
-    pub(super) fn arrived(id: u64, lane: Lane) -> Self {
+    pub(super) fn arrived(id: u64, kind: StreamKind) -> Self {
         let outbound = Outbound { is_unaccepted: true, ..Outbound::default() };
-        Self { lane, id: id.into(), state: Mutex::new(State { outbound, ..State::default() }) }
+        Self { kind, id: id.into(), state: Mutex::new(State { outbound, ..State::default() }) }
     }
 
     /// Records that the application has accepted the stream.
@@ -131,7 +131,7 @@ impl Pipe {
         cx: &mut Context<'_>,
         chunks: &mut VecDeque<Bytes>,
     ) -> Poll<Result<MustNotify, WriteRefused>> {
-        let bytes_max = pipe_bytes_max(self.lane);
+        let bytes_max = pipe_bytes_max(self.kind.lane());
         let mut state = self.state();
         let outbound = &mut state.outbound;
 
@@ -205,7 +205,7 @@ impl Pipe {
             // Cannot overflow, because it is bounded by the stream's window.
             inbound.read_new += bytes as u32;
             let is_due =
-                inbound.read_new >= stream_window(self.lane) / GRANT_DIVISOR && inbound.end.is_none();
+                inbound.read_new >= stream_window(self.kind.lane()) / GRANT_DIVISOR && inbound.end.is_none();
             return Poll::Ready((Ok(bytes), is_due && state.mark_notified()));
         }
 
@@ -275,7 +275,7 @@ impl Pipe {
             sink(piece);
         }
         // Wake the writer only when half of the buffer is free, so that it can write several chunks at once.
-        if outbound.bytes <= pipe_bytes_max(self.lane) / 2 {
+        if outbound.bytes <= pipe_bytes_max(self.kind.lane()) / 2 {
             wake(&mut outbound.writer);
         }
     }
@@ -372,16 +372,18 @@ fn wake(waiting: &mut Option<Waker>) {
 
 #[cfg(test)]
 mod tests {
+    use phalanx_base::Lane;
+
     use super::*;
 
     #[test]
     fn stop_is_answered_only_after_the_stream_is_accepted() {
-        let pipe = Pipe::arrived(1, Lane::Request);
+        let pipe = Pipe::arrived(1, Lane::Request.into());
         assert!(!pipe.stopped(7), "the stream has not been accepted yet");
         assert_eq!(pipe.take_changes(), Changes::default());
         assert!(pipe.mark_accepted(), "the driver must be notified");
         assert_eq!(pipe.take_changes(), Changes { reset: Some(7), ..Changes::default() });
         assert_eq!(pipe.take_changes(), Changes::default());
-        assert!(Pipe::new(Lane::Request).stopped(7));
+        assert!(Pipe::new(Lane::Request.into()).stopped(7));
     }
 }

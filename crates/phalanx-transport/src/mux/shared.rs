@@ -2,7 +2,7 @@
 //! queues of incoming streams and datagrams.
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -46,6 +46,7 @@ pub(crate) struct Shared {
     pub(super) datagram_ready: Notify,
     round_trip_us: AtomicU64,
     answered: AtomicU64,
+    has_large_stream: AtomicBool,
     usage: Mutex<Usage>,
 }
 
@@ -88,6 +89,7 @@ impl Shared {
             datagram_ready: Notify::new(),
             round_trip_us: AtomicU64::new(INITIAL_ROUND_TRIP_US),
             answered: AtomicU64::new(0),
+            has_large_stream: AtomicBool::new(false),
             usage: Mutex::new(Usage { streams: 0, idle_since: now }),
         }
     }
@@ -208,6 +210,14 @@ impl Shared {
 
     pub(super) fn set_answered(&self, answered: u64) {
         self.answered.store(answered, Ordering::Relaxed);
+    }
+
+    pub(super) fn has_large_stream(&self) -> bool {
+        self.has_large_stream.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_has_large_stream(&self, has_large_stream: bool) {
+        self.has_large_stream.store(has_large_stream, Ordering::Relaxed);
     }
 
     pub(super) fn round_trip(&self) -> Duration {

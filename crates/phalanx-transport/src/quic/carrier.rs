@@ -6,24 +6,24 @@ use std::sync::{Arc, Mutex as SyncMutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use phalanx_base::Lane;
+use futures_util::{FutureExt as _, StreamExt as _};
+use phalanx_base::{Lane, TransportKind};
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream};
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use crate::auth::bulk::{KEY_BYTES, KEY_LABEL, Name};
-use crate::bulk::{BulkSlot, SIGNAL, handle_signal};
+use crate::bulk::{BulkSlot, ParentLink, SignalStream, handle_signal};
 use crate::canonical::canonical;
 use crate::close::{CloseReason, LinkLost};
 use crate::evidence::idle::IdleTracker;
-use crate::link_error::{DatagramError, StreamError};
-use crate::mux::carrier::Halves;
+use crate::link_error::DatagramError;
+use crate::mux::carrier::{Halves, Route};
 use crate::quic::lost::link_lost;
 use crate::quic::outgoing::OutgoingStreams;
-use crate::traffic::priority;
+use crate::traffic::{StreamKind, priority};
 
 /// The code used to refuse a stream on an unknown lane.
 const UNKNOWN_LANE: u32 = 1;
@@ -60,15 +60,7 @@ pub(crate) enum Arrival {
     Bulk(Halves),
 }
 
-/// The purpose of a QUIC stream, given by its first byte.
-#[derive(Debug)]
-enum Purpose {
-    Lane(Lane),
-    /// The stream is used to set up a bulk connection, which is a separate connection for large transfers.
-    Signal,
-}
-
-type ClassifiedStream = (Purpose, SendStream, RecvStream);
+type ClassifiedStream = (StreamKind, SendStream, RecvStream);
 
 /// The incoming streams whose first byte has not arrived yet. They are read concurrently, so that one lost
 /// packet does not delay later streams. Bounded by the peer's stream limit.
@@ -102,24 +94,9 @@ impl QuicCarrier {
         &self.outgoing
     }
 
+    #[cfg(test)]
     pub(crate) fn connection(&self) -> &Connection {
         &self.connection
-    }
-
-    pub(crate) fn bulk(&self) -> &BulkSlot {
-        &self.bulk
-    }
-
-    /// Returns whether this end has closed the link or is closing it.
-    pub(crate) fn is_closing(&self) -> bool {
-        self.closing.get().is_some()
-    }
-
-    /// Derives the key for the bulk connection `name`. Only the two ends of this connection can derive it.
-    pub(crate) fn bulk_key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
-        let mut key = [0; KEY_BYTES];
-        self.connection.export_keying_material(&mut key, KEY_LABEL, name).ok()?;
-        Some(key)
     }
 
     pub(crate) async fn open(&self, lane: Lane) -> Result<(SendStream, RecvStream), LinkLost> {
@@ -148,13 +125,13 @@ impl QuicCarrier {
             tokio::select! {
                 biased;
                 Some(classified) = arrivals.0.next(), if !arrivals.0.is_empty() => match classified {
-                    Some((Purpose::Lane(lane), send, recv)) => return Ok(Arrival::Quic(lane, send, recv)),
-                    Some((Purpose::Signal, send, recv)) => handle_signal(self, (send, recv)),
+                    Some((StreamKind::Lane(lane), send, recv)) => return Ok(Arrival::Quic(lane, send, recv)),
+                    Some((StreamKind::Signal, send, recv)) => handle_signal(self.clone(), SignalStream::Quic(send, recv)),
                     None => {}
                 },
                 () = self.bulk.arrived() => {}
                 opened = self.connection.accept_bi() => match opened {
-                    Ok((send, recv)) => arrivals.0.push(Box::pin(read_purpose(send, recv))),
+                    Ok((send, recv)) => arrivals.0.push(Box::pin(read_kind(send, recv))),
                     // Streams that arrived on the bulk connection before the link was lost are still
                     // accepted.
                     Err(_) if self.bulk.may_arrive() => self.bulk.arrived().await,
@@ -262,12 +239,7 @@ impl QuicCarrier {
             .get_or_init(|| LocalClose { lost: LinkLost::ClosedHere(reason.clone()), peer_reason: reason });
         let _close = CloseOnDrop(self);
 
-        let flush_bulk = async {
-            match self.bulk.current().filter(|mux| mux.close_reason().is_none()) {
-                Some(mux) => mux.close_flushed(closing.peer_reason.clone(), limit).await,
-                None => true,
-            }
-        };
+        let flush_bulk = self.bulk.flush(closing.peer_reason.clone());
         let flushed = timeout(limit, async { tokio::join!(self.outgoing.finish_all(), flush_bulk) }).await;
         matches!(flushed, Ok((true, true)))
     }
@@ -277,9 +249,7 @@ impl QuicCarrier {
             let peer_reason = &self.closing.get_or_init(closing).peer_reason;
             let (code, detail) = peer_reason.encode();
             self.connection.close(code.into(), detail);
-            if let Some(bulk) = self.bulk.current() {
-                bulk.close(peer_reason.clone());
-            }
+            self.bulk.close(peer_reason);
         }
     }
 
@@ -290,18 +260,6 @@ impl QuicCarrier {
 
     pub(crate) fn close_reason(&self) -> Option<LinkLost> {
         self.connection.close_reason().map(|error| self.lost(&error))
-    }
-
-    /// Converts an error of a stream on the bulk connection for the caller, distinguishing the loss of the
-    /// link from the loss of the bulk connection alone.
-    pub(crate) fn bulk_error(&self, error: StreamError) -> StreamError {
-        match (error, self.close_reason()) {
-            (StreamError::Link(_), Some(lost)) => StreamError::Link(lost),
-            // The peer is closing the link, and the close arrived on the bulk connection first.
-            (StreamError::Link(lost @ LinkLost::ClosedByPeer(_)), None) => StreamError::Link(lost),
-            (StreamError::Link(_), None) => StreamError::AnnexLost,
-            (error, _) => error,
-        }
     }
 
     /// Converts quinn's error into a [`LinkLost`]. For a local close, uses the recorded reason, which quinn
@@ -318,6 +276,54 @@ impl QuicCarrier {
     }
 }
 
+impl ParentLink for QuicCarrier {
+    fn bulk(&self) -> &BulkSlot {
+        &self.bulk
+    }
+
+    /// Control nodes listen for TCP on the port of their QUIC socket.
+    fn bulk_route(&self) -> Route {
+        Route { remote: self.remote(), transport: TransportKind::Tls }
+    }
+
+    fn bulk_key(&self, name: &Name) -> Option<[u8; KEY_BYTES]> {
+        let mut key = [0; KEY_BYTES];
+        self.connection.export_keying_material(&mut key, KEY_LABEL, name).ok()?;
+        Some(key)
+    }
+
+    fn open_signal(&self) -> BoxFuture<'static, Option<SignalStream>> {
+        let connection = self.connection.clone();
+        Box::pin(async move {
+            let (mut send, recv) = connection.open_bi().await.ok()?;
+            send.set_priority(priority(StreamKind::Signal.lane())).ok()?;
+            send.write_all(&[StreamKind::Signal.code()]).await.ok()?;
+            Some(SignalStream::Quic(send, recv))
+        })
+    }
+
+    fn round_trip(&self) -> Duration {
+        QuicCarrier::round_trip(self)
+    }
+
+    fn ping(&self) {
+        QuicCarrier::ping(self);
+    }
+
+    fn is_closing(&self) -> bool {
+        self.closing.get().is_some()
+    }
+
+    fn close_reason(&self) -> Option<LinkLost> {
+        QuicCarrier::close_reason(self)
+    }
+
+    fn ended(&self) -> BoxFuture<'static, ()> {
+        let connection = self.connection.clone();
+        Box::pin(async move { connection.closed().map(drop).await })
+    }
+}
+
 impl Drop for QuicCarrier {
     fn drop(&mut self) {
         // quinn closes a connection when its last handle is dropped, but the bulk connection's task also
@@ -326,19 +332,16 @@ impl Drop for QuicCarrier {
     }
 }
 
-/// Reads the first byte of a stream to learn its purpose. Returns `None` if the stream is empty or this
+/// Reads the first byte of a stream to learn its kind. Returns `None` if the stream is empty or this
 /// version does not know the code.
-async fn read_purpose(mut send: SendStream, mut recv: RecvStream) -> Option<ClassifiedStream> {
+async fn read_kind(mut send: SendStream, mut recv: RecvStream) -> Option<ClassifiedStream> {
     let mut code = [0];
     recv.read_exact(&mut code).await.ok()?;
-    if code[0] == SIGNAL {
-        return Some((Purpose::Signal, send, recv));
-    }
-    match Lane::from_code(code[0]) {
-        Some(lane) => {
+    match StreamKind::from_code(code[0]) {
+        Some(kind) => {
             // Fails only if the link is lost, which the first use of the stream reports.
-            let _ = send.set_priority(priority(lane));
-            Some((Purpose::Lane(lane), send, recv))
+            let _ = send.set_priority(priority(kind.lane()));
+            Some((kind, send, recv))
         }
         None => {
             tracing::debug!(code = code[0], "refused a stream on a lane that this version does not know");

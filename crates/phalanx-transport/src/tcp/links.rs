@@ -1,10 +1,12 @@
 //! An endpoint's links over TCP, and the tasks that perform their I/O.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use phalanx_base::{Role, Spawn, Work};
 use tokio::sync::watch;
 
+use super::TcpCarrier;
 use crate::config::EndpointConfig;
 use crate::handshake::End;
 use crate::mux::carrier::{MuxCarrier, Route};
@@ -35,7 +37,7 @@ struct Inner {
 /// Weak references to the TCP links. The size is bounded by the existing links.
 #[derive(Default)]
 struct Table {
-    carriers: Vec<Weak<MuxCarrier>>,
+    carriers: Vec<Weak<TcpCarrier>>,
     sweep_at: usize,
 }
 
@@ -62,7 +64,14 @@ impl TcpLinks {
         self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Starts a link on an authenticated connection and spawns its I/O task.
+    fn keep_alive_interval(&self, roles: (Role, Role)) -> Duration {
+        match roles {
+            (Role::Worker, _) | (_, Role::Worker) => self.0.config.worker_keep_alive_interval,
+            _ => self.0.config.keep_alive_interval,
+        }
+    }
+
+    /// Starts the multiplexer of a link on an authenticated connection and spawns its I/O task.
     pub(crate) fn begin(
         &self,
         io: Box<dyn ByteStream>,
@@ -71,39 +80,42 @@ impl TcpLinks {
         (ours, theirs): (Role, Role),
         wire: u16,
     ) -> Arc<MuxCarrier> {
-        let keep_alive_interval = match (ours, theirs) {
-            (Role::Worker, _) | (_, Role::Worker) => self.0.config.worker_keep_alive_interval,
-            _ => self.0.config.keep_alive_interval,
-        };
         let config = CoreConfig {
             streams_max: StreamsMax::between(ours, theirs, wire),
             idle_timeout: self.0.config.idle_timeout,
-            keep_alive_interval,
+            keep_alive_interval: self.keep_alive_interval((ours, theirs)),
             bulk_scale: BulkScale::NONE,
         };
         let (carrier, work) = self.drive(io, end, route, config);
         self.0.spawn.spawn(work);
+        carrier
+    }
+
+    /// Registers a link, so that it closes with the endpoint.
+    pub(crate) fn add(&self, carrier: &Arc<TcpCarrier>) {
         let mut table = self.table();
         if table.carriers.len() >= table.sweep_at {
             table.carriers.retain(|carrier| carrier.strong_count() > 0);
             table.sweep_at = (2 * table.carriers.len()).max(SWEEP_MIN);
         }
-        table.carriers.push(Arc::downgrade(&carrier));
-        carrier
+        table.carriers.push(Arc::downgrade(carrier));
     }
 
-    /// Starts the bulk connection of a QUIC link. That link is responsible for closing it.
+    /// Starts the bulk connection of a link between nodes with these `roles`. That link is responsible for
+    /// closing it.
     pub(crate) fn begin_bulk(
         &self,
         io: Box<dyn ByteStream>,
         end: End,
         route: Route,
+        roles: (Role, Role),
         bulk_scale: BulkScale,
     ) -> Arc<MuxCarrier> {
         let config = CoreConfig {
             streams_max: StreamsMax { ours: BULK_STREAMS_MAX, theirs: BULK_STREAMS_MAX },
             idle_timeout: self.0.config.idle_timeout,
-            keep_alive_interval: self.0.config.worker_keep_alive_interval,
+            // The link's interval, so that a proxy that keeps the idle link open also keeps this connection.
+            keep_alive_interval: self.keep_alive_interval(roles),
             bulk_scale,
         };
         let (carrier, work) = self.drive(io, end, route, config);
@@ -131,7 +143,7 @@ impl TcpLinks {
     }
 
     /// Returns the carriers of all TCP links that still exist.
-    pub(crate) fn carriers(&self) -> Vec<Arc<MuxCarrier>> {
+    pub(crate) fn carriers(&self) -> Vec<Arc<TcpCarrier>> {
         self.table().carriers.iter().filter_map(Weak::upgrade).collect()
     }
 

@@ -1,6 +1,7 @@
 //! Links over TCP for networks without UDP: TLS, or WebSocket over TLS, on the same port number as QUIC. The
 //! dialler selects one in the TLS handshake (ALPN).
 
+mod carrier;
 mod links;
 mod read_ahead;
 mod side;
@@ -8,6 +9,7 @@ mod sockets;
 mod ticket_listener;
 pub(crate) mod websocket;
 
+pub(crate) use carrier::{TcpArrival, TcpCarrier};
 pub(crate) use links::TcpLinks;
 pub(crate) use read_ahead::ReadAhead;
 pub(crate) use side::{Purpose, TcpSide, export};
@@ -15,6 +17,7 @@ pub(crate) use sockets::Sockets;
 pub(crate) use ticket_listener::TicketAcceptor;
 pub use ticket_listener::TicketListener;
 
+use crate::auth::bulk::LinkSecret;
 use crate::handshake::EXPORTER_BYTES;
 use crate::mux::carrier::Route;
 use crate::network::ByteStream;
@@ -23,5 +26,6 @@ use crate::network::ByteStream;
 pub(crate) struct Secured {
     pub(crate) io: Box<dyn ByteStream>,
     pub(crate) exporter: Option<[u8; EXPORTER_BYTES]>,
+    pub(crate) link_secret: Option<LinkSecret>,
     pub(crate) route: Route,
 }

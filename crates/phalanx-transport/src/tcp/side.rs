@@ -15,8 +15,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use super::read_ahead::ReadAhead;
-use super::websocket::{self, Side, WebSocketStream};
+use super::websocket::{self, Resource, Side, WebSocketStream};
 use super::{Secured, TcpLinks, TicketAcceptor, TicketListener};
+use crate::auth::bulk::LinkSecret;
 use crate::canonical::canonical;
 use crate::close::LinkLost;
 use crate::config::EndpointConfig;
@@ -43,7 +44,7 @@ const DIRECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// the dial timeout, so that a failed dial reports the proxy's error.
 const PROXY_AND_DIRECT_TIMEOUT: Duration = Duration::from_millis(4_500);
 
-/// The purpose of an incoming TCP connection, which the dialler selects through ALPN.
+/// The purpose of an incoming TCP connection, which the dialler selects through ALPN or the WebSocket path.
 pub(crate) enum Purpose {
     Link,
     Bulk,
@@ -148,6 +149,7 @@ impl TcpSide {
         let stream = TlsAcceptor::from(server.clone()).accept(ReadAhead::new(io)).await?;
         let (_, session) = stream.get_ref();
         let exporter = export(&**session);
+        let link_secret = LinkSecret::export(&**session);
         let protocol = session.alpn_protocol().map(<[u8]>::to_vec);
 
         match protocol.as_deref() {
@@ -158,12 +160,16 @@ impl TcpSide {
                     _ => Purpose::Ticket,
                 };
                 let route = Route { remote, transport: TransportKind::Tls };
-                Ok((purpose, Secured { io: Box::new(stream), exporter, route }))
+                Ok((purpose, Secured { io: Box::new(stream), exporter, link_secret, route }))
             }
             Some(ALPN_HTTP) => {
-                let io = Box::new(websocket::accept(stream).await?);
+                let (resource, stream) = websocket::accept(stream).await?;
+                let purpose = match resource {
+                    Resource::Link => Purpose::Link,
+                    Resource::Bulk => Purpose::Bulk,
+                };
                 let route = Route { remote, transport: TransportKind::WebSocket };
-                Ok((Purpose::Link, Secured { io, exporter, route }))
+                Ok((purpose, Secured { io: Box::new(stream), exporter, link_secret, route }))
             }
             // Without an ALPN protocol, the dialler is not a Phalanx node.
             _ => Err(io::Error::new(
@@ -184,18 +190,20 @@ impl TcpSide {
         let address = canonical(address);
         let route = Route { remote: address, transport };
         if transport == TransportKind::WebSocket {
-            return self.connect_web(route, on_connected).await;
+            return self.connect_web(route, Resource::Link, on_connected).await;
         }
         let io = self.connect_tcp(address).await?;
         on_connected();
         self.secure_as(route, io, server_name(None, address), &self.client_tls).await
     }
 
-    /// Opens a TLS connection to a link's peer for use as the bulk connection.
-    pub(crate) async fn connect_bulk(&self, remote: SocketAddr) -> Result<Secured, DialError> {
-        let route = Route { remote, transport: TransportKind::Tls };
-        let io = self.connect_tcp(remote).await?;
-        self.secure_as(route, io, server_name(None, remote), &self.client_bulk).await
+    /// Opens a connection along `route` for use as a link's bulk connection.
+    pub(crate) async fn connect_bulk(&self, route: Route) -> Result<Secured, DialError> {
+        if route.transport == TransportKind::WebSocket {
+            return self.connect_web(route, Resource::Bulk, &|| {}).await;
+        }
+        let io = self.connect_tcp(route.remote).await?;
+        self.secure_as(route, io, server_name(None, route.remote), &self.client_bulk).await
     }
 
     /// Connects over WebSocket as a browser would: by the peer's host name, and through this machine's proxy
@@ -203,6 +211,7 @@ impl TcpSide {
     async fn connect_web(
         &self,
         route: Route,
+        resource: Resource,
         on_connected: &(dyn Fn() + Sync),
     ) -> Result<Secured, DialError> {
         let address = route.remote;
@@ -230,13 +239,13 @@ impl TcpSide {
 
         let server_name = server_name(name.as_deref(), address);
         let secured = self.secure_as(route, io, server_name, &self.client_websocket).await?;
-        let Secured { mut io, exporter, route } = secured;
+        let Secured { mut io, exporter, link_secret, route } = secured;
 
         // Omit the default HTTPS port, as browsers do.
         let host = if address.port() == HTTPS_PORT { host } else { format!("{host}:{}", address.port()) };
-        websocket::request(&mut io, &host, &*self.entropy).await.map_err(|error| lost(&error))?;
+        websocket::request(&mut io, &host, resource, &*self.entropy).await.map_err(|error| lost(&error))?;
         let io = Box::new(WebSocketStream::new(io, Side::Client(self.entropy.clone())));
-        Ok(Secured { io, exporter, route })
+        Ok(Secured { io, exporter, link_secret, route })
     }
 
     /// Opens a tunnel through this machine's proxy. Returns `None` if no proxy applies to `address`.
@@ -290,10 +299,11 @@ impl TcpSide {
         let stream = connecting.await.map_err(|error| lost(&error))?;
         let (_, session) = stream.get_ref();
         let exporter = export(&**session);
+        let link_secret = LinkSecret::export(&**session);
         if session.alpn_protocol() != client.alpn_protocols.first().map(Vec::as_slice) {
             return Err(lost(&io::Error::other("the process at that address uses a different protocol")));
         }
-        Ok(Secured { io: Box::new(stream), exporter, route })
+        Ok(Secured { io: Box::new(stream), exporter, link_secret, route })
     }
 }
 

@@ -1,5 +1,6 @@
-//! Tests of bulk connections: when they are used, the fallback to QUIC, and the rejection of third parties.
+//! Tests of bulk connections: when they are used, the fallback to the link, and the rejection of third parties.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -12,9 +13,11 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
+use crate::bulk::{DIALS_MAX, ParentLink};
 use crate::network::{Connecting, Tcp, TcpListener, UdpSocket};
-use crate::quic::carrier::QuicCarrier;
 use crate::{FrameReceiver, StreamError};
+
+const OVER_TCP: [TransportKind; 2] = [TransportKind::Tls, TransportKind::WebSocket];
 
 static CAPS: FrameCaps = FrameCaps::new().with(1, 4 << 20);
 
@@ -29,7 +32,9 @@ enum TcpMode {
 
 /// The shared state of a real network whose TCP connections are counted and can be cut or refused.
 struct TcpControl {
-    mode: TcpMode,
+    mode: StdMutex<TcpMode>,
+    /// The backends to which a load balancer passes the next connections, whatever address was dialled.
+    backends: StdMutex<VecDeque<SocketAddr>>,
     connected: AtomicUsize,
     cut: StdMutex<Vec<Arc<CutSwitch>>>,
 }
@@ -49,7 +54,12 @@ struct CuttableStream {
 
 impl TcpControl {
     fn new(mode: TcpMode) -> Arc<Self> {
-        Arc::new(Self { mode, connected: AtomicUsize::new(0), cut: StdMutex::default() })
+        Arc::new(Self {
+            mode: mode.into(),
+            backends: StdMutex::default(),
+            connected: AtomicUsize::new(0),
+            cut: StdMutex::default(),
+        })
     }
 
     fn connected(&self) -> usize {
@@ -83,9 +93,11 @@ impl Tcp for ControlledNetwork {
 
     fn connect(&self, from: IpAddr, address: SocketAddr) -> Connecting {
         let tcp_control = self.0.clone();
+        let mode = *tcp_control.mode.lock().unwrap();
+        let address = tcp_control.backends.lock().unwrap().pop_front().unwrap_or(address);
         let connecting = TokioNetwork.tcp().unwrap().connect(from, address);
         Box::pin(async move {
-            match tcp_control.mode {
+            match mode {
                 TcpMode::Allowed => {}
                 TcpMode::Refused => return Err(io::ErrorKind::ConnectionRefused.into()),
                 TcpMode::Unanswered => std::future::pending().await,
@@ -150,13 +162,28 @@ fn bind_worker(name: &str, secret: &Secret, tcp_control: &Arc<TcpControl>) -> En
 }
 
 async fn fixture_with(mode: TcpMode, config: EndpointConfig) -> Fixture {
+    linked(TransportKind::Quic, mode, config, WireRange::SUPPORTED).await
+}
+
+/// Links a worker to a control node that speaks `wire`. `mode` and the count of connections apply from then on.
+async fn linked(transport: TransportKind, mode: TcpMode, config: EndpointConfig, wire: WireRange) -> Fixture {
     let secret = secret();
-    let tcp_control = TcpControl::new(mode);
-    let control = bind_with(config, local("media", "c", Role::Control), &secret, Arc::new(AdmitAll));
+    let tcp_control = TcpControl::new(TcpMode::Allowed);
+    let node = local("media", "c", Role::Control);
+    let admit = Arc::new(AdmitAll);
+    let control =
+        Endpoint::bind_speaking(wire, config, node, (&secret).into(), loopback(), &Seams::real(), admit)
+            .unwrap();
     let worker = bind_worker("w", &secret, &tcp_control);
-    let (dialled, accepted) = tokio::join!(worker.dial(control.local_addr()), control.accept());
+    let (dialled, accepted) =
+        tokio::join!(worker.dial_over(control.local_addr(), transport), control.accept());
     let at_worker = dialled.unwrap();
     let at_control = accepted.unwrap();
+
+    *tcp_control.mode.lock().unwrap() = mode;
+    tcp_control.connected.store(0, Ordering::Relaxed);
+    tcp_control.cut.lock().unwrap().clear();
+
     // Only bulk connections arrive from now on, and `accept` must not return them.
     let accepting = control.clone();
     tokio::spawn(async move {
@@ -168,6 +195,10 @@ async fn fixture_with(mode: TcpMode, config: EndpointConfig) -> Fixture {
 
 async fn fixture(mode: TcpMode) -> Fixture {
     fixture_with(mode, EndpointConfig::default()).await
+}
+
+async fn fixture_over(transport: TransportKind, mode: TcpMode) -> Fixture {
+    linked(transport, mode, EndpointConfig::default(), WireRange::SUPPORTED).await
 }
 
 /// Opens a bulk stream from `from` to `to` and sends one frame in each direction. Returns both ends of the
@@ -196,14 +227,26 @@ async fn exchange_bulk(
     (opened, accepted_end, took)
 }
 
-fn carrier(endpoint: &Endpoint) -> Arc<QuicCarrier> {
-    endpoint.evidence().carriers().pop().unwrap()
+fn parent(link: &Link) -> Arc<dyn ParentLink> {
+    link.bulk_parent().unwrap()
+}
+
+/// Waits until both ends have seen the end of all streams on the bulk connection.
+async fn until_idle(fixture: &Fixture) {
+    let is_used = || uses_bulk_connection(&fixture.at_control) || uses_bulk_connection(&fixture.at_worker);
+    until("the bulk connection is idle", async || !is_used()).await;
+}
+
+/// Returns whether a stream is open on the bulk connection of `link`.
+fn uses_bulk_connection(link: &Link) -> bool {
+    parent(link).bulk().current().is_some_and(|mux| mux.idle_since().is_none())
 }
 
 #[tokio::test]
 async fn bulk_streams_from_either_end_share_one_tcp_connection() {
-    for control_first in [true, false] {
-        let fixture = fixture(TcpMode::Allowed).await;
+    let cases = TransportKind::ALL.into_iter().flat_map(|transport| [(transport, true), (transport, false)]);
+    for (transport, control_first) in cases {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
         let c = &fixture.at_control;
         let w = &fixture.at_worker;
         assert_eq!(fixture.tcp_control.connected(), 0, "an idle link has no bulk connection");
@@ -214,31 +257,39 @@ async fn bulk_streams_from_either_end_share_one_tcp_connection() {
             let opener_accepts = async { from.accept().await.map(drop) };
             tokio::select! {
                 biased;
-                _ = exchange_bulk(from, to) => {}
+                _streams = exchange_bulk(from, to) => assert!(uses_bulk_connection(to), "{transport}"),
                 other = opener_accepts => panic!("accepted an unexpected stream: {other:?}"),
             }
+            until_idle(&fixture).await;
         }
         assert_eq!(fixture.tcp_control.connected(), 1);
-        assert_eq!((c.transport(), w.transport()), (Some(TransportKind::Quic), Some(TransportKind::Quic)));
+        assert_eq!((c.transport(), w.transport()), (Some(transport), Some(transport)));
+
+        let bulk_transport = parent(c).bulk().current().unwrap().route().transport;
+        assert_eq!(bulk_transport == TransportKind::WebSocket, transport == TransportKind::WebSocket);
     }
 }
 
 #[tokio::test]
 async fn prepared_connection_carries_the_peers_stream() {
-    for waits in [true, false] {
-        let fixture = fixture(TcpMode::Allowed).await;
+    let cases = TransportKind::ALL.into_iter().flat_map(|transport| [(transport, true), (transport, false)]);
+    for (transport, waits) in cases {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
         let c = &fixture.at_control;
         let w = &fixture.at_worker;
         let accepting = c.clone();
         tokio::spawn(async move { accepting.accept().await.map(drop) });
         w.prepare_bulk();
-        let current = || carrier(&fixture.control).bulk().current();
+        let current = || parent(&fixture.at_control).bulk().current();
         // Without the wait, both ends start an attempt at once.
         if waits {
             until("the bulk connection is up", async || current().is_some()).await;
         }
-        let _streams = exchange_bulk(c, w).await;
+        let streams = exchange_bulk(c, w).await;
         assert_eq!(current().unwrap().idle_since(), None, "the stream uses the bulk connection");
+        drop(streams);
+        until_idle(&fixture).await;
+
         w.prepare_bulk();
         exchange_bulk(c, w).await;
         assert_eq!(fixture.tcp_control.connected(), 1);
@@ -272,18 +323,113 @@ async fn bulk_falls_back_to_quic_and_remembers_that_tcp_failed() {
 }
 
 #[tokio::test]
-async fn lost_bulk_connection_fails_only_its_streams() {
-    let fixture = fixture(TcpMode::Allowed).await;
-    let c = &fixture.at_control;
-    let w = &fixture.at_worker;
-    let (mut opened, mut accepted_end, _) = exchange_bulk(w, c).await;
+async fn large_transfers_on_a_tcp_link_have_their_own_connections() {
+    for (transport, expected) in [(TransportKind::Tls, [1, 2, 3, 3]), (TransportKind::Quic, [1; 4])] {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let mut transfers = Vec::new();
+        for connections in expected {
+            transfers.push(exchange_bulk(&fixture.at_worker, &fixture.at_control).await);
+            assert_eq!(fixture.tcp_control.connected(), connections, "{transport}");
+        }
+
+        // A flushing close covers every connection.
+        for ((sender, _), ..) in &mut transfers {
+            sender.send(1, vec![2; 500_000]).await.unwrap();
+        }
+        assert!(fixture.at_worker.close_flushed(CloseReason::Shutdown, Duration::from_secs(20)).await);
+        for (_, (_, receiver), _) in &mut transfers {
+            assert_eq!(receiver.next(&CAPS).await.unwrap().unwrap().body.len(), 500_000);
+        }
+    }
+}
+
+#[tokio::test]
+async fn large_transfers_share_a_connection_if_no_other_can_be_opened() {
+    let fixture = fixture_over(TransportKind::Tls, TcpMode::Allowed).await;
+    let first = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+    *fixture.tcp_control.mode.lock().unwrap() = TcpMode::Refused;
+    let (mut second, _accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+    drop(first);
+
     fixture.tcp_control.cut_all();
-    assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::AnnexLost));
-    assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::AnnexLost));
-    assert_eq!(opened.0.send(1, "more").await, Err(StreamError::AnnexLost));
-    assert!(!c.is_closed() && !w.is_closed());
-    exchange_bulk(w, c).await;
-    assert_eq!(fixture.tcp_control.connected(), 2, "the next stream opened a new bulk connection");
+    assert_eq!(second.1.next(&CAPS).await, Err(StreamError::AnnexLost), "the stream did not use the link");
+}
+
+/// Starts another control node of the fixture's cluster, as a further backend of a load balancer.
+fn other_backend(fixture: &Fixture) -> SocketAddr {
+    let other = bind(local("media", "d", Role::Control), &fixture.secret);
+    let address = other.local_addr();
+    tokio::spawn(async move { other.accept().await });
+    address
+}
+
+#[tokio::test]
+async fn bulk_connection_is_redialled_until_a_load_balancer_picks_the_peer() {
+    let log = capture_log();
+    for transport in OVER_TCP {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+
+        // A load balancer closes a connection whose backend is down.
+        let down = tokio::net::TcpListener::bind(loopback()).await.unwrap();
+        let backends = [other_backend(&fixture), down.local_addr().unwrap()];
+        fixture.tcp_control.backends.lock().unwrap().extend(backends);
+        tokio::spawn(async move { drop(down.accept().await) });
+
+        let _streams = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        assert!(uses_bulk_connection(&fixture.at_control), "{transport}");
+        assert_eq!(fixture.tcp_control.connected(), 3);
+    }
+    assert_eq!(log.lines(), Vec::<String>::new(), "a misrouted connection is no cause for a warning");
+}
+
+#[tokio::test]
+async fn bulk_streams_use_the_link_if_a_load_balancer_never_picks_the_peer() {
+    let fixture = fixture_over(TransportKind::Tls, TcpMode::Allowed).await;
+    fixture.tcp_control.backends.lock().unwrap().extend([other_backend(&fixture); 2 * DIALS_MAX]);
+
+    for _ in 0..2 {
+        let _streams = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        assert!(!uses_bulk_connection(&fixture.at_control));
+    }
+    let dials = fixture.tcp_control.connected();
+    assert!(dials <= DIALS_MAX, "{dials} dials, although the failure is cached");
+}
+
+#[tokio::test]
+async fn bulk_streams_use_the_link_if_a_proxy_allows_no_second_connection() {
+    for mode in [TcpMode::Refused, TcpMode::Unanswered] {
+        let fixture = fixture_over(TransportKind::Tls, mode).await;
+        let _streams = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        assert!(!uses_bulk_connection(&fixture.at_control), "{mode:?}");
+    }
+}
+
+#[tokio::test]
+async fn tcp_link_to_a_released_version_dials_no_bulk_connection() {
+    for transport in OVER_TCP {
+        let released = WireRange { min: 1, max: 9 };
+        let fixture = linked(transport, TcpMode::Allowed, EndpointConfig::default(), released).await;
+        exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        exchange_bulk(&fixture.at_control, &fixture.at_worker).await;
+        assert_eq!(fixture.tcp_control.connected(), 0);
+    }
+}
+
+#[tokio::test]
+async fn lost_bulk_connection_fails_only_its_streams() {
+    for transport in TransportKind::ALL {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let c = &fixture.at_control;
+        let w = &fixture.at_worker;
+        let (mut opened, mut accepted_end, _) = exchange_bulk(w, c).await;
+        fixture.tcp_control.cut_all();
+        assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::AnnexLost));
+        assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::AnnexLost));
+        assert_eq!(opened.0.send(1, "more").await, Err(StreamError::AnnexLost));
+        assert!(!c.is_closed() && !w.is_closed());
+        exchange_bulk(w, c).await;
+        assert_eq!(fixture.tcp_control.connected(), 2, "the next stream opened a new bulk connection");
+    }
 }
 
 #[tokio::test]
@@ -297,8 +443,8 @@ async fn both_ends_fall_back_to_quic_after_one_direction_stalls() {
     assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::AnnexLost));
     exchange_bulk(w, c).await;
     exchange_bulk(c, w).await;
-    for endpoint in [&fixture.control, &fixture.worker] {
-        assert!(carrier(endpoint).bulk().current().is_none());
+    for link in [c, w] {
+        assert!(parent(link).bulk().current().is_none());
     }
 }
 
@@ -310,8 +456,7 @@ async fn losing_a_bulk_connection_pings_the_peer() {
     let c = &fixture.at_control;
     let w = &fixture.at_worker;
     let _streams = exchange_bulk(w, c).await;
-    let link = carrier(&fixture.worker);
-    let pings = || link.connection().stats().frame_tx.datagram;
+    let pings = || w.connection().stats().frame_tx.datagram;
     let (mut sender, _receiver) = c.open(Lane::Event).await.unwrap();
     // Keep the peer sending, so that idleness cannot trigger the ping.
     let keep_sending = async {
@@ -337,31 +482,34 @@ async fn losing_a_bulk_connection_pings_the_peer() {
 /// and connects with it. That connection must be rejected.
 #[tokio::test]
 async fn third_party_cannot_attach_to_a_link() {
-    let fixture = fixture(TcpMode::Allowed).await;
-    let attacker = bind_worker("t", &fixture.secret, &fixture.tcp_control);
-    let victim = carrier(&fixture.control);
-    let other = bind(local("media", "d", Role::Control), &fixture.secret);
-    let (dialled, accepted) = tokio::join!(attacker.dial(other.local_addr()), other.accept());
-    let _held = (dialled.unwrap(), accepted.unwrap());
-    let name = fixture.control.0.authenticator.bulk_connector.as_ref().unwrap().expect(&victim);
-    let own = carrier(&attacker);
-    let tcp = attacker.0.tcp.as_ref().unwrap();
-    let mut secured = tcp.connect_bulk(fixture.control.local_addr()).await.unwrap();
-    let key = own.bulk_key(&name).unwrap();
-    let exporter = secured.exporter.unwrap();
-    let result = crate::auth::bulk::authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
-    assert!(result.is_err(), "{result:?}");
-    assert!(victim.bulk().current().is_none());
-    // The victim's link still works.
-    exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
-    assert!(victim.bulk().current().is_some());
+    for transport in TransportKind::ALL {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let attacker = bind_worker("t", &fixture.secret, &fixture.tcp_control);
+        let victim = parent(&fixture.at_control);
+        let other = bind(local("media", "d", Role::Control), &fixture.secret);
+        let (dialled, accepted) =
+            tokio::join!(attacker.dial_over(other.local_addr(), transport), other.accept());
+        let _held = accepted.unwrap();
+        let name = fixture.control.0.authenticator.bulk_connector.as_ref().unwrap().expect(&victim);
+        let own = parent(&dialled.unwrap());
+        let tcp = attacker.0.tcp.as_ref().unwrap();
+        let mut secured = tcp.connect_bulk(parent(&fixture.at_worker).bulk_route()).await.unwrap();
+        let key = own.bulk_key(&name).unwrap();
+        let exporter = secured.exporter.unwrap();
+        let result = crate::auth::bulk::authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
+        assert!(result.is_err(), "{result:?}");
+        assert!(victim.bulk().current().is_none());
+        // The victim's link still works.
+        exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        assert!(victim.bulk().current().is_some());
+    }
 }
 
 #[tokio::test]
 async fn bulk_connections_per_link_are_limited() {
     let fixture = fixture(TcpMode::Allowed).await;
-    let local_carrier = carrier(&fixture.control);
-    let remote_carrier = carrier(&fixture.worker);
+    let local_carrier = parent(&fixture.at_control);
+    let remote_carrier = parent(&fixture.at_worker);
     let connector = |endpoint: &Endpoint| endpoint.0.authenticator.bulk_connector.clone().unwrap();
     for _ in 0..10 {
         let name = connector(&fixture.control).expect(&local_carrier);
@@ -373,26 +521,28 @@ async fn bulk_connections_per_link_are_limited() {
 
 #[tokio::test]
 async fn bulk_connection_closes_with_its_link() {
-    let reason = CloseReason::Application { code: 3, detail: "moved".into() };
-    let fixture = fixture(TcpMode::Allowed).await;
-    let (mut opened, mut accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
-    fixture.at_control.close(reason.clone());
-    let closed_here = LinkLost::ClosedHere(reason.clone());
-    let closed_by_peer = LinkLost::ClosedByPeer(reason);
-    assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::Link(closed_here.clone())));
-    assert_eq!(accepted_end.0.send(1, "more").await, Err(StreamError::Link(closed_here)));
-    assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::Link(closed_by_peer.clone())));
-    assert_eq!(fixture.at_worker.closed().await, closed_by_peer);
+    for transport in TransportKind::ALL {
+        let reason = CloseReason::Application { code: 3, detail: "moved".into() };
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let (mut opened, mut accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        fixture.at_control.close(reason.clone());
+        let closed_here = LinkLost::ClosedHere(reason.clone());
+        let closed_by_peer = LinkLost::ClosedByPeer(reason);
+        assert_eq!(accepted_end.1.next(&CAPS).await, Err(StreamError::Link(closed_here.clone())));
+        assert_eq!(accepted_end.0.send(1, "more").await, Err(StreamError::Link(closed_here)));
+        assert_eq!(opened.1.next(&CAPS).await, Err(StreamError::Link(closed_by_peer.clone())));
+        assert_eq!(fixture.at_worker.closed().await, closed_by_peer);
 
-    // Dropping all handles also closes the bulk connection and leaves no task running.
-    let fixture = self::fixture(TcpMode::Allowed).await;
-    let (opened, accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
-    drop((opened, fixture.at_worker));
-    assert_eq!(fixture.at_control.closed().await, LinkLost::ClosedByPeer(CloseReason::Dropped));
-    drop((accepted_end, fixture.at_control));
-    for endpoint in [&fixture.worker, &fixture.control] {
-        endpoint.close(CloseReason::Shutdown);
-        timeout(Duration::from_secs(10), endpoint.wait_idle()).await.unwrap();
+        // Dropping all handles also closes the bulk connection and leaves no task running.
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let (opened, accepted_end, _) = exchange_bulk(&fixture.at_worker, &fixture.at_control).await;
+        drop((opened, fixture.at_worker));
+        assert_eq!(fixture.at_control.closed().await, LinkLost::ClosedByPeer(CloseReason::Dropped));
+        drop((accepted_end, fixture.at_control));
+        for endpoint in [&fixture.worker, &fixture.control] {
+            endpoint.close(CloseReason::Shutdown);
+            timeout(Duration::from_secs(10), endpoint.wait_idle()).await.unwrap();
+        }
     }
 }
 
@@ -400,26 +550,30 @@ async fn bulk_connection_closes_with_its_link() {
 /// the data must arrive.
 #[tokio::test]
 async fn flushing_close_loses_no_data_on_the_bulk_connection() {
-    let fixture = fixture(TcpMode::Allowed).await;
-    let c = &fixture.at_control;
-    let w = &fixture.at_worker;
-    exchange_bulk(w, c).await;
-    let send = async {
-        for n in 0..40_u8 {
-            let (mut sender, _receiver) = w.open(Lane::Bulk).await.unwrap();
-            sender.send(1, vec![n; 100_000]).await.unwrap();
-        }
-        assert!(w.close_flushed(CloseReason::Shutdown, Duration::from_secs(20)).await);
-        assert!(w.open(Lane::Bulk).await.is_err());
-    };
-    let ((), ()) = tokio::join!(send, async {
-        // The streams are accepted after the link has closed.
-        assert_eq!(c.closed().await, LinkLost::ClosedByPeer(CloseReason::Shutdown));
-        for n in 0..40_u8 {
-            let (_, _sender, mut receiver) = c.accept().await.unwrap();
-            assert_eq!(receiver.next(&CAPS).await.unwrap().unwrap().body, vec![n; 100_000]);
-        }
-        assert!(c.accept().await.is_err());
-    });
-    assert_eq!(fixture.tcp_control.connected(), 1);
+    for transport in TransportKind::ALL {
+        let fixture = fixture_over(transport, TcpMode::Allowed).await;
+        let c = &fixture.at_control;
+        let w = &fixture.at_worker;
+        exchange_bulk(w, c).await;
+        until_idle(&fixture).await;
+
+        let send = async {
+            for n in 0..40_u8 {
+                let (mut sender, _receiver) = w.open(Lane::Bulk).await.unwrap();
+                sender.send(1, vec![n; 100_000]).await.unwrap();
+            }
+            assert!(w.close_flushed(CloseReason::Shutdown, Duration::from_secs(20)).await);
+            assert!(w.open(Lane::Bulk).await.is_err());
+        };
+        let ((), ()) = tokio::join!(send, async {
+            // The streams are accepted after the link has closed.
+            assert_eq!(c.closed().await, LinkLost::ClosedByPeer(CloseReason::Shutdown));
+            for n in 0..40_u8 {
+                let (_, _sender, mut receiver) = c.accept().await.unwrap();
+                assert_eq!(receiver.next(&CAPS).await.unwrap().unwrap().body, vec![n; 100_000]);
+            }
+            assert!(c.accept().await.is_err());
+        });
+        assert_eq!(fixture.tcp_control.connected(), 1);
+    }
 }

@@ -11,6 +11,7 @@ pub(super) struct Liveness {
     idle_timeout: Duration,
     keep_alive_interval: Duration,
     received_at: Instant,
+    sent_at: Instant,
     pinged_at: Instant,
     /// The number of pings sent, which is also the number of the latest ping.
     pings: u64,
@@ -31,6 +32,7 @@ impl Liveness {
             idle_timeout,
             keep_alive_interval,
             received_at: now,
+            sent_at: now,
             pinged_at: now,
             pings: 0,
             answered: 0,
@@ -43,6 +45,10 @@ impl Liveness {
 
     pub(super) fn record_activity(&mut self, now: Instant) {
         self.received_at = now;
+    }
+
+    pub(super) fn record_sent(&mut self, now: Instant) {
+        self.sent_at = now;
     }
 
     pub(super) fn handle_ping(&mut self, number: u64) {
@@ -75,8 +81,10 @@ impl Liveness {
         self.received_at + self.idle_timeout
     }
 
+    /// Returns when the next ping is due, which is once either direction has been idle. An end that only receives
+    /// must ping too, because the sender's own ping can wait in a proxy's buffer for longer than the idle timeout.
     fn ping_at(&self) -> Instant {
-        self.received_at.max(self.pinged_at) + self.keep_alive_interval
+        self.received_at.min(self.sent_at).max(self.pinged_at) + self.keep_alive_interval
     }
 
     pub(super) fn poll_timeout(&self) -> Instant {

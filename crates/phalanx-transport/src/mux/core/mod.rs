@@ -23,13 +23,13 @@ use super::windows::{BulkScale, GRANT_DIVISOR, rank, stream_window};
 use super::wire::{CHUNK_BYTES_MAX, Decoder, Input, RESET, STOP, STREAM_CREDIT, Transmit, Violation};
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::End;
-use crate::traffic::StreamsMax;
+use crate::traffic::{StreamKind, StreamsMax};
 
 /// An event that the driver of a [`Core`] must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Event {
     /// The peer has opened a stream.
-    Opened { stream: u64, lane: Lane },
+    Opened { stream: u64, kind: StreamKind },
     /// Data has arrived on a stream.
     Data { stream: u64, bytes: Bytes },
     /// The peer has finished sending on a stream.
@@ -84,6 +84,8 @@ pub(crate) struct Core {
     next_theirs: u64,
     open_ours: u16,
     open_theirs: u16,
+    /// The number of open streams that are large transfers.
+    open_large: u16,
     /// The total number of bytes waiting to be sent on all streams.
     queued: u64,
     lanes: Lanes,
@@ -116,6 +118,7 @@ impl Core {
             next_theirs,
             open_ours: 0,
             open_theirs: 0,
+            open_large: 0,
             queued: 0,
             lanes: Lanes::new(config.bulk_scale),
             urgent: VecDeque::new(),
@@ -132,14 +135,14 @@ impl Core {
 
     /// Opens a stream and returns its ID. Returns `None` if the peer's stream limit is reached or the link is
     /// closed.
-    pub(crate) fn handle_open(&mut self, lane: Lane) -> Option<u64> {
+    pub(crate) fn handle_open(&mut self, kind: impl Into<StreamKind>) -> Option<u64> {
         if self.open_ours >= self.config.streams_max.ours || self.is_closed {
             return None;
         }
         let id = self.next_ours;
         self.next_ours += 2;
         self.open_ours += 1;
-        self.streams.insert(id, Stream::new(lane, true, self.config.bulk_scale));
+        self.streams.insert(id, Stream::new(kind.into(), true, self.config.bulk_scale));
         self.update_stream(id);
         Some(id)
     }
@@ -150,6 +153,7 @@ impl Core {
         else {
             return;
         };
+        self.open_large += u16::from(stream.carry(bytes as u64));
         stream.queued += bytes as u64;
         self.queued += bytes as u64;
         self.update_stream(id);
@@ -245,6 +249,12 @@ impl Core {
     /// Returns the next frame to send. If it is a data frame, the driver must write the stream's bytes
     /// directly after it.
     pub(crate) fn poll_transmit(&mut self, now: Instant) -> Option<Transmit> {
+        let transmit = self.next_frame(now)?;
+        self.liveness.record_sent(now);
+        Some(transmit)
+    }
+
+    fn next_frame(&mut self, now: Instant) -> Option<Transmit> {
         if self.is_closed {
             return self.close_frame.take();
         }
@@ -298,6 +308,11 @@ impl Core {
         self.liveness.round_trip()
     }
 
+    /// Returns whether an open stream is a large transfer.
+    pub(crate) fn has_large_stream(&self) -> bool {
+        self.open_large > 0
+    }
+
     /// Returns the peer's protocol violation, if one closed the link.
     pub(crate) fn violation(&self) -> Option<Violation> {
         self.violation
@@ -328,6 +343,7 @@ impl Core {
         }
         if stream.is_closed() {
             let is_ours = stream.is_ours;
+            self.open_large -= u16::from(stream.is_large());
             self.streams.remove(&id);
             match is_ours {
                 true => self.open_ours -= 1,
@@ -377,8 +393,8 @@ impl Core {
 
 /// Returns the next control frame of a stream. The open frame always comes first.
 fn next_control_frame(id: u64, stream: &mut Stream) -> Option<Transmit> {
-    if std::mem::take(&mut stream.is_new) {
-        return Some(Transmit::open(id, stream.lane.code()));
+    if let Some(kind) = stream.unannounced.take() {
+        return Some(Transmit::open(id, kind.code()));
     }
     if let Some(code) = stream.stop.take() {
         return Some(Transmit::number(STOP, id, code));
@@ -483,9 +499,9 @@ impl Core {
 
         self.next_theirs += 2;
         self.open_theirs += 1;
-        let lane = Lane::from_code(code);
-        let mut stream = Stream::new(lane.unwrap_or(Lane::Bulk), false, self.config.bulk_scale);
-        if lane.is_none() {
+        let kind = StreamKind::from_code(code);
+        let mut stream = Stream::new(kind.unwrap_or(Lane::Bulk.into()), false, self.config.bulk_scale);
+        if kind.is_none() {
             tracing::debug!(code, "refused a stream on a lane that this version does not know");
             stream.is_known = false;
             stream.receiving = ReceiveState::Stopped;
@@ -495,8 +511,8 @@ impl Core {
 
         self.streams.insert(id, stream);
         self.update_stream(id);
-        if let Some(lane) = lane {
-            self.events.push_back(Event::Opened { stream: id, lane });
+        if let Some(kind) = kind {
+            self.events.push_back(Event::Opened { stream: id, kind });
         }
         Ok(())
     }
@@ -520,6 +536,8 @@ impl Core {
         if !self.lanes.received(stream.lane, length) {
             return Err(Violation::NoCredit);
         }
+
+        self.open_large += u16::from(stream.carry(length));
         match stream.receiving {
             ReceiveState::Stopped => self.lanes.read(stream.lane, bytes.len() as u32),
             ReceiveState::Open | ReceiveState::Closed => {

@@ -3,6 +3,10 @@
 use phalanx_base::Lane;
 
 use crate::mux::windows::{BulkScale, stream_window};
+use crate::traffic::StreamKind;
+
+/// The number of bytes, in both directions together, from which a stream counts as a large transfer.
+const LARGE_BYTES_MIN: u64 = 256 * 1024;
 
 /// The state of a stream's sending half.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,8 +36,8 @@ pub(super) struct Stream {
     /// Whether this version knows the stream's lane. Data on an unknown lane is not counted for flow control.
     pub(super) is_known: bool,
     pub(super) is_ours: bool,
-    /// Whether the open frame has yet to be sent.
-    pub(super) is_new: bool,
+    /// The kind to announce in the open frame, until that frame is sent.
+    pub(super) unannounced: Option<StreamKind>,
     pub(super) sending: SendState,
     /// The number of bytes waiting to be sent.
     pub(super) queued: u64,
@@ -50,16 +54,19 @@ pub(super) struct Stream {
     pub(super) is_urgent: bool,
     /// Whether the stream is in its lane's queue of streams with data to send.
     pub(super) is_ready: bool,
+    /// The number of bytes written and received.
+    carried: u64,
 }
 
 impl Stream {
-    pub(super) fn new(lane: Lane, is_ours: bool, scale: BulkScale) -> Self {
+    pub(super) fn new(kind: StreamKind, is_ours: bool, scale: BulkScale) -> Self {
+        let lane = kind.lane();
         let window = u64::from(stream_window(lane));
         Self {
             lane,
             is_known: true,
             is_ours,
-            is_new: is_ours,
+            unannounced: is_ours.then_some(kind),
             sending: SendState::Open,
             queued: 0,
             send_credit: window,
@@ -69,7 +76,19 @@ impl Stream {
             stop: None,
             is_urgent: false,
             is_ready: false,
+            carried: 0,
         }
+    }
+
+    /// Counts bytes that were written or received. Returns whether they have made the stream large.
+    pub(super) fn carry(&mut self, bytes: u64) -> bool {
+        let was_large = self.is_large();
+        self.carried += bytes;
+        !was_large && self.is_large()
+    }
+
+    pub(super) fn is_large(&self) -> bool {
+        self.carried >= LARGE_BYTES_MIN
     }
 
     /// Returns whether the stream has queued data and the credit to send some of it.
@@ -86,7 +105,7 @@ impl Stream {
             SendState::Resetting(_) => true,
             SendState::Open | SendState::Closed => false,
         };
-        self.is_new || self.stop.is_some() || ends || self.has_grant()
+        self.unannounced.is_some() || self.stop.is_some() || ends || self.has_grant()
     }
 
     /// Returns whether there is flow-control credit to grant to the peer. The peer needs none after it has

@@ -96,8 +96,8 @@ impl Node {
 
     fn handle(&mut self, event: Event, from: End) {
         match event {
-            Event::Opened { stream, lane } => {
-                let half = Half { lane: Some(lane), ..Half::default() };
+            Event::Opened { stream, kind } => {
+                let half = Half { lane: Some(kind.lane()), ..Half::default() };
                 assert!(self.halves.insert(stream, half).is_none());
             }
             Event::Data { stream, bytes } => {
@@ -472,6 +472,19 @@ fn idle_peer_is_pinged_and_then_times_out() {
     core.handle_timeout(idle_at);
     assert_eq!(core.poll_event(), Some(Event::Lost(LinkLost::TimedOut)));
     assert_eq!((core.poll_timeout(), core.poll_transmit(idle_at)), (None, None));
+}
+
+/// A slow transfer earns too little credit for its grants to keep the sender from timing out.
+#[test]
+fn end_that_only_receives_pings_the_sender() {
+    let start = Instant::now();
+    let mut core = Core::new(start, End::Acceptor, config());
+    while core.poll_transmit(start).is_some() {}
+
+    let later = start + config().keep_alive_interval;
+    core.handle_bytes(later, Bytes::copy_from_slice(Transmit::open(1, Lane::Bulk.code()).head()));
+    core.handle_timeout(later);
+    assert_eq!(core.poll_transmit(later).map(|ping| ping.head()[0]), Some(crate::mux::wire::PING));
 }
 
 /// A stream that the peer opens and aborts must count against its limit until the application accepts it.

@@ -17,8 +17,8 @@ use std::io;
 
 pub(super) use stream::Side;
 pub use stream::WebSocketStream;
+pub(super) use upgrade::{Resource, accept, request};
 pub use upgrade::{UpgradeError, UpgradeRequest, refusal};
-pub(super) use upgrade::{accept, request};
 
 fn protocol_error(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("WebSocket: {why}"))

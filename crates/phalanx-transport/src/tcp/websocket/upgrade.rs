@@ -14,11 +14,33 @@ use crate::entropy::random_bytes;
 use crate::http_head::{HEAD_BYTES_MAX, HEADERS_MAX, read_head};
 
 /// The URL path on which links are accepted.
-const PATH: &str = "/phalanx";
+const LINK_PATH: &str = "/phalanx";
+/// The URL path on which bulk connections are accepted.
+const BULK_PATH: &str = "/phalanx/bulk";
 /// The number of bytes of a request read at once, which is enough for most requests.
 const READ_BYTES: usize = 1024;
 /// The public constant that is appended to the client's key before hashing (RFC 6455, section 1.3).
 const KEY_SUFFIX: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
+
+/// What a node's WebSocket connection carries, which the dialler selects through the URL path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Resource {
+    Link,
+    Bulk,
+}
+
+impl Resource {
+    fn path(self) -> &'static str {
+        match self {
+            Self::Link => LINK_PATH,
+            Self::Bulk => BULK_PATH,
+        }
+    }
+
+    fn from_path(path: &str) -> Option<Self> {
+        [Self::Link, Self::Bulk].into_iter().find(|resource| resource.path() == path)
+    }
+}
 
 /// A client's request to upgrade an HTTP connection to WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -155,10 +177,14 @@ pub fn refusal(status: &str, body: &str) -> String {
     )
 }
 
-/// Accepts the WebSocket upgrade for a link. Any other request gets a 404 response.
-pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut io: S) -> io::Result<WebSocketStream<S>> {
+/// Accepts the WebSocket upgrade for a link or a bulk connection. Any other request gets a 404 response.
+pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
+    mut io: S,
+) -> io::Result<(Resource, WebSocketStream<S>)> {
     match UpgradeRequest::receive(&mut io).await {
-        Ok(request) if request.path == PATH => request.accept(io, None).await,
+        Ok(request) if let Some(resource) = Resource::from_path(&request.path) => {
+            Ok((resource, request.accept(io, None).await?))
+        }
         Err(UpgradeError::Lost(error)) => Err(error),
         _ => {
             io.write_all(refusal("404 Not Found", "").as_bytes()).await?;
@@ -172,11 +198,13 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(mut io: S) -> io::
 pub(crate) async fn request(
     io: &mut (impl AsyncRead + AsyncWrite + Unpin),
     host: &str,
+    resource: Resource,
     entropy: &dyn Entropy,
 ) -> io::Result<()> {
     let key = STANDARD.encode(random_bytes::<16>(entropy));
+    let path = resource.path();
     let head = format!(
-        "GET {PATH} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
+        "GET {path} HTTP/1.1\r\nHost: {host}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
          Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: {key}\r\n\r\n"
     );
     io.write_all(head.as_bytes()).await?;
