@@ -33,7 +33,7 @@ pub(super) fn establish(
 }
 
 /// Handles the peer's request for a bulk connection.
-pub(crate) fn handle_signal(link: Arc<dyn ParentLink>, signal: SignalStream) {
+pub(crate) fn handle_signal<L: ParentLink + 'static>(link: &Arc<L>, signal: SignalStream) {
     // Dropping the stream declines the request.
     let Some(connector) = link.bulk().connector.clone() else { return };
     // If only one direction has stalled, the peer has seen no timeout.
@@ -44,7 +44,7 @@ pub(crate) fn handle_signal(link: Arc<dyn ParentLink>, signal: SignalStream) {
     let link_ended = link.ended();
     let end = link.bulk().end;
     let is_first = link.bulk().join_attempt();
-    let link = Arc::downgrade(&link);
+    let link: Weak<dyn ParentLink> = Arc::<L>::downgrade(link);
     let spawn = connector.spawn.clone();
 
     spawn.spawn(Box::pin(async move {

@@ -126,7 +126,7 @@ impl QuicCarrier {
                 biased;
                 Some(classified) = arrivals.0.next(), if !arrivals.0.is_empty() => match classified {
                     Some((StreamKind::Lane(lane), send, recv)) => return Ok(Arrival::Quic(lane, send, recv)),
-                    Some((StreamKind::Signal, send, recv)) => handle_signal(self.clone(), SignalStream::Quic(send, recv)),
+                    Some((StreamKind::Signal, send, recv)) => handle_signal(self, SignalStream::Quic(send, recv)),
                     None => {}
                 },
                 () = self.bulk.arrived() => {}

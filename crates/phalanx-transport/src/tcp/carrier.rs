@@ -56,7 +56,7 @@ impl TcpCarrier {
                 () = self.bulk.arrived() => {}
                 opened = self.mux.accept() => match opened {
                     Ok((StreamKind::Lane(lane), halves)) => return Ok(TcpArrival::Link(lane, halves)),
-                    Ok((StreamKind::Signal, halves)) => handle_signal(self.clone(), SignalStream::Tcp(halves)),
+                    Ok((StreamKind::Signal, halves)) => handle_signal(self, SignalStream::Tcp(halves)),
                     // Streams that arrived on the bulk connection before the link was lost are still
                     // accepted.
                     Err(_) if self.bulk.may_arrive() => self.bulk.arrived().await,

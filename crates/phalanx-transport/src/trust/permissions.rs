@@ -16,6 +16,12 @@ const CLASS_NAME_BYTES_MAX: usize = 64;
 /// The job class that stands for [`OperatorRole::Logs`] in serialized permissions. No worker runs it.
 const LOGS_CLASS: &str = "phalanx.logs";
 
+/// The entry of a class list that stands for every job class, so that a list can add secrets to them.
+const ALL_CLASSES: &str = "*";
+
+/// The prefix of the entries in a class list that permit the use of secrets.
+const SECRET_PREFIX: &str = "secret:";
+
 /// An operator's role. Roles are ordered by privilege: `read`, `logs`, `run`, `admin`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -180,10 +186,43 @@ impl Permissions {
         self.is_logs_role() || self.may_run(LOGS_CLASS)
     }
 
-    /// Returns whether these permissions allow running work of the job class `class`.
+    /// Returns whether these permissions allow running work of the job class `class`. The listed entry `*` covers
+    /// every class.
+    ///
+    /// `class` may also be `secret:NAME`. Only an admin may use a secret without listing it. A listed secret that
+    /// ends with `*` covers every name, and every longer pattern, that starts with the rest.
     #[must_use]
     pub fn may_run(&self, class: &str) -> bool {
-        self.right() >= OperatorRole::Run && self.classes().is_none_or(|classes| classes.contains(class))
+        if self.right() != OperatorRole::Run {
+            return self.right() == OperatorRole::Admin;
+        }
+        if !class.starts_with(SECRET_PREFIX) {
+            return self.classes().is_none_or(|listed| listed.contains(class) || listed.contains(ALL_CLASSES));
+        }
+
+        let mut secrets = self.classes().into_iter().flatten().filter(|it| it.starts_with(SECRET_PREFIX));
+        secrets.any(|it| it.strip_suffix('*').map_or(it == class, |prefix| class.starts_with(prefix)))
+    }
+
+    /// Returns the least permissions that include these, the role `role`, and `class` if one is given. It is
+    /// unsupported, and may change in any release.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn extended(&self, role: OperatorRole, class: Option<&str>) -> Self {
+        let Some(class) = class else {
+            return if role > self.right() { Self::new(role) } else { self.clone() };
+        };
+        if self.may_run(class) {
+            return self.clone();
+        }
+
+        // The role `logs` is stored as a class, and so stays in the list.
+        let mut classes = match (self.right, &self.classes) {
+            (OperatorRole::Run, None) => BTreeSet::from([ALL_CLASSES.to_owned()]),
+            (_, listed) => listed.clone().unwrap_or_default(),
+        };
+        classes.insert(class.to_owned());
+        Self { right: OperatorRole::Run, classes: Some(classes) }
     }
 }
 
@@ -200,6 +239,25 @@ impl fmt::Display for Permissions {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn extended_permissions_gain_the_class_and_lose_nothing() {
+        let listed = |classes: &[&str]| Permissions::for_classes(OperatorRole::Run, classes.to_vec()).unwrap();
+        let lists = [listed(&["process"]), listed(&["*", "secret:shop/*"])];
+        let entries = ["process", "docker", "secret:shop/db", "secret:s3"];
+
+        for before in BY_PRIVILEGE.map(Permissions::new).into_iter().chain(lists) {
+            for added in entries {
+                let after = before.extended(OperatorRole::Run, Some(added));
+
+                assert_eq!(after.check(), Ok(()));
+                assert_eq!(after.may_read_all_logs(), before.may_read_all_logs(), "{before} and {added}");
+                for entry in entries {
+                    assert_eq!(after.may_run(entry), entry == added || before.may_run(entry), "{after}: {entry}");
+                }
+            }
+        }
+    }
 
     #[test]
     fn class_list_requires_run_role_and_is_validated() {
