@@ -29,6 +29,7 @@ pub fn start(cx: &mut ControlContext, mqtt_limits: ClientSettings) {
         mqtt_accounts: mqtt_accounts.clone(),
         mqtt_limits,
         has_listener: watch::Sender::new(false),
+        has_lost_quorum: watch::Sender::new(false),
         started_at: tokio::time::Instant::now(),
         view: cx.control.membership.view(),
         without_services: cx.control.releases.without_services(),

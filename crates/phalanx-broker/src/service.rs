@@ -62,6 +62,8 @@ pub(crate) struct ServiceContext {
     pub(crate) mqtt_limits: ClientSettings,
     /// Whether the node accepts MQTT clients.
     pub(crate) has_listener: watch::Sender<bool>,
+    /// Whether the broker refuses clients because the node has no quorum in its strict cluster.
+    pub(crate) has_lost_quorum: watch::Sender<bool>,
     pub(crate) started_at: Instant,
     pub(crate) view: watch::Receiver<Arc<ClusterView>>,
     /// The control nodes that take no part in topics.
@@ -109,6 +111,7 @@ pub(super) struct Service {
     exchange: Exchange,
     readers: Readers,
     broker: Broker,
+    has_lost_quorum: watch::Sender<bool>,
     boot: Boot,
     events: EventSink,
     input: mpsc::Receiver<Input>,
@@ -134,6 +137,7 @@ impl Service {
     pub(super) fn new(context: ServiceContext, input: mpsc::Receiver<Input>) -> Self {
         let key = context.key();
         let broker = context.broker(key);
+        let has_lost_quorum = context.has_lost_quorum.clone();
         let ServiceContext {
             boot, environment, control, view, without_services, store_writer, events, ..
         } = context;
@@ -146,6 +150,7 @@ impl Service {
             exchange,
             readers: Readers::default(),
             broker,
+            has_lost_quorum,
             boot,
             events,
             input,
@@ -435,6 +440,9 @@ impl Service {
         // Flush the broker after the steps above, because it sends their results. Flushing can in turn
         // produce work for the steps below.
         let clients = self.broker.flush(now, &mut self.exchange);
+        if *self.has_lost_quorum.borrow() != self.broker.has_lost_quorum() {
+            self.has_lost_quorum.send_replace(self.broker.has_lost_quorum());
+        }
         self.deliver_from_clients();
         self.report_not_retained();
         self.report_contested();

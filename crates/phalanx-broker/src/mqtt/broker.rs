@@ -160,6 +160,10 @@ impl Broker {
         self.clients.set_store_failing(is_failing);
     }
 
+    pub(crate) fn has_lost_quorum(&self) -> bool {
+        self.clients.has_lost_quorum()
+    }
+
     /// Returns statistics about all clients.
     pub(crate) fn status(&self, now: Now) -> ClientsStatus {
         self.clients.status_with_storage(now)

@@ -32,9 +32,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a refused client may take to read the refusal.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a client waits for a node of a strict cluster to see a majority. After a partition or a start, the
-/// cluster state can be writable a moment before gossip shows the other nodes as alive.
-const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a client waits for a node of a strict cluster to regain its quorum. After a partition, the cluster state
+/// is writable a moment before the broker learns of that.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
 const HASHERS_BUSY: Denial =
     (Refused::Busy, "refused a client because too many passwords wait to be verified");
@@ -123,7 +123,7 @@ impl Acceptor {
         incoming.accepted();
         if !matches!(self.auth, AuthMethod::Worker(_)) {
             incoming.restrict(&context.mqtt_limits);
-            self.wait_for_majority().await;
+            self.wait_for_quorum().await;
         }
         let ((alive, mut closed), (admitted, is_admitted)) = (oneshot::channel(), oneshot::channel());
         let from = Peer { address, identity };
@@ -142,15 +142,11 @@ impl Acceptor {
         }
     }
 
-    /// Waits briefly if the service would refuse a client because this node sees no majority.
-    async fn wait_for_majority(&self) {
-        let context = self.inbox.context();
-        let is_strict = context.state.status_changes().borrow().is_strict;
-
-        if is_strict {
-            // The service decides about the client whatever the outcome.
-            let _ = timeout(MAJORITY_TIMEOUT, context.view.clone().wait_for(|view| view.majority)).await;
-        }
+    /// Waits briefly if the service would refuse a client because this node has no quorum.
+    async fn wait_for_quorum(&self) {
+        let mut has_lost_quorum = self.inbox.context().has_lost_quorum.subscribe();
+        // The service decides about the client whatever the outcome.
+        let _ = timeout(QUORUM_TIMEOUT, has_lost_quorum.wait_for(|is_lost| !is_lost)).await;
     }
 
     /// Notifies the service if a client gives up while it waits for its session.

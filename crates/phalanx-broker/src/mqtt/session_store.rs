@@ -134,8 +134,8 @@ async fn run(
         let is_read = entries.is_some();
         let quota = state_status.borrow_and_update().quota;
         let capacity = usize::try_from(quota / QUOTA_DIVISOR).unwrap_or(usize::MAX);
-        let is_strict = state_status.borrow().is_strict;
-        let last = StorageMode { capacity, is_strict, ..reported.unwrap_or_default() };
+        let lacks_required_quorum = state_status.borrow().is_strict && !records.has_quorum;
+        let last = StorageMode { capacity, lacks_required_quorum, ..reported.unwrap_or_default() };
         let mode = replica.mode(last, records, is_read, has_failed);
         update.entries = entries.unwrap_or_default();
         let has_news = !update.entries.is_empty() || update.result.is_some() || !update.replies.is_empty();

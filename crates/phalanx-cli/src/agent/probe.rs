@@ -91,7 +91,7 @@ async fn mqtt_ready(State(node): State<Operated>) -> (StatusCode, &'static str) 
         }
         _ => (
             StatusCode::SERVICE_UNAVAILABLE,
-            "the node has no MQTT listener, is stopping, or sees no majority of its strict cluster\n",
+            "the node has no MQTT listener, is stopping, or has no quorum in its strict cluster\n",
         ),
     }
 }

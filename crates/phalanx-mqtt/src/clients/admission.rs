@@ -9,7 +9,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_topics::{Exchange, Now, SubscriberId};
 
 use super::client::{Client, Connection};
-use super::cut_off::NO_MAJORITY;
+use super::cut_off::NO_QUORUM;
 use super::id_conflict::{TakeoverStreak, Takeovers};
 use super::migration::PendingConnection;
 use super::replies::Replies;
@@ -232,8 +232,8 @@ impl Clients {
         if self.shutdown.is_some() {
             return Some((Reason::SERVER_SHUTTING_DOWN, "refused a client because this node is stopping"));
         }
-        if self.lacks_required_majority() && !WorkerClient::is_reserved(&connect.client_id) {
-            return Some((Reason::SERVER_UNAVAILABLE, NO_MAJORITY));
+        if self.has_lost_quorum() && !WorkerClient::is_reserved(&connect.client_id) {
+            return Some((Reason::SERVER_UNAVAILABLE, NO_QUORUM));
         }
         if connect.authentication_method.is_some() {
             return Some((Reason::BAD_AUTHENTICATION_METHOD, "refused a client that needs AUTH packets"));

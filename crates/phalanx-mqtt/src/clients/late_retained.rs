@@ -4,8 +4,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
-use phalanx_topics::{Correction, Delivery, Exchange, Message, Now, Qos, TopicName};
+use phalanx_topics::{Correction, Delivery, Exchange, Filter, Message, Now, Qos, SubscriberId, TopicName};
 
 use super::Clients;
 
@@ -68,6 +69,31 @@ impl Clients {
         self.deliveries = deliveries;
     }
 
+    /// Queues the current retained message after each outdated one that another copy of a session has added to its
+    /// queue, from `position` on.
+    pub(super) fn correct_merged(
+        &mut self,
+        now: Now,
+        exchange: &Exchange,
+        subscriber: SubscriberId,
+        position: u64,
+    ) {
+        let Some(client) = self.registry.get(subscriber) else { return };
+        let retained = client.mailbox.after(position).1.filter(|delivery| delivery.message.retain);
+        let last: SortedMap<TopicName, Delivery> =
+            retained.map(|delivery| (delivery.message.topic.clone(), delivery.clone())).collect();
+
+        for (topic, merged) in last {
+            let Ok(filter) = Filter::new(topic.as_str()) else { continue };
+            let removal = || Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) });
+            let message = exchange.next_retained(now, &filter, None).unwrap_or_else(removal);
+
+            if message.payload != merged.message.payload {
+                self.accept(now, Delivery { message, retain: true, ..merged });
+            }
+        }
+    }
+
     /// Delivers a result of [`Exchange::poll_backfill`] to the clients that lack its message.
     #[doc(hidden)]
     pub fn backfill(&mut self, now: Now, exchange: &Exchange, correction: &Correction) {
@@ -75,10 +101,12 @@ impl Clients {
         let mut deliveries = Vec::new();
         exchange.find_subscribers(message, &mut deliveries);
 
+        // A first sync can also bring a message that was logged before a session subscribed.
+        let is_logged = !is_first_sync && self.durable.as_ref().is_some_and(|it| it.has_logged(message));
+
         for delivery in deliveries {
             let Some(client) = self.registry.get(delivery.to) else { continue };
-            // After an outage, a durable session gets the message from the log.
-            if client.durable.is_some() && delivery.qos > Qos::AtMostOnce && !is_first_sync {
+            if is_logged && client.durable.is_some() && delivery.qos > Qos::AtMostOnce {
                 continue;
             }
 

@@ -114,6 +114,7 @@ pub struct Clients {
     encoded: Option<output::Encoded>,
     counters: ClientsStatus,
     migrations: Migrations,
+    cut_off: cut_off::CutOff,
     pauses: pause::PauseDetector,
     quarantine: quarantine::Quarantine,
     /// The durable sessions, on a node that has access to the cluster state.
@@ -153,6 +154,7 @@ impl Clients {
             encoded: None,
             counters: ClientsStatus::default(),
             migrations: Migrations::default(),
+            cut_off: cut_off::CutOff::default(),
             pauses: pause::PauseDetector::default(),
             quarantine: quarantine::Quarantine::default(),
             durable: None,

@@ -43,6 +43,7 @@ impl Clients {
             && now.at >= due + DELAY_MIN
         {
             *last = Some((now.at, now.at + now.at.duration_since(due).min(BACKOFF_MAX)));
+            self.quarantine.note_pause(now, due);
             exchange.note_outage(now);
         }
         if self.registry.len() > 0 && self.migrations.has_had_peers() {

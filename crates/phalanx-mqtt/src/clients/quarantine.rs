@@ -1,4 +1,4 @@
-//! Holds back retained messages that TCP may have retransmitted after this node was cut off.
+//! Holds back retained, QoS 1 and QoS 2 messages that TCP may deliver late after this node was cut off or frozen.
 //!
 //! A client that cannot reach this node closes its connection, and publishes newer values through another.
 //! Its kernel still delivers the old messages when the network is back, possibly before this node has learned
@@ -9,14 +9,14 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use phalanx_base::sorted::SortedMap;
-use phalanx_topics::{Exchange, Now};
+use phalanx_topics::{Exchange, Now, Qos};
 
 use super::client::Connection;
 use super::pause::{BACKOFF_MAX, DELAY_MIN};
 use super::{Clients, ConnectionId};
 use crate::codec::{Packet, Reason};
 
-/// How long a connection must stay open after a retained message that is in doubt.
+/// How long a connection must stay open after a message that is in doubt.
 const HOLD_TIME: Duration = Duration::from_secs(1);
 
 /// How long the lease must have been expired. Together with the lease's two seconds, this is less than the
@@ -61,6 +61,7 @@ pub(super) struct Quarantine {
     /// The lease reveals a shorter cut than the membership does, but not every node has one.
     lease: Outage,
     majority: Outage,
+    pause: Outage,
     held: SortedMap<ConnectionId, Vec<Packet>>,
     held_bytes: usize,
     deadlines: VecDeque<(Instant, ConnectionId)>,
@@ -75,20 +76,26 @@ impl Quarantine {
         self.majority.update(now, (!has_majority).then_some(self.majority.since.unwrap_or(now.at)));
     }
 
+    /// Notes that the node was frozen from `since` until now.
+    pub(super) fn note_pause(&mut self, now: Now, since: Instant) {
+        self.pause.update(now, Some(since));
+        self.pause.update(now, None);
+    }
+
     /// Notes input on a connection. The input is in doubt if it ends a silence during which an outage began.
     pub(super) fn note_input(&self, now: Now, link: &mut Connection) {
         let silent_since = std::mem::replace(&mut link.last_received_at, now.at);
-        if now.at >= silent_since + DELAY_MIN
-            && (self.lease.began_after(now, silent_since) || self.majority.began_after(now, silent_since))
-        {
+        let outages = [&self.lease, &self.majority, &self.pause];
+
+        if now.at >= silent_since + DELAY_MIN && outages.iter().any(|it| it.began_after(now, silent_since)) {
             link.in_doubt_until = now.at + DELAY_MIN;
         }
     }
 
-    /// Returns whether a packet is a retained message in doubt, or must not overtake one.
+    /// Returns whether a packet is a message in doubt, or must not overtake one.
     pub(super) fn must_hold(&self, now: Now, link: &Connection, packet: &Packet) -> bool {
-        (now.at < link.in_doubt_until && matches!(packet, Packet::Publish(publish) if publish.retain))
-            || self.held.contains_key(&link.id)
+        let may_be_resent = matches!(packet, Packet::Publish(it) if it.retain || it.qos > Qos::AtMostOnce);
+        (may_be_resent && now.at < link.in_doubt_until) || self.held.contains_key(&link.id)
     }
 
     /// Holds a packet. Returns `false` if there is no capacity for it.

@@ -39,6 +39,7 @@ impl Clients {
             self.durable_timeout(),
             self.wills.poll_timeout(),
             self.quarantine.poll_timeout(),
+            self.cut_off.poll_timeout(),
         ];
         others
             .into_iter()
@@ -76,6 +77,7 @@ impl Clients {
             }
             self.arm(subscriber);
         }
+        self.review_cut_off(now, exchange);
     }
 
     fn handle_client_timeout(&mut self, now: Now, exchange: &mut Exchange, subscriber: SubscriberId) {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use phalanx_mqtt::{Connect, Packet, Publish, Reason};
-use phalanx_topics::Qos;
+use phalanx_topics::{Correction, Message, Qos};
 
 use crate::cluster::{Cluster, Device};
 use crate::kit::{numbered, persistent, transient};
@@ -216,6 +216,7 @@ fn withdrawn_message_is_not_logged_when_the_quorum_returns() {
     world.follow(0);
     world.tick(3_000);
     world.node(0).lose(sender);
+    world.tick(0);
     world.fail(0);
     world.advance_secs(1);
 
@@ -225,19 +226,106 @@ fn withdrawn_message_is_not_logged_when_the_quorum_returns() {
 }
 
 #[test]
-fn only_a_strict_node_without_a_majority_serves_no_client() {
-    for is_strict in [true, false] {
+fn strict_node_serves_no_client_without_a_quorum_whatever_gossip_shows() {
+    // Whether the node lacks its quorum, whether it sees a majority, and how many seconds have passed.
+    for (lacks_quorum, has_majority, seconds, is_served) in
+        [(true, false, 0, false), (true, true, 4, true), (true, true, 6, false), (false, false, 6, true)]
+    {
         let mut world = World::new(1);
-        world.mode.is_strict = is_strict;
         let (earlier, _) = world.join(0, transient("earlier"));
 
-        world.set_majority(0, false);
+        world.mode.lacks_required_quorum = lacks_quorum;
+        world.settle();
+        world.set_majority(0, has_majority);
+        world.advance_secs(seconds);
+
         let node = world.node(0);
         let later = node.connect(transient("later"));
-        let is_refused = matches!(node.seen(later)[..], [ServerPacket::ConnAck { reason: 0x88, .. }]);
-        assert_eq!([node.closed.contains(&earlier), is_refused, !node.clients.is_serving()], [is_strict; 3]);
+        let is_admitted = !matches!(node.seen(later)[..], [ServerPacket::ConnAck { reason: 0x88, .. }]);
+        assert_eq!([!node.closed.contains(&earlier), is_admitted, node.clients.is_serving()], [is_served; 3]);
 
-        world.set_majority(0, true);
+        world.mode.lacks_required_quorum = false;
+        world.settle();
         world.join(0, transient("again"));
     }
+}
+
+#[test]
+fn messages_of_a_publisher_that_left_before_the_cut_was_noticed_do_not_arrive_later() {
+    for (connect, qos) in [(transient("sender"), Qos::AtLeastOnce), (persistent("sender"), Qos::ExactlyOnce)]
+    {
+        let mut cluster = Cluster::new(3, 1);
+        let mut reader = subscribed(&mut cluster, 1, "reader", "valve");
+        let sender = connected(&mut cluster, 0, connect);
+
+        cluster.partition_silently(0);
+        sender.send(&mut cluster, Packet::Publish(numbered("valve", "old", qos, 1)));
+        cluster.nodes[0].lose(sender.connection);
+        run_for(&mut cluster, 3);
+        cluster.partition(0);
+        cluster.heal();
+        run_for(&mut cluster, 1);
+
+        assert_eq!(outcome(&mut cluster, &mut reader).unwrap(), [""; 0]);
+    }
+}
+
+#[test]
+fn node_that_was_frozen_drops_the_unread_message_of_a_client_that_has_left() {
+    let mut cluster = Cluster::new(2, 1);
+    let mut reader = subscribed(&mut cluster, 0, "reader", "valve");
+    let [gone, loyal] = ["gone", "loyal"].map(|id| connected(&mut cluster, 0, transient(id)));
+
+    let node = &mut cluster.nodes[0];
+    node.clients.tick(node.now, &mut node.exchange);
+    node.now.at += Duration::from_secs(4);
+    node.clients.tick(node.now, &mut node.exchange);
+    node.send(gone.connection, once("valve", "old", 1));
+    node.lose(gone.connection);
+    node.send(loyal.connection, once("valve", "current", 1));
+    run_for(&mut cluster, 2);
+
+    assert_eq!(outcome(&mut cluster, &mut reader).unwrap(), ["current"]);
+}
+
+#[test]
+fn durable_session_gets_a_corrected_retained_message_unless_the_log_has_brought_it() {
+    let mut world = World::new(1);
+    let reader = world.subscriber(0, persistent("reader"), "valve", Qos::AtLeastOnce);
+    let (sender, _) = world.join(0, transient("sender"));
+    world.advance_secs(6);
+    world.exchange(0, sender, retain("valve", "logged"));
+
+    for payload in ["logged", "withdrawn"] {
+        let node = world.node(0);
+        let message = Message::new("valve".parse().unwrap(), payload);
+        let message = Message { qos: Qos::AtLeastOnce, retain: true, ..message }.into();
+        let correction = Correction { message, at: node.now.at, is_first_sync: false };
+        node.clients.backfill(node.now, &node.exchange, &correction);
+    }
+    world.settle();
+
+    assert_eq!(world.node(0).texts(reader), ["logged", "withdrawn"]);
+}
+
+#[test]
+fn merged_queue_of_a_session_ends_with_the_latest_retained_value() {
+    let mut cluster = Cluster::new(3, 4);
+    let mut reader = connected(&mut cluster, 0, persistent("reader"));
+    reader.send(&mut cluster, subscribe("valve", Qos::AtLeastOnce));
+    let [here, there] = [0, 1].map(|at| connected(&mut cluster, at, transient(&format!("sender-{at}"))));
+
+    // The other side restores the session from its backup, and queues the older value for it.
+    cluster.partition(0);
+    run_for(&mut cluster, 12);
+    there.send(&mut cluster, retain("valve", "open"));
+    run_for(&mut cluster, 1);
+    here.send(&mut cluster, retain("valve", "shut"));
+    cluster.heal();
+
+    for _ in 0..6 {
+        run_for(&mut cluster, 1);
+        reader.read(&mut cluster);
+    }
+    assert_eq!(outcome(&mut cluster, &mut reader).unwrap().last().unwrap(), "shut");
 }

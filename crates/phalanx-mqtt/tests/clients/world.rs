@@ -42,7 +42,7 @@ impl World {
             is_behind: false,
             lease: None,
             creates_sessions: true,
-            is_strict: false,
+            lacks_required_quorum: false,
             capacity: 1 << 20,
         };
         let mut world =

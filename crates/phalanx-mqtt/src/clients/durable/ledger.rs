@@ -16,6 +16,9 @@ use super::log::Log;
 use super::record::{CHUNKS, Position, Record, SESSIONS, decode};
 use crate::clients::ClientSettings;
 
+/// The maximum number of topics in [`Ledger::last_retained`]. A forgotten one only risks a repeated retained message.
+const LAST_RETAINED_MAX: usize = 65_536;
+
 /// The maximum number of expected filters. Further subscriptions take effect only with their SUBACK.
 const EXPECTED_MAX: usize = 256;
 
@@ -161,6 +164,8 @@ pub(super) struct Ledger {
     pub(super) head: Position,
     /// The topics whose last retained message in the log is a new will, each with its `Logged::will_of`.
     pub(super) last_wills: SortedMap<TopicName, (u64, u64)>,
+    /// The content hash of the last retained message in the log, for recent topics.
+    pub(super) last_retained: SortedMap<TopicName, u64>,
     /// The stored size of all records.
     pub(super) bytes: usize,
     /// Whether sessions or messages wait for [`apply_stored_times`](Self::apply_stored_times).
@@ -182,6 +187,7 @@ impl Ledger {
             head: Position::default(),
             has_backlog: false,
             last_wills: SortedMap::new(),
+            last_retained: SortedMap::new(),
             bytes: 0,
         }
     }
@@ -402,6 +408,11 @@ impl Ledger {
         if is_new && message.retain {
             self.last_wills.remove(&message.topic);
             self.last_wills.extend(logged.will_of.map(|will| (message.topic.clone(), will)));
+
+            if self.last_retained.len() >= LAST_RETAINED_MAX {
+                self.last_retained.clear();
+            }
+            self.last_retained.insert(message.topic.clone(), message.content_hash());
         }
         let bytes = message.bytes();
         self.index.for_each_match(&message.topic, |slot, filter| {

@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Boot, planted};
-use phalanx_topics::{Exchange, Now, Qos, Receipt, SubscriberId, Subscription};
+use phalanx_topics::{Exchange, Message, Now, Qos, Receipt, SubscriberId, Subscription};
 
 pub(super) use self::connected::DurableState;
 use self::ledger::{Ledger, Session};
@@ -95,8 +95,8 @@ pub struct StorageMode {
     pub lease: Option<Instant>,
     /// Whether new persistent sessions become durable on this node.
     pub creates_sessions: bool,
-    /// Whether the cluster is strict, so that the node serves no client without a majority.
-    pub is_strict: bool,
+    /// Whether the cluster is strict, and the node has been without a quorum for longer than an election takes.
+    pub lacks_required_quorum: bool,
     /// The limit on the size of the log in bytes. The same limit applies to all session records together.
     pub capacity: usize,
 }
@@ -175,8 +175,13 @@ impl Durable {
         last.or(self.live.first()).is_none_or(|boot| boot.node == self.ledger.me.node)
     }
 
-    pub(super) fn is_strict(&self) -> bool {
-        self.mode.is_strict
+    pub(super) fn mode(&self) -> StorageMode {
+        self.mode
+    }
+
+    /// Returns whether `message` is the last retained message that the log has brought on its topic.
+    pub(super) fn has_logged(&self, message: &Message) -> bool {
+        self.ledger.last_retained.get(&message.topic) == Some(&message.content_hash())
     }
 
     /// Returns whether the node has failed to reach a quorum for the duration of a lease.
@@ -283,7 +288,6 @@ impl Clients {
             durable.pending_since = None;
         }
         let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
-        let has_become_strict = mode.is_strict && !durable.mode.is_strict;
         durable.mode = mode;
         self.quarantine.note_lease(now, mode.lease);
         durable.groups.apply(now, &entries, is_backlog);
@@ -309,9 +313,7 @@ impl Clients {
         applied.fed.iter().for_each(|id| self.feed(now, id));
         let revision = result.and_then(|result| self.finish_round(now, exchange, result));
         self.correct_logged_wills(now, exchange);
-        if has_become_strict {
-            self.enforce_majority(now, exchange);
-        }
+        self.review_cut_off(now, exchange);
         revision
     }
 

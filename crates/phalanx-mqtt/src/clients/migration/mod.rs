@@ -214,7 +214,7 @@ impl Clients {
         let restarted: Vec<&NodeId> = restarted.map(|boot| &boot.node).collect();
         self.drop_dead_mark_senders(&restarted);
         self.reassign_backups(now, &before, has_majority);
-        self.enforce_majority(now, exchange);
+        self.review_cut_off(now, exchange);
     }
 
     /// Returns the next request to send to another node. Any number can be in flight.

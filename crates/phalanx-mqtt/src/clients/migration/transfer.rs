@@ -45,9 +45,14 @@ impl Clients {
         arrival.ends_at = now.at + MIGRATION_TIMEOUT;
         let (has_marks, is_drained) = (!arrival.marks.is_empty() || arrival.is_merged, items.is_empty());
         let scope = if has_marks { Scope::Messages } else { Scope::All };
+        let is_merged = arrival.is_merged;
         let (subscriber, id, is_new) =
             (arrival.subscriber, arrival.claim.client.clone(), arrival.subscriber.is_none());
+        let merged_from = subscriber.and_then(|it| self.registry.get(it)).map(|client| client.mailbox.end());
         let (subscriber, known) = self.restore_items(now, exchange, subscriber, &id, scope, items);
+        if is_merged && let Some((subscriber, position)) = subscriber.zip(merged_from) {
+            self.correct_merged(now, exchange, subscriber, position);
+        }
         if is_new && let Some(client) = subscriber.and_then(|subscriber| self.registry.get_mut(subscriber)) {
             client.gate = Some(Box::default());
         }
