@@ -14,6 +14,9 @@ use super::{Cache, not_started};
 const PATH_BYTES_MAX: usize = 4_095;
 const NAME_BYTES_MAX: usize = 255;
 
+/// The limit on the size of the values in a command. The drivers check their own, lower limits after the expansion.
+const EXPANDED_BYTES_MAX: usize = 16 << 20;
+
 /// A valid command template.
 #[derive(Debug)]
 pub(crate) struct Template {
@@ -92,6 +95,8 @@ impl Template {
 
     /// Expands the template for an attempt whose directory has the absolute path `directory`.
     pub(crate) fn expand(&self, run: &ItemRun, directory: &[u8]) -> Result<Invocation, ItemFailure> {
+        self.check_expanded_size(&run.item)?;
+
         let expand = |word: &Word, directory| word.expand(run.index, &run.item, &run.layout, directory);
         let mut invocation = self.substitute(|word| expand(word, directory));
         let mut set = |name: &str, value: Vec<u8>| _ = invocation.environment.insert(name.to_owned(), value);
@@ -127,6 +132,19 @@ impl Template {
             invocation.stdout_file = Some(Bytes::copy_from_slice(path));
         }
         Ok(invocation)
+    }
+
+    /// Refuses an item whose values would expand to far more than a program accepts, before that memory is allocated.
+    fn check_expanded_size(&self, item: &Item) -> Result<(), ItemFailure> {
+        let size = |piece: &Piece| match piece {
+            Piece::Value(position, _) => item.values.get(*position as usize).map_or(0, Bytes::len),
+            Piece::In | Piece::Out(_) => item.values.iter().map(Bytes::len).sum(),
+            _ => 0,
+        };
+        if self.command.pieces().map(size).sum::<usize>() > EXPANDED_BYTES_MAX {
+            return Err(not_started("the item's values make the command too long: pass them as files"));
+        }
+        Ok(())
     }
 
     /// Returns the files of an item, with their paths in the attempt's directory.
