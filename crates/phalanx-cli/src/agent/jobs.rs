@@ -301,6 +301,16 @@ fn process_policy(
             }
             tracing::warn!("{problem}");
         }
+        let uid = match &allowed.user {
+            Some(user) => super::user::find(user)?.0,
+            None => rustix::process::geteuid().as_raw(),
+        };
+        if uid == 0 {
+            tracing::warn!(
+                "isolated programs that run as root can read each other's secrets: set drivers.process.user"
+            );
+        }
+
         let mut hidden = [&isolation.hidden[..], std::slice::from_ref(&settings.socket)].concat();
         // The same user may have a second node, and logins beside its configuration.
         for (_, node) in crate::installation::own_nodes() {
