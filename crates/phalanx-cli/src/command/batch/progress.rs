@@ -22,6 +22,9 @@ use crate::output::{Format, escape, plural, width_of};
 /// The interval between two updates.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
+/// The longest interval between two polls of a batch that runs no item.
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(4);
+
 /// The interval between two updates of a transfer.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -151,8 +154,10 @@ impl Progress {
             }
             reported = reason;
         };
+
+        let mut active_at = Instant::now();
         loop {
-            let mut request = pin!(connection.status(id, INTERVAL));
+            let mut request = pin!(connection.status(id, idle_interval(INTERVAL, active_at)));
             let status = match timeout(RESPONSE_TIMEOUT, &mut request).await {
                 Ok(status) => status?,
                 Err(_) => {
@@ -169,6 +174,10 @@ impl Progress {
             }
             let batch = BatchView::from(&status);
             let results = batch.succeeded + batch.failed;
+            if batch.running.is_some_and(|running| running > 0) || results != self.bar.position() {
+                active_at = Instant::now();
+            }
+
             let reason = stall.filter(Instant::now(), results, wait_reason(&batch));
             self.bar.set_length(status.items.max(1));
             self.bar.set_position(results);
@@ -197,6 +206,12 @@ impl TransferMeter for Progress {
             self.note(&format!("submitted {}", plural(count, "item")));
         }
     }
+}
+
+/// Returns the interval between two polls of a batch that has run no item since `active_at`. It grows with the wait,
+/// so that a thousand waiting commands do not keep the control node busy.
+pub(super) fn idle_interval(shortest: Duration, active_at: Instant) -> Duration {
+    (active_at.elapsed() / 4).clamp(shortest, IDLE_INTERVAL_MAX)
 }
 
 fn wait_reason(batch: &BatchView) -> String {

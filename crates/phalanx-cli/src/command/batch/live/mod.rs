@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
 use super::printer::{Printer, Stream};
-use super::progress::Progress;
+use super::progress::{Progress, idle_interval};
 use crate::exit::Failure;
 use printed_attempts::{PrintedAttempt, PrintedAttempts};
 
@@ -63,6 +63,8 @@ pub(super) struct LiveReader<'a> {
     /// The last time at which the running items were known.
     known_at: Instant,
     next_poll: Instant,
+    /// The last time at which an item was running.
+    active_at: Instant,
 }
 
 impl<'a> LiveReader<'a> {
@@ -77,6 +79,7 @@ impl<'a> LiveReader<'a> {
             attempts: PrintedAttempts::default(),
             reported,
             known_at: next_poll,
+            active_at: next_poll,
             next_poll,
         }
     }
@@ -111,6 +114,7 @@ impl<'a> LiveReader<'a> {
 
     /// Ends the attempt of a result. Returns the offsets from which the result's streams have yet to be printed.
     pub(super) fn take(&mut self, result: &ItemResult) -> [u64; 2] {
+        self.active_at = Instant::now();
         if let Some(followed) =
             self.followed.get_mut(&key_of(result)).filter(|_| result.is_cancelled() && result.is_final)
         {
@@ -143,6 +147,12 @@ impl<'a> LiveReader<'a> {
         self.next_poll = Instant::now() + INTERVAL;
         self.print_stopped(printer).await?;
         let running = self.connection.batches.running_items(self.id, indexes).await.unwrap_or_default();
+        if running.items.is_empty() && self.followed.is_empty() {
+            self.next_poll = Instant::now() + idle_interval(INTERVAL, self.active_at);
+        } else {
+            self.active_at = Instant::now();
+        }
+
         if running.is_known {
             self.known_at = Instant::now();
         } else if Instant::now() >= self.known_at + SCHEDULER_WAIT {
