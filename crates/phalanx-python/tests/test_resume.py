@@ -212,6 +212,15 @@ def test_refused_result_is_read_once_the_login_trusts(
         phalanx.batch(error.batch, address=address, trust_workers=False),
     ):
         assert isinstance(next(kept.results(return_exceptions=True)), phalanx.UntrustedResultError)
+
+    # The login's trust does not cover a colleague's work.
+    with monkeypatch.context() as colleague:
+        colleague.setenv("XDG_CONFIG_HOME", str(tmp_path / "colleague"))
+        cli("invite", "operator", "colleague", "--role=run", "--out", f"{invitation}2")
+        cli("login", f"{invitation}2", "--address", address, "--trust-workers")
+        with pytest.raises(phalanx.UntrustedResultError):
+            next(phalanx.batch(error.batch, address=address).results())
+
     cli("login", "--trust-workers=false")
     with pytest.raises(phalanx.UntrustedResultError):
         next(phalanx.batch(error.batch, address=address).results())

@@ -344,6 +344,10 @@ def batch(
     flags = connection_flags(cluster, address, socket, secret_file)
     with _connect(flags) as bridge:
         status = bridge.call({"Find": name})
+        # The classes of a map come from its owner, whom a login's trust in the workers does not cover.
+        if trust_workers is None and bridge.trusts(None) and not bridge.call({"IsOwner": status["owner"]}):
+            trust_workers = False
+
     is_unnamed = status["spec"]["lease"] is not None
     shape = (status["items"], 1) if is_unnamed else _shape(status["spec"]["columns"])
     if status["spec"]["class"]["name"] != "python" or shape is None:

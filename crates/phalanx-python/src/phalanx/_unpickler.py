@@ -249,8 +249,9 @@ def _refusal(module: str, name: str) -> UntrustedResultError:
     what = "a function, or a class that was defined on the worker" if is_code else f"{module}.{name}"
     return UntrustedResultError(
         f"the result contains {what}, and unpickling that could let a worker run code in this process: "
-        "return plain data, run `phalanx login --trust-workers` or `phalanx dev --trust-workers`, or pass "
-        "trust_workers=True. The call need not run again: this error's load_trusted() returns its result"
+        "return plain data, pass trust_workers=True, or for all of your own work run `phalanx login "
+        "--trust-workers` or `phalanx dev --trust-workers`. The call need not run again: this error's "
+        "load_trusted() returns its result"
     )
 
 

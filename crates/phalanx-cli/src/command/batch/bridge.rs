@@ -28,6 +28,7 @@ use phalanx_jobs::items::{
     BatchId, CHUNK_BYTES, Command, Content, ContentError, Item, ItemEnd, NamedFile, Piece, Word,
 };
 use phalanx_jobs::wire::ClassId;
+use phalanx_operator::api::access::{GetIdentity, IdentityView};
 use phalanx_placement::Selector;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -155,8 +156,15 @@ enum Operation {
 enum Call {
     Change(BatchId, Change),
     Find(String),
+    /// Returns whether the work of this owner is the caller's own.
+    IsOwner(String),
     Status(BatchId),
-    CancelItems { id: BatchId, indexes: Vec<u64>, kills: bool, cursor: u64 },
+    CancelItems {
+        id: BatchId,
+        indexes: Vec<u64>,
+        kills: bool,
+        cursor: u64,
+    },
     Running(BatchId),
     RunningItems(BatchId),
 }
@@ -516,6 +524,14 @@ impl Bridge {
     /// Returns the pieces of one of a batch's uploads, or none if there is no such upload.
     async fn upload(&self, from: &Connection, id: BatchId, path: &str) -> Result<Vec<Bytes>, BatchError> {
         let status = self.batches.status(id, Duration::ZERO).await?;
+        if status.spec.template.is_empty() {
+            let message = format!(
+                "reading the calls of {} needs permission to run the class {CLASS}",
+                status.spec.name
+            );
+            return Err(BatchError::new(BatchErrorKind::Denied, message));
+        }
+
         let Command { uploads, .. } = postcard::from_bytes(&status.spec.template)
             .map_err(|_| invalid("the batch has no valid command"))?;
         let content = uploads.into_iter().find(|it| it.path == path).map(|it| it.content).unwrap_or_default();
@@ -527,6 +543,12 @@ impl Bridge {
         match call {
             Call::Change(id, change) => self.change(id, change).await.map(|()| Value::Null),
             Call::Find(name) => status_json(batches.find(&name).await?),
+            Call::IsOwner(owner) => {
+                let IdentityView { name, user, .. } =
+                    self.connection.cx.invoke(GetIdentity {}).await.map_err(invalid)?;
+                // The work of those who hold the cluster's secret has the owner `(secret)`.
+                Ok(json!(owner == name || owner == format!("({name})") || user == Some(owner)))
+            }
             Call::Status(id) => status_json(batches.status(id, Duration::ZERO).await?),
             Call::CancelItems { id, indexes, kills, cursor } => {
                 Ok(json!(batches.cancel_items(id, indexes, kills, cursor).await?))
