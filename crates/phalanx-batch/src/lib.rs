@@ -40,6 +40,7 @@ pub mod internal {
     pub use crate::model::artifact::{ArtifactRequest, HASHES_MAX};
     pub use crate::model::backend::*;
     pub use crate::model::backup::{Audit, AuditCursor, BackupRequest, FileHolder, Hold};
+    pub use crate::model::environment::HIDDEN_VALUE;
     pub use crate::model::feature::SHARED_VALUES;
     pub use crate::model::flow::{Joined, ReadsTick, SourceOrder, TICK_VARIABLE, Temporary};
     pub use crate::model::in_place::{

@@ -35,28 +35,32 @@ pub(crate) fn needs_invitation(notice: &str) -> bool {
 /// Rewords a line that reports a missing permission, and returns any other line unchanged. Nodes cannot send
 /// this wording, because released clients parse the original.
 pub(crate) fn reword_denial(line: &str) -> String {
-    let Some(Denied { who, needs, class, .. }) = Denied::of(line) else { return line.to_owned() };
+    let Some(denied) = Denied::of(line) else { return line.to_owned() };
+    let Denied { who, needs, class, .. } = &denied;
+
     // `who` includes any context that precedes the operator's name.
     let name = who.rsplit(' ').next().unwrap_or_default();
     let rest = line.rsplit('`').next().unwrap_or_default();
-    let lacks = match &class {
+    let lacks = match class {
         Some(class) => match class.strip_prefix("secret:") {
             Some(secret) => format!("permission to use the secret {secret}"),
             None => format!("permission to run the job class {class}"),
         },
         None => format!("the {needs} role"),
     };
-    // Without `--classes`, the `run` role allows every class.
-    let (classes, note) = match (needs, class) {
-        (OperatorRole::Run, Some(class)) => {
-            (format!(" --classes {class}"), format!(", adding any other classes that {name} needs"))
-        }
-        (OperatorRole::Run, None) => (" --classes CLASS".to_owned(), String::new()),
-        _ => Default::default(),
+
+    // An older node does not report the operator's other classes.
+    let (flags, note) = match (denied.invitation_flags(), needs, class) {
+        (Some(flags), ..) => (flags.to_owned(), String::new()),
+        (None, OperatorRole::Run, Some(class)) => (
+            format!("--role run --classes {class} --out FILE"),
+            format!(", adding any other classes that {name} needs"),
+        ),
+        (None, ..) => (format!("--role {needs} --out FILE"), String::new()),
     };
     format!(
         "{who} lacks {lacks}; ask an operator with the admin role to run `phalanx invite operator {name} \
-         --role {needs}{classes} --out FILE`{note}{rest}"
+         {flags}`{note}{rest}"
     )
 }
 

@@ -56,6 +56,11 @@ impl Control {
     }
 
     #[doc(hidden)]
+    pub fn batches_in_data_set(&self, set: &str) -> Result<Vec<(String, String)>, phalanx_batch::BatchError> {
+        self.node.service::<BatchService>().in_data_set(set)
+    }
+
+    #[doc(hidden)]
     pub fn set_result_store(&self, store: Arc<dyn ResultStore>) {
         self.node.service::<BatchService>().set_result_store(store);
     }

@@ -96,6 +96,12 @@ impl SecretRef {
         format!("secret:{}", self.name)
     }
 
+    /// Returns whether an entry in an operator's list of job classes is the [`permission`](Self::permission) for a secret.
+    #[must_use]
+    pub fn is_permission(entry: &str) -> bool {
+        entry.starts_with("secret:")
+    }
+
     /// Checks the limit on the references of one task.
     ///
     /// # Errors

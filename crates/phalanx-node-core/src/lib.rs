@@ -17,6 +17,7 @@ mod service;
 mod setup;
 #[cfg(feature = "control")]
 mod shared;
+mod shared_limit;
 mod shutdown;
 #[cfg(test)]
 mod testing;
@@ -60,6 +61,7 @@ pub mod internal {
     pub use crate::runtime::timer::{Alarm, until};
     pub use crate::service::{Reservation, Service, ServiceError, StopPhase};
     pub use crate::setup::{ListenAddress, NodeContext, Setup};
+    pub use crate::shared_limit::{Claimant, Share, SharedBudget, SharedLimit};
     pub use crate::{builtin_class, metric_definitions};
     pub use phalanx_adapters::internal::{Trust, stream};
     pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};
@@ -69,8 +71,9 @@ pub mod internal {
         control::{ControlContext, ControlOptions},
         link::advertised::reachable_ip,
         peering::control_side::ControlSide,
+        peering::operator::RefusedLogin,
         runtime::store::ServiceFiles,
-        shared::certificates::{CertificateRegistry, LOGIN_TERMS, invitation_flags},
+        shared::certificates::{CertificateRegistry, LOGIN_TERMS, invitation_flags, permission_flags},
         shared::cluster::control_nodes,
         shared::hosted::{HostedChange, HostedChanges},
         shared::locations::Locations,

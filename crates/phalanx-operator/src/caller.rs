@@ -5,13 +5,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use phalanx::{Certificate, CertificateKind, JobSpec, OperatorRole, Permissions};
 use phalanx_jobs::internal::SecretRef;
-use phalanx_node::internal::Trust;
+use phalanx_node::internal::{Claimant, Trust, permission_flags};
 
 use crate::audit::AuditEvent;
 use crate::channel::Channel;
 use crate::compat::Denied;
 use crate::error::{ApiError, Code};
-use crate::permissions::{Requirement, may_use};
+use crate::permissions::{ADMIN, Requirement};
 use crate::{JobDetails, Visitor};
 
 /// The audit name of every operator who authenticated with the cluster's secret.
@@ -27,6 +27,8 @@ pub(crate) struct Caller {
     who: String,
     /// The user that the login was assigned to when it connected.
     pub(crate) user: Option<String>,
+    /// For a token, the permissions of its name's login, which may exceed the token's.
+    pub(crate) login_permissions: Option<Permissions>,
     from: String,
     certificate: Option<Arc<Certificate>>,
     token: Option<Box<phalanx::OperatorToken>>,
@@ -46,6 +48,7 @@ impl Caller {
         Self {
             who,
             user: None,
+            login_permissions: None,
             from,
             certificate: None,
             token: None,
@@ -128,13 +131,18 @@ impl Caller {
         self.permissions.as_ref()
     }
 
+    /// Returns the caller's standing at a limit that all users share.
+    pub(crate) fn claimant(&self) -> Claimant {
+        if self.check(&ADMIN).is_ok() { Claimant::Admin } else { Claimant::User }
+    }
+
     pub(crate) fn audit_event(&self, action: &'static str, object: String, is_call: bool) -> AuditEvent {
         AuditEvent { who: self.who.clone(), from: self.from.clone(), action, object, is_call }
     }
 
     pub(crate) fn check_class(&self, class: &str) -> Result<(), ApiError> {
         match self.permissions() {
-            Some(permissions) if !may_use(permissions, class) => {
+            Some(permissions) if !permissions.may_run(class) => {
                 Err(self.denied(OperatorRole::Run, Some(class)))
             }
             _ => Ok(()),
@@ -169,8 +177,22 @@ impl Caller {
         Err(ApiError::failed(message))
     }
 
+    /// Returns the flags of an invitation that keeps the caller's permissions, and adds `role` and `class`.
+    pub(crate) fn invitation_flags(&self, role: OperatorRole, class: Option<&str>) -> Option<String> {
+        let current = self.login_permissions.as_ref().or(self.permissions())?;
+        Some(permission_flags(&current.extended(role, class)))
+    }
+
+    /// Returns the error for a missing permission. A new login replaces the old one, so the advised invitation also
+    /// has every permission of that.
     fn denied(&self, required: OperatorRole, class: Option<&str>) -> ApiError {
-        ApiError::new(Code::Denied, Denied::new(&self.who, required, class))
+        let mut denied = Denied::new(&self.who, required, class);
+        if let Some(flags) = self.invitation_flags(required, class) {
+            denied = denied.with_invitation_flags(flags);
+        }
+
+        let next_step = if self.token.is_some() { ", and you then need a new token" } else { "" };
+        ApiError::new(Code::Denied, format!("{denied}{next_step}"))
     }
 
     /// Checks that the caller has the permission `required`. Skips any check for which a job's class would

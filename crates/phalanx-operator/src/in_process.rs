@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use phalanx::Control;
+use phalanx::{Control, OperatorCounts};
 use tokio_util::sync::CancellationToken;
 
 #[cfg(feature = "json")]
@@ -20,7 +20,7 @@ use crate::{Client, ConnectError, Operated, Visitor};
 #[derive(Clone)]
 pub struct Door {
     node: Operated,
-    audit: AuditLog,
+    pub(crate) audit: AuditLog,
     leave: Option<CancellationToken>,
     #[cfg(feature = "json")]
     state: Arc<State>,
@@ -53,6 +53,13 @@ impl Door {
         &self.node
     }
 
+    /// Returns the node's counters, and with them its budgets.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn operator_counts(&self) -> Arc<OperatorCounts> {
+        self.node.operator_counts()
+    }
+
     /// Returns a client that acts as the given user. Must be called within a tokio runtime.
     ///
     /// # Errors
@@ -76,6 +83,9 @@ impl Door {
     pub(crate) fn service(&self, mut caller: Caller) -> Service {
         if let Operated::Control(control) = &self.node {
             caller.user = Some(control.certificates().user_of(caller.login_name()));
+            if caller.token().is_some() {
+                caller.login_permissions = control.certificates().permissions_since(caller.login_name(), 0);
+            }
         }
         let Self { node, audit, leave, .. } = self.clone();
         Service { node, audit, leave, caller: Arc::new(caller) }

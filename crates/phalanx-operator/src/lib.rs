@@ -32,6 +32,7 @@ mod frames;
 mod handler;
 mod in_process;
 mod job;
+mod job_environment;
 mod limits;
 mod message;
 mod missing;

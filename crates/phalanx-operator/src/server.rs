@@ -6,19 +6,20 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use phalanx::OperatorListener;
+use phalanx_node::internal::RefusedLogin;
+use rustix::process::{Resource, getrlimit};
 use tokio::net::UnixStream;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::audit::AuditLog;
+use crate::audit::{AuditEvent, AuditLog};
 use crate::caller::Caller;
 use crate::channel::Channel;
 use crate::{Door, FailureKind, Operated, Reply, Socket, forwarded};
 
-/// The maximum number of concurrent operator connections: enough for people and scripts with a few transfers
-/// each.
-const CONNECTIONS_MAX: usize = 128;
+/// The shared limit of concurrent operator connections. A command that waits for its batch has two.
+const CONNECTIONS_MAX: u64 = 4_096;
 
 /// The timeout for sending a busy reply. It is short because the send blocks the accept loop.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(100);
@@ -92,6 +93,11 @@ impl Server {
     }
 }
 
+/// Returns the limit of operator connections. Those on the socket must leave file descriptors for the node's own work.
+fn connection_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.map_or(CONNECTIONS_MAX, |files| CONNECTIONS_MAX.min(files / 2))
+}
+
 impl Door {
     async fn listen(self, socket: Option<Socket>) {
         // Accept certificate holders too, because `admit` checks the permissions for each request.
@@ -102,6 +108,7 @@ impl Door {
         #[cfg(feature = "json")]
         forwarding.spawn(crate::api::nodes::drain::resume_drains(self.clone()));
         if let Some(operators) = network.clone() {
+            forwarding.spawn(self.clone().audit_refusals(operators.clone()));
             forwarding.spawn(forwarded::serve(self.service(Caller::forwarding_node()), operators));
         }
         loop {
@@ -129,15 +136,32 @@ impl Door {
         }
     }
 
+    /// Records each connection that the node refuses because its login is no longer valid.
+    async fn audit_refusals(self, operators: OperatorListener) {
+        while let Some(RefusedLogin { name, remote, reason }) = operators.refused_login().await {
+            let from = remote.map_or_else(String::new, |remote| remote.to_string());
+            let object = format!("with a login that {reason}");
+            let event = AuditEvent { who: name.to_string(), from, action: "connect", object, is_call: false };
+            self.audit.record_denied(&event);
+        }
+    }
+
     /// Spawns a task for the connection, or sends a busy reply if the connection limit is reached.
     async fn spawn_connection(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
-        if connections.len() < CONNECTIONS_MAX {
-            let caller = Caller::from_channel(&channel);
-            connections.spawn(self.service(caller).serve(channel, self.operations()));
+        let service = self.service(Caller::from_channel(&channel));
+        let user = service.caller.owner().to_owned();
+        let limit = connection_limit();
+        let budget = self.node().operator_counts().budget("operator-connections", limit);
+
+        if let Some(share) = budget.take(&user, service.caller.claimant(), 1) {
+            let served = service.serve(channel, self.operations());
+            connections.spawn(served.map(|()| drop(share)));
             return;
         }
+
         let text = format!(
-            "too many operator connections (the limit is {CONNECTIONS_MAX}): close one, or wait a minute"
+            "too many operator connections (the limit is {limit}, and {user} has {}): close one, or wait a minute",
+            budget.held_by(&user)
         );
         if let Ok(bytes) = Reply::failed(FailureKind::Busy, text).encode() {
             // The connection is dropped whether or not the reply is delivered.

@@ -13,10 +13,12 @@ use crate::audit::{AuditLog, AuditResult, PendingEntry};
 use crate::caller::Caller;
 use crate::compat::not_owner;
 use crate::error::{ApiError, Code};
+use crate::job_environment::hide_environment;
 use crate::message::RequestV2;
 use crate::mqtt::MqttRequest;
 use crate::permissions::{
     ADMIN, READ, Requirement, changed_task, forwarded_request, gateway_requirement, is_optional,
+    removed_data, removed_set,
 };
 use crate::quorum::RecordAccess;
 
@@ -110,8 +112,34 @@ impl Service {
     /// Refuses a change to another user's work, if the cluster enforces ownership. Work without an owner is shared.
     pub(crate) fn check_owner(&self, owner: Option<String>, change: &str) -> Result<(), ApiError> {
         match owner.filter(|owner| !self.caller.is_owner(owner) && self.is_limited_to_own_work()) {
-            Some(owner) => Err(not_owner(self.caller.who(), &owner, change)),
+            Some(owner) => Err(not_owner(&self.caller, &owner, change)),
             None => Ok(()),
+        }
+    }
+
+    /// Refuses to remove a data set that has the files of another user's batch, if the cluster enforces ownership.
+    fn check_set_removal(&self, call: &GatewayUse<'_>) -> Result<(), ApiError> {
+        let Some(set) = removed_set(call) else { return Ok(()) };
+        if !self.is_limited_to_own_work() {
+            return Ok(());
+        }
+
+        let control = self.control()?;
+        for (batch, owner) in control.batches_in_data_set(set.as_str()).map_err(ApiError::failed)? {
+            let owner =
+                if self.caller.is_owner(&owner) { owner } else { control.certificates().user_of(&owner) };
+            self.check_owner(
+                Some(owner),
+                &format!("remove data set {set}, which has the files of batch {batch}"),
+            )?;
+        }
+        Ok(())
+    }
+
+    /// Hides the values of the environment variables of a job that the caller may not change because it is a colleague's.
+    pub(crate) fn hide_private_environment(&self, spec: &mut JobSpec) {
+        if self.check_owner(exclusive_owner(spec), "read the job's environment").is_err() {
+            hide_environment(spec);
         }
     }
 
@@ -196,7 +224,7 @@ impl GatewayGuard for Service {
 
     fn begin(&self, worker: &NodeId, call: &GatewayUse<'_>) -> Result<Ended, String> {
         let required = gateway_requirement(call);
-        let authorized = self.caller.check(&required);
+        let authorized = self.caller.check(&required).and_then(|()| self.check_set_removal(call));
         if let (Err(failure), true) = (&authorized, is_optional(call)) {
             return Err(failure.message.clone());
         }
@@ -223,6 +251,9 @@ impl GatewayGuard for Service {
 /// Returns the action and object of a call for the audit log.
 fn describe_call(worker: &NodeId, call: &GatewayUse<'_>) -> (&'static str, String) {
     match call {
+        GatewayUse::Request { class, .. } if let Some(removed) = removed_data(call) => {
+            ("call", format!("{worker} {class} remove {removed}"))
+        }
         GatewayUse::Request { class, .. } => ("call", format!("{worker} {class}")),
         GatewayUse::Start { class, .. } => ("start_task", format!("{worker} {class}")),
         GatewayUse::Task { task, how, .. } => {

@@ -23,7 +23,7 @@ use crate::spec::{JobSpec, SpecError};
 use crate::state::InstanceState;
 
 /// The maximum number of jobs that one control node supervises.
-pub const JOBS_MAX: usize = 1_024;
+pub const JOBS_MAX: usize = 1_280;
 
 /// How long changes to workers are collected before the jobs are reconciled. When many workers change, each
 /// job is then reconciled ten times per second instead of once per change.

@@ -59,7 +59,8 @@ impl ApiRequest {
     /// Responds with a server-sent event stream, or with status 429 if the limit of concurrent streams is reached.
     #[expect(clippy::unnecessary_wraps, reason = "it is the result of an endpoint")]
     pub(crate) fn stream(self, messages: BoxStream<'static, Message>) -> Result<Response, ApiError> {
-        Ok(match self.shared.streams.reserve(self.session.user.rights().right(), 1) {
+        let budgets = &self.shared.budgets;
+        Ok(match budgets.take(&budgets.streams, &self.session.user, 1) {
             Some(permit) => send(messages, self.session, permit),
             None => too_many_requests("too many open streams on this server: close some dashboard tabs"),
         })

@@ -7,6 +7,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use axum::routing::{any, get};
@@ -19,8 +20,11 @@ use crate::auth::{AuthSession, bearer};
 use crate::connector::Connector;
 use crate::query::Query;
 use crate::request::{ApiRequest, with_notices};
-use crate::response::{STALE, empty, error_response, error_with_status, json_response, page_response};
+use crate::response::{
+    STALE, empty, error_response, error_with_status, json_response, page_response, too_many_requests,
+};
 use crate::route::{Handler, Media, ROUTES, Route, read_route};
+use crate::server::Peer;
 use crate::shared::Shared;
 use crate::upload::{BodyError, Upload};
 use crate::{assets, json, openapi};
@@ -95,6 +99,12 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
         response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         return response;
     };
+    if !admit_connection(&shared, &parts, &session) {
+        let mut response = too_many_requests("too many connections to this server: close some of yours");
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        return response;
+    }
+
     let path = parts.uri.path().trim_start_matches("/v1/");
     if path == "openapi.json" {
         return match parts.method {
@@ -117,6 +127,15 @@ async fn dispatch(shared: Arc<Shared>, request: Request) -> Response {
         Ok(response) => response,
         Err(error) => error_response(&error),
     }
+}
+
+/// Counts a connection for the first user who authenticates on it. Returns false if that user has too many.
+fn admit_connection(shared: &Shared, parts: &Parts, session: &AuthSession) -> bool {
+    // An application that mounts the router limits its connections itself.
+    let Some(Peer { share, .. }) = parts.extensions.get() else { return true };
+
+    let take = || shared.budgets.take(&shared.budgets.connections, &session.user, 1);
+    share.get().is_some() || take().is_some_and(|taken| share.set(taken).is_ok())
 }
 
 fn method_not_allowed(path: &str, method: &Method, allowed: &[&str]) -> Response {
@@ -199,7 +218,8 @@ async fn receive(
     body: Body,
 ) -> Result<(Upload, Bytes), BodyError> {
     let body = if route.spec.input == Input::Query { Body::empty() } else { body };
-    let upload = Upload::new(body, route.body_limit(), &shared.bodies, session.user.rights().right())?;
+    let memory = shared.budgets.take(&shared.budgets.bodies, &session.user, 0).ok_or(BodyError::Busy)?;
+    let upload = Upload::new(body, route.body_limit(), memory)?;
     let bytes = if route.media == Media::Upload { Bytes::new() } else { upload.collect().await? };
     Ok((upload, bytes))
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use phalanx_node::internal::Share;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -19,8 +20,9 @@ use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
 use crate::tls::{HttpCertificate, Identity};
 
-/// The maximum number of concurrent connections. A browser opens up to six.
-const CONNECTIONS_MAX: usize = 512;
+/// The maximum number of concurrent connections. It exceeds the budget of authenticated ones, so that a further client
+/// can still authenticate.
+const CONNECTIONS_MAX: usize = 1_024;
 
 /// The timeout for a TLS handshake and for a request's headers, which also limits the idle time between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -51,6 +53,8 @@ pub(crate) struct Peer {
     pub(crate) address: SocketAddr,
     /// The server's certificate, if the connection uses TLS.
     pub(crate) tls: Option<Arc<Identity>>,
+    /// The connection's part of the budget of connections, once a user has authenticated on it.
+    pub(crate) share: Arc<OnceLock<Share>>,
 }
 
 /// A listening socket for HTTP.
@@ -107,7 +111,8 @@ impl HttpServer {
                 accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
                     Ok((stream, address)) => {
                         let tls = self.certificate.as_ref().map(HttpCertificate::current);
-                        connections.spawn(accept(stream, Peer { address, tls }, router.clone()));
+                        let peer = Peer { address, tls, share: Arc::default() };
+                        connections.spawn(accept(stream, peer, router.clone()));
                     }
                     Err(error) => {
                         tracing::warn!(%error, "cannot accept an HTTP connection");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use phalanx::Certificates;
 
 use crate::auth::Authenticator;
-use crate::budget::Budget;
+use crate::budget::Budgets;
 use crate::connector::Connector;
 use crate::origin::AllowedOrigins;
 use crate::samples::Samples;
@@ -18,7 +18,5 @@ pub(crate) struct Shared {
     pub(crate) certificates: Option<Certificates>,
     pub(crate) origins: AllowedOrigins,
     pub(crate) samples: Samples,
-    pub(crate) streams: Arc<Budget>,
-    /// The memory budget for request bodies, in bytes.
-    pub(crate) bodies: Arc<Budget>,
+    pub(crate) budgets: Budgets,
 }

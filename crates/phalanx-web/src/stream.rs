@@ -8,12 +8,12 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::{BoxStream, unfold};
+use phalanx_node::internal::Share;
 use phalanx_operator::forms::ApiError;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout_at};
 
 use crate::auth::AuthSession;
-use crate::budget::Reservation;
 use crate::response::ErrorBody;
 
 /// The interval at which a stream authenticates its client again, and sends a keep-alive if it is idle.
@@ -54,11 +54,7 @@ impl Message {
 
 /// Returns a response that streams `messages` until they end or the client's authentication is no longer
 /// valid. Messages are produced only as fast as the client reads them.
-pub(crate) fn send(
-    messages: BoxStream<'static, Message>,
-    session: AuthSession,
-    permit: Reservation,
-) -> Response {
+pub(crate) fn send(messages: BoxStream<'static, Message>, session: AuthSession, permit: Share) -> Response {
     let state = (messages, session, permit, Instant::now() + KEEP_ALIVE_INTERVAL);
     let pieces = unfold(state, |(mut messages, session, permit, mut check_at)| async move {
         let text = match timeout_at(check_at, messages.next()).await {

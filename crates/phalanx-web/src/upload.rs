@@ -9,11 +9,10 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
-use phalanx::OperatorRole;
+use phalanx_node::internal::Share;
 use phalanx_operator::forms::Code;
 use tokio::time::{Instant, timeout};
 
-use crate::budget::{Budget, Reservation};
 use crate::response::{error_with_status, too_many_requests};
 
 /// How long the server waits for each mebibyte of a body, so that a slow client cannot hold its reserved
@@ -22,6 +21,10 @@ const MEBIBYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memory to reserve for a body that is too large to buffer, and is relayed as it arrives.
 const RELAY_BYTES: usize = 8 << 20;
+
+/// The size up to which a body may use the memory that larger ones leave free, and the size of that memory.
+const SMALL_BODY_BYTES: usize = 1 << 20;
+const HEADROOM_BYTES: u64 = 32 << 20;
 
 /// How much of a route's body may be in memory.
 #[derive(Debug, Clone, Copy)]
@@ -67,25 +70,25 @@ struct State {
     received: usize,
     /// Whether the length was not declared, so that memory is reserved as the body arrives.
     is_chunked: bool,
-    memory: Reservation,
+    memory: Share,
     error: Option<BodyError>,
 }
 
+fn reserve(memory: &mut Share, bytes: usize) -> Result<(), BodyError> {
+    let headroom = if bytes > SMALL_BODY_BYTES { HEADROOM_BYTES } else { 0 };
+    memory.grow_to(bytes as u64, headroom).then_some(()).ok_or(BodyError::Busy)
+}
+
 impl Upload {
-    /// Reserves memory for the body's declared length. Reads nothing.
-    pub(crate) fn new(
-        body: Body,
-        limit: Limit,
-        budget: &Arc<Budget>,
-        role: OperatorRole,
-    ) -> Result<Self, BodyError> {
+    /// Grows `memory` to the body's declared length. Reads nothing.
+    pub(crate) fn new(body: Body, limit: Limit, mut memory: Share) -> Result<Self, BodyError> {
         let length = body.size_hint().exact();
         let bytes = match usize::try_from(length.unwrap_or(0)) {
             Ok(bytes) if bytes <= limit.bytes_max => bytes,
             _ if limit.is_streamed => RELAY_BYTES,
             _ => return Err(BodyError::TooLarge { bytes_max: limit.bytes_max }),
         };
-        let memory = budget.reserve(role, bytes).ok_or(BodyError::Busy)?;
+        reserve(&mut memory, bytes)?;
         let state = State { body, limit, received: 0, is_chunked: length.is_none(), memory, error: None };
         Ok(Self(Arc::new(Mutex::new(state))))
     }
@@ -143,8 +146,8 @@ impl State {
         if self.received > bytes_max && !is_streamed {
             return Err(BodyError::TooLarge { bytes_max });
         }
-        if self.is_chunked && !self.memory.grow_to(self.received.min(bytes_max)) {
-            return Err(BodyError::Busy);
+        if self.is_chunked {
+            reserve(&mut self.memory, self.received.min(bytes_max))?;
         }
         Ok(())
     }
@@ -153,6 +156,8 @@ impl State {
 #[cfg(test)]
 #[allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 mod tests {
+    use phalanx_node::internal::{Claimant, SharedBudget, SharedLimit};
+
     use super::*;
 
     #[tokio::test(start_paused = true)]
@@ -169,8 +174,10 @@ mod tests {
                 tokio::time::sleep(Duration::from_secs(20)).await;
                 io::Result::Ok(vec![0; chunk_bytes])
             });
-            let (limit, budget) = (Limit { bytes_max, is_streamed }, Budget::new(memory, 0));
-            let upload = Upload::new(Body::from_stream(slow), limit, &budget, OperatorRole::Run).unwrap();
+            let budget = SharedBudget::new(SharedLimit(memory as u64 + HEADROOM_BYTES));
+            let share = budget.take("anna", Claimant::User, 0).unwrap();
+            let upload =
+                Upload::new(Body::from_stream(slow), Limit { bytes_max, is_streamed }, share).unwrap();
             let read = upload.take().1.try_collect::<Vec<_>>().await;
             assert_eq!((read.is_ok(), upload.error()), (expected.is_none(), expected));
         }

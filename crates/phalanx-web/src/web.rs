@@ -10,7 +10,7 @@ use phalanx_operator::forms::ApiError;
 use phalanx_operator::{Client, Door, Operated, Visitor};
 
 use crate::auth::Authenticator;
-use crate::budget::Budget;
+use crate::budget::Budgets;
 use crate::connector::Connector;
 use crate::origin::AllowedOrigins;
 use crate::record::Recorder;
@@ -19,15 +19,6 @@ use crate::samples::Samples;
 use crate::server::HttpServer;
 use crate::shared::Shared;
 use crate::tokens::Tokens;
-
-/// The maximum number of concurrent streams. Each visible dashboard tab has one.
-const STREAMS_MAX: usize = 256;
-
-/// The total memory for request bodies in flight.
-const BODIES_BYTES_MAX: usize = 256 << 20;
-
-/// The size up to which a body is still accepted while large uploads have exhausted their memory.
-const SMALL_BODY_BYTES: usize = 1 << 20;
 
 /// The HTTP API and dashboard of a cluster.
 #[must_use = "does nothing until its router is served"]
@@ -111,14 +102,19 @@ impl Web {
 
     fn shared(self) -> Arc<Shared> {
         let Self { connector, authenticator, certificates, origins } = self;
+        let counts = match &connector {
+            Connector::InProcess(door) => door.operator_counts(),
+            Connector::Remote(..) => Arc::default(),
+        };
+        let budgets = Budgets::new(&counts, certificates.clone());
+
         Arc::new(Shared {
             connector,
             authenticator,
             certificates,
             origins: AllowedOrigins::new(origins),
             samples: Samples::default(),
-            streams: Budget::new(STREAMS_MAX, 1),
-            bodies: Budget::new(BODIES_BYTES_MAX, SMALL_BODY_BYTES),
+            budgets,
         })
     }
 }

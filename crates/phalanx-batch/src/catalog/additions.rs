@@ -3,6 +3,7 @@
 use phalanx_base::sorted::SortedMap;
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::{BatchId, Item};
+use phalanx_node::internal::Claimant;
 use serde::{Deserialize, Serialize};
 
 use super::edits::{Edit, FED_STEP, FIXED_BYTES, total_items};
@@ -170,6 +171,6 @@ impl Catalog {
                 spec.name
             )));
         }
-        self.check_space(FIXED_BYTES)
+        self.check_capacity((&stored.root.owner, Claimant::User), 0, FIXED_BYTES)
     }
 }

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use phalanx_base::fields::Fields;
 use phalanx_consensus::{StateError, Transaction};
 use phalanx_jobs::items::{BatchId, Content};
-use phalanx_node::internal::{RecordError, WorkAdmission};
+use phalanx_node::internal::{Claimant, Families, RecordError, SharedLimit, WorkAdmission};
 
 use super::layout::{
     ITEMS, ItemPage, PROGRESS, Recorded, Root, SETTINGS, Settings, Stored, child_key, claim_key, encode,
@@ -18,7 +18,7 @@ use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::{BatchState, Items, Spec};
 
 /// The limit on the batches of a cluster, whose headers every control node keeps in memory.
-const BATCHES_MAX: usize = 10_000;
+const BATCHES_MAX: u64 = 10_000;
 
 /// The limit on the items of a batch.
 const ITEMS_MAX: u64 = 1_000_000_000_000;
@@ -114,7 +114,7 @@ impl Catalog {
         &self,
         id: BatchId,
         spec: &Spec,
-        owner: &str,
+        (owner, claimant): (&str, Claimant),
         items: &Items,
         start: Option<Start>,
     ) -> Result<(), BatchError> {
@@ -133,7 +133,7 @@ impl Catalog {
         if let Some(last) = settings.items.checked_sub(1) {
             writes = writes.put(numbered_key(id, ITEMS, last), page);
         }
-        let prepare = || self.prepare_create(id, spec, owner, settings.bytes, writes.clone());
+        let prepare = || self.prepare_create(id, spec, (owner, claimant), settings.bytes, writes.clone());
         self.edit(spec.group_id(id), prepare).await
     }
 
@@ -147,7 +147,7 @@ impl Catalog {
         &self,
         id: BatchId,
         spec: &Spec,
-        owner: &str,
+        (owner, claimant): (&str, Claimant),
         bytes: u64,
         writes: Transaction,
     ) -> Edit<()> {
@@ -170,7 +170,7 @@ impl Catalog {
         for (member, stored) in pipeline.iter().flat_map(|group| &group.members) {
             transaction = transaction.if_revision(child_key(*member, SETTINGS), stored.settings_revision);
         }
-        self.check_capacity(1, bytes)?;
+        self.check_capacity((owner, claimant), 1, bytes)?;
         Ok((Some(self.admit_work().await?.guard_transaction(transaction)), ()))
     }
 
@@ -198,18 +198,53 @@ impl Catalog {
         Ok(replaced.iter().fold(transaction, replace).put(name_key(name), encode(&id)))
     }
 
-    pub(super) fn check_capacity(&self, batches: usize, bytes: u64) -> Result<(), BatchError> {
-        if self.0.cache.contents.borrow().batches.len() + batches > BATCHES_MAX {
-            return Err(full(&format!("the cluster has reached its limit of {BATCHES_MAX} batches")));
-        }
-        self.check_space(bytes)
+    /// Reports the usage of the limits that [`check_capacity`](Self::check_capacity) applies.
+    pub(crate) fn collect_limits(&self, families: &mut Families) {
+        let space = SharedLimit(self.state_usage().1);
+        let contents = self.0.cache.contents.borrow();
+        let batches = || contents.batches.values();
+
+        let counts = batches().map(|stored| (&stored.root.owner, 1));
+        families.shared_limit("batches", SharedLimit(BATCHES_MAX), contents.batches.len() as u64, counts);
+
+        let sizes = batches().map(|stored| (&stored.root.owner, stored.bytes()));
+        families.shared_limit("batch-state", space, contents.bytes, sizes);
     }
 
-    pub(super) fn check_space(&self, bytes: u64) -> Result<(), BatchError> {
-        if bytes > self.free_bytes() {
-            return Err(full(
-                "batches may use half of the cluster state's quota, which full disks lower, and no space is left for them",
-            ));
+    /// Checks that `owner` may add this many batches, and this much to the cluster state.
+    pub(super) fn check_capacity(
+        &self,
+        (owner, claimant): (&str, Claimant),
+        batches: u64,
+        bytes: u64,
+    ) -> Result<(), BatchError> {
+        let state = self.0.state.local_status();
+        let contents = self.0.cache.contents.borrow();
+
+        // A batch names its owner as of its submission, which is the user unless a login was assigned later.
+        let own = || contents.batches.values().filter(|stored| stored.root.owner == owner);
+        let full = |problem: &str| {
+            let message = format!(
+                "{problem}, and {owner} has {} of its {} batches; remove finished ones with `phalanx batch rm`",
+                own().count(),
+                contents.batches.len()
+            );
+            Err(BatchError::new(BatchErrorKind::Storage, message))
+        };
+
+        let count = contents.batches.len() as u64;
+        if batches > 0 && !SharedLimit(BATCHES_MAX).admits(claimant, batches, count, || own().count() as u64)
+        {
+            return full(&format!("the cluster has reached its limit of {BATCHES_MAX} batches"));
+        }
+
+        let own_bytes = || own().map(|stored| stored.bytes()).sum();
+        if bytes > state.quota.saturating_sub(state.bytes)
+            || !SharedLimit(state.quota / 2).admits(claimant, bytes, contents.bytes, own_bytes)
+        {
+            return full(
+                "the cluster has no space left for batches, which may use half of its state quota, or less on full disks",
+            );
         }
         Ok(())
     }
@@ -412,13 +447,6 @@ pub(super) fn total_items(before: u64, items: &Items) -> Result<u64, BatchError>
 
 fn replaced(name: &str) -> BatchError {
     BatchError::new(BatchErrorKind::NotFound, format!("batch {name} was replaced during its submission"))
-}
-
-fn full(problem: &str) -> BatchError {
-    BatchError::new(
-        BatchErrorKind::Storage,
-        format!("{problem}; remove finished batches with `phalanx batch rm`"),
-    )
 }
 
 /// Returns the settings after a change.

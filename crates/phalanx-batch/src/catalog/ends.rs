@@ -40,6 +40,10 @@ pub struct BatchEnd {
     pub failed: u64,
     /// Whether the owner wants a notice of this end.
     pub is_notified: bool,
+    /// The time of the end, in Unix milliseconds.
+    pub unix_ms: u64,
+    /// The schedule of which the batch is a run.
+    pub schedule: Option<String>,
 }
 
 impl Group {
@@ -70,6 +74,8 @@ impl Group {
             items: entries().map(|entry| entry.header.items).fold(0, u64::saturating_add),
             failed: entries().map(|entry| entry.failed()).fold(0, u64::saturating_add),
             is_notified: setting == Some(true) || (has_failed && !is_followed),
+            unix_ms: self.changed_ms(),
+            schedule: None,
         })
     }
 }

@@ -6,6 +6,7 @@
 
 use phalanx_consensus::Transaction;
 use phalanx_jobs::items::BatchId;
+use phalanx_node::internal::Claimant;
 
 use super::Catalog;
 use super::edits::{FIXED_BYTES, write_new};
@@ -107,7 +108,7 @@ impl Catalog {
                 &Settings { items: stored.settings.items, bytes, ..started },
             );
         }
-        self.check_capacity(group.members.len(), total)?;
+        self.check_capacity((owner, Claimant::User), group.members.len() as u64, total)?;
         Ok(transaction)
     }
 }

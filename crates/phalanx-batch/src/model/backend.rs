@@ -9,6 +9,7 @@ use futures_util::future::BoxFuture;
 use phalanx_base::NodeId;
 use phalanx_jobs::items::{BatchId, ChunkHash, InputRequest, Item};
 use phalanx_node::OperatorToken;
+use phalanx_node::internal::Claimant;
 use serde::{Deserialize, Serialize};
 
 use crate::model::artifact::ArtifactRequest;
@@ -66,6 +67,11 @@ pub trait Principal: Send + Sync {
     fn identity(&self) -> Identity {
         Identity::Operator { issued_ms: None }
     }
+}
+
+/// Returns the standing of `principal` at a limit that all users share.
+pub(crate) fn claimant(principal: &dyn Principal) -> Claimant {
+    if principal.is_admin() { Claimant::Admin } else { Claimant::User }
 }
 
 /// How the owner of a schedule has authenticated, which decides what revokes it.

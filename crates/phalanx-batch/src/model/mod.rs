@@ -4,6 +4,7 @@ pub(crate) mod artifact;
 pub(crate) mod backend;
 pub(crate) mod backup;
 pub(crate) mod entry;
+pub(crate) mod environment;
 pub(crate) mod error;
 pub(crate) mod feature;
 pub(crate) mod flow;

@@ -4,8 +4,9 @@ use std::future::ready;
 
 use futures_util::future::BoxFuture;
 use phalanx_base::sorted::SortedMap;
-use phalanx_node::internal::{Definition, Families, Service, metric_definitions};
+use phalanx_node::internal::{Definition, Families, Service, SharedLimit, metric_definitions};
 
+use super::requests::SCHEDULES_MAX;
 use super::{Loaded, ScheduleService};
 use crate::model::schedule::{ScheduleProblemKind, ScheduleState};
 use crate::model::timetable::seconds;
@@ -48,6 +49,10 @@ impl Service for ScheduleService {
         }
         counts.into_iter().for_each(|(state, count)| families.count(SCHEDULES, &[state], count));
         families.count(TIME, &[], if self.0.loaded.borrow().is_empty() { 0 } else { now.unsigned_abs() });
+
+        let loaded = self.0.loaded.borrow();
+        let owners = loaded.values().flatten().map(|loaded| (self.user(&loaded.record), 1));
+        families.shared_limit("schedules", SharedLimit(SCHEDULES_MAX), loaded.len() as u64, owners);
         Box::pin(ready(()))
     }
 }

@@ -20,6 +20,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_base::{Entropy, planted};
 use phalanx_consensus::internal::Consensus;
 use phalanx_consensus::{StateEntry, Transaction};
+use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::BatchId;
 use phalanx_node::Certificates;
 use phalanx_node::internal::{ControlContext, Owned, hashed_key};
@@ -108,6 +109,16 @@ impl ScheduleService {
         ))
     }
 
+    /// Returns the name of the schedule of each recent run.
+    pub(crate) fn schedules_of_runs(&self) -> SortedMap<BatchId, String> {
+        let mut names = SortedMap::new();
+        for Loaded { record, .. } in self.0.loaded.borrow().values().flatten() {
+            let runs = record.history.iter().filter_map(|(_, id)| *id);
+            names.extend(runs.map(|id| (id, record.schedule.name.clone())));
+        }
+        names
+    }
+
     fn user(&self, record: &Record) -> String {
         self.0.certificates.user_of(&record.owner.name)
     }
@@ -124,7 +135,13 @@ impl ScheduleService {
         }
         let later = self.0.certificates.permissions_since(name, issued_ms);
         let lost = classes.iter().find(|class| later.as_ref().is_some_and(|later| !later.may_run(class)));
-        lost.map_or(Ok(()), |class| Err(format!("its owner {name} may no longer run the class {class}")))
+        match lost {
+            Some(entry) if SecretRef::is_permission(entry) => {
+                Err(format!("its owner {name} no longer has the permission {entry}"))
+            }
+            Some(class) => Err(format!("its owner {name} may no longer run the class {class}")),
+            None => Ok(()),
+        }
     }
 
     fn observe(&self, id: BatchId) -> Observed {

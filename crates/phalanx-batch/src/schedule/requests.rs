@@ -5,17 +5,19 @@ use phalanx_base::sorted::SortedSet;
 use phalanx_consensus::{StateEntry, Transaction};
 use phalanx_data::Copies;
 use phalanx_jobs::JobClass;
+use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::BatchId;
+use phalanx_node::internal::SharedLimit;
 
 use super::record::{Owner, Record};
 use super::{PREFIX, ScheduleService, key, unchanged};
-use crate::model::backend::{Identity, Principal, Response};
+use crate::model::backend::{Identity, Principal, Response, claimant};
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::schedule::{Schedule, ScheduleRequest, ScheduleStatus};
 use crate::model::timetable::seconds;
 
 /// The limit on the schedules of a cluster. Their templates and kept runs count toward the limit on batches.
-const SCHEDULES_MAX: usize = 2_000;
+pub(super) const SCHEDULES_MAX: u64 = 2_000;
 
 /// The number of schedules in one page of a list, and of the runs of each.
 const LIST_MAX: usize = 64;
@@ -35,12 +37,16 @@ fn may_run(principal: &dyn Principal, classes: &[String]) -> Result<(), BatchErr
 }
 
 impl ScheduleService {
+    /// Checks the permission to pause, replace or remove a schedule. That uses none of its secrets, so an owner who
+    /// has lost one can still do so.
     fn may_change(&self, principal: &dyn Principal, record: &Record) -> Result<(), BatchError> {
         let (name, owner) = (&record.schedule.name, self.user(record));
         if owner != principal.name() && !principal.is_admin() {
             return Err(denied(format!("only its owner {owner} or an admin may change schedule {name}")));
         }
-        may_run(principal, &record.owner.classes)
+
+        let mut classes = record.owner.classes.iter().filter(|entry| !SecretRef::is_permission(entry));
+        classes.try_for_each(|class| principal.may_run(class)).map_err(denied)
     }
 
     pub(crate) async fn serve(
@@ -136,15 +142,28 @@ impl ScheduleService {
     }
 
     /// Checks the limit on schedules, and that no other one has the template.
-    fn check_capacity(&self, name: &str, template: BatchId) -> Result<(), BatchError> {
+    fn check_capacity(
+        &self,
+        principal: &dyn Principal,
+        name: &str,
+        template: BatchId,
+    ) -> Result<(), BatchError> {
         let loaded = self.0.loaded.borrow();
-        if loaded.len() >= SCHEDULES_MAX && !loaded.contains_key(name) {
-            let message =
-                format!("the cluster has reached its limit of {SCHEDULES_MAX} schedules; remove some");
+        let records = || loaded.values().flatten().map(|loaded| &loaded.record);
+        let own = || records().filter(|record| self.user(record) == principal.name()).count() as u64;
+
+        let is_admitted = SharedLimit(SCHEDULES_MAX).admits(claimant(principal), 1, loaded.len() as u64, own);
+        if !is_admitted && !loaded.contains_key(name) {
+            let message = format!(
+                "the cluster has reached its limit of {SCHEDULES_MAX} schedules, and {} has {} of them; remove some \
+                 with `phalanx schedule rm`",
+                principal.name(),
+                own()
+            );
             return Err(BatchError::new(BatchErrorKind::Storage, message));
         }
-        let mut records = loaded.values().flatten().map(|loaded| &loaded.record);
-        match records.find(|other| other.template == template && other.schedule.name != name) {
+
+        match records().find(|other| other.template == template && other.schedule.name != name) {
             Some(other) => {
                 Err(BatchError::conflict(format!("schedule {} has this template", other.schedule.name)))
             }
@@ -163,11 +182,11 @@ impl ScheduleService {
         let mut classes = SortedSet::new();
         for spec in catalog.group(template)?.specs() {
             classes.insert(spec.class.name.to_string());
-            classes.extend(spec.used_secrets().iter().map(phalanx_jobs::internal::SecretRef::permission));
+            classes.extend(spec.used_secrets().iter().map(SecretRef::permission));
             classes.extend(spec.data_set.as_ref().map(|_| Copies::NAME.to_owned()));
         }
         let owner = self.owner(principal, classes.into_iter().collect())?;
-        self.check_capacity(&schedule.name, template)?;
+        self.check_capacity(principal, &schedule.name, template)?;
         let transaction = unchanged(&schedule.name, entry.as_ref());
         let mut transaction = catalog.hold_template(transaction, template, principal.name())?;
         let Some(entry) = entry else {
@@ -194,6 +213,8 @@ impl ScheduleService {
 
     async fn resume(&self, principal: &dyn Principal, name: &str) -> Result<ScheduleStatus, BatchError> {
         let (entry, mut record) = self.read_own(principal, name).await?;
+        may_run(principal, &record.owner.classes)?;
+
         if record.revoked.is_some() && self.user(&record) == principal.name() {
             record.owner = self.owner(principal, record.owner.classes.clone())?;
         } else {
@@ -214,6 +235,8 @@ impl ScheduleService {
         tick_ms: Option<u64>,
     ) -> Result<Response, BatchError> {
         let (entry, mut record) = self.read_own(principal, name).await?;
+        may_run(principal, &record.owner.classes)?;
+
         if let Some((run, _)) = record.history.iter().find(|(_, known)| *known == Some(id)) {
             return Ok(Response::ScheduleRun(run.clone()));
         }

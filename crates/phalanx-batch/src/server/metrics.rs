@@ -62,6 +62,8 @@ impl Service for BatchService {
         let (used, capacity) = self.0.parts.catalog.state_usage();
         families.count(STATE_BYTES, &[], used);
         families.count(STATE_CAPACITY, &[], capacity);
+        self.0.parts.catalog.collect_limits(families);
+
         let mut items = SortedMap::<[&str; 2], u64>::new();
         for (number, entry) in batches.iter().map(|(_, stored)| &stored.entry).enumerate() {
             let name = if number < NAMES_MAX { entry.header.spec.name.as_str() } else { "other" };

@@ -132,7 +132,30 @@ impl BatchService {
     /// # Errors
     /// Fails without a quorum.
     pub async fn ends(&self) -> Result<Vec<crate::catalog::BatchEnd>, BatchError> {
-        self.0.parts.catalog.ends().await
+        let mut ends = self.0.parts.catalog.ends().await?;
+
+        let mut schedules = self.0.parts.schedules.schedules_of_runs();
+        for end in &mut ends {
+            end.schedule = schedules.remove(&end.id);
+        }
+        Ok(ends)
+    }
+
+    /// Returns the name and owner of each batch and schedule that keeps its files in the data set `set`.
+    ///
+    /// # Errors
+    /// Fails if this node has not caught up with the cluster state since it started.
+    pub fn in_data_set(&self, set: &str) -> Result<Vec<(String, String)>, BatchError> {
+        let catalog = &self.0.parts.catalog;
+        if !catalog.is_known() {
+            return Err(BatchError::no_quorum());
+        }
+
+        let entries = catalog.entries();
+        let entries = entries.borrow();
+        let headers = entries.values().map(|entry| &entry.header);
+        let in_set = headers.filter(|header| header.spec.data_set.as_deref() == Some(set));
+        Ok(in_set.map(|header| (header.spec.group_name().to_owned(), header.owner.clone())).collect())
     }
 
     /// Returns the handle through which a provisioner describes its workers.

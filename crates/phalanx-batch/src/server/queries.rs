@@ -77,6 +77,8 @@ impl Session {
         let (mut spec, mut totals) = (header.spec.clone(), progress.clone().reopened(header).totals);
         if self.may_run(&spec).is_err() {
             (spec.template, spec.fields) = Default::default();
+        } else if !self.is_owner_or_admin(&header.owner) && self.parts.certificates.enforces_ownership() {
+            spec.hide_environment();
         }
         if self.may_read_output(&spec).is_err() {
             totals.redact();

@@ -14,7 +14,7 @@ use super::validation::{check_items, check_spec, fit};
 use crate::catalog::{Added, Catalog, NewItems, Stored};
 use crate::engine::quota_monitor::QuotaMonitor;
 use crate::engine::{Accountant, Schedulers};
-use crate::model::backend::{Change, Principal, Request, Response, Start};
+use crate::model::backend::{Change, Principal, Request, Response, Start, claimant};
 use crate::model::error::{BatchError, BatchErrorKind};
 use crate::model::feature;
 use crate::model::schedule::ScheduleRequest;
@@ -153,11 +153,14 @@ impl Session {
         spec.data_set.as_ref().map_or(Ok(()), |_| self.principal.may_run(Copies::NAME).map_err(denied))
     }
 
+    pub(super) fn is_owner_or_admin(&self, owner: &str) -> bool {
+        // A login keeps the batches that it submitted before it was assigned to a user.
+        owner == self.principal.name() || owner == self.principal.login() || self.principal.is_admin()
+    }
+
     pub(super) fn may_change(&self, stored: &Stored) -> Result<(), BatchError> {
         let header = &stored.entry.header;
-        // A login keeps the batches that it submitted before it was assigned to a user.
-        let is_owner = header.owner == self.principal.name() || header.owner == self.principal.login();
-        if !is_owner && !self.principal.is_admin() {
+        if !self.is_owner_or_admin(&header.owner) {
             let (name, owner) = (&header.spec.name, &header.owner);
             return Err(denied(format!("only its owner {owner} or an admin may change batch {name}")));
         }
@@ -282,7 +285,7 @@ impl Session {
         if let Some(feature) = spec.newest_feature() {
             self.parts.releases.enable(&feature).await?;
         }
-        catalog.create(id, spec, owner, items, start).await?;
+        catalog.create(id, spec, (owner, claimant(&*self.principal)), items, start).await?;
         Ok(Response::Warnings(warnings))
     }
 

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::agents::{Agent, TestEnv, connect_tcp, eventually};
 
 /// Sends an HTTP GET request, and returns the raw response.
-fn http(address: &str, path: &str) -> String {
+pub(crate) fn http(address: &str, path: &str) -> String {
     let mut stream = connect_tcp(address);
     write!(stream, "GET {path} HTTP/1.1\r\nhost: probe\r\nconnection: close\r\n\r\n").unwrap();
     let mut response = String::new();

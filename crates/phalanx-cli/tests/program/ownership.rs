@@ -97,6 +97,82 @@ fn only_its_owner_changes_a_job_until_it_is_shared() {
 }
 
 #[test]
+fn colleague_cannot_remove_the_data_set_of_a_batch() {
+    let team = Team::new("--enforce-ownership true");
+    for set in ["results", "unused"] {
+        team.run("laptop", &format!("data create {set} --replicas 1")).exits_with(0);
+    }
+    team.run("laptop", "batch run --name daily --every @yearly --data results -- sleep 0").exits_with(0);
+
+    team.assert_refused("data rm results --set");
+    team.run("ben", "data rm unused --set").exits_with(0);
+    team.run("desk", "data rm results --set").exits_with(0);
+    assert!(team.admin("audit --who desk").out.contains("results"));
+}
+
+#[test]
+fn environment_is_hidden_from_colleagues() {
+    let team = Team::new("--enforce-ownership true");
+    team.env.write("web.toml", &format!("{JOB}environment.PASSWORD = 'swordfish'\n")).unwrap();
+    team.run("laptop", "job apply web.toml").exits_with(0);
+    team.run("laptop", "batch run --name once --range 1..1 --env PASSWORD=swordfish -- sleep 0")
+        .exits_with(0);
+    team.run("laptop", "batch run --name daily --every @yearly --env PASSWORD=swordfish -- sleep 0")
+        .exits_with(0);
+
+    for line in ["job show web", "job history web -o json", "batch show once", "schedule show daily"] {
+        assert!(team.run("desk", line).out.contains("swordfish"), "{line}");
+        assert!(team.admin(line).out.contains("swordfish"), "{line}");
+        assert!(!team.run("ben", line).out.contains("swordfish"), "{line}");
+    }
+
+    let shown = team.run("ben", "job show web -o json").json();
+    assert!(shown["file"].as_str().unwrap().contains("(hidden)") && shown["complete"] == false, "{shown}");
+}
+
+#[test]
+fn expired_login_loses_its_connection_and_its_further_use_is_audited() {
+    let team = Team::new("");
+    team.admin("invite operator guest --role read --lifetime 5s --out guest.invitation").exits_with(0);
+    team.env.run(&words("login guest.invitation --as guest")).exits_with(0);
+
+    let followed = team.run("guest", "events --follow");
+    assert!(followed.code != 0 && followed.err.contains("has expired"), "{followed:?}");
+
+    team.run("guest", "status").exits_with(5);
+    eventually("the refusal is audited", || {
+        team.admin("audit --who guest").out.contains("with a login that has expired").then_some(())
+    });
+}
+
+#[test]
+fn logins_are_listed_after_a_loss_of_the_state_and_named_by_a_restore() {
+    let mut team = Team::new("");
+    team.admin("snapshot save early.snap").exits_with(0);
+    for login in ["used", "unused"] {
+        team.admin(&format!("invite operator {login} --role read --out {login}.invitation")).exits_with(0);
+        team.env.run(&words(&format!("login {login}.invitation --as {login}"))).exits_with(0);
+    }
+
+    team.node.signal(Signal::TERM);
+    team.node.exits_with(0);
+    std::fs::remove_dir_all(team.env.path("control-1.data")).unwrap();
+    team.node = start_node(&team.env, "");
+    team.address = team.node.listen();
+
+    team.run("used", "whoami").exits_with(0);
+    eventually("the login is listed", || team.admin("certificates").out.contains("used").then_some(()));
+
+    let restored = team.admin("snapshot restore early.snap").exits_with(0);
+    assert!(restored.err.contains("ben (run), desk (run), laptop (run)"), "{restored:?}");
+    assert!(team.run("unused", "whoami").exits_with(5).err.contains("is not in the snapshot"));
+
+    team.run("used", "whoami").exits_with(0);
+    team.admin("revoke used").exits_with(0);
+    team.run("used", "whoami").exits_with(5);
+}
+
+#[test]
 fn kept_task_stays_protected_after_a_restart_without_the_setting() {
     let mut team = Team::new("--enforce-ownership true");
     let task = team.run("laptop", "task run control-1 --keep --stdin -- sleep 60").exits_with(0).out;

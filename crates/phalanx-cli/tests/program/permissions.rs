@@ -68,6 +68,29 @@ fn output_needs_the_logs_role_or_the_class() {
 }
 
 #[test]
+fn advice_for_a_secret_works_and_the_schedule_follows_the_permission() {
+    let env = TestEnv::new();
+    let cluster = Cluster::start(&env);
+    fs::write(env.path("password"), PASSWORD).unwrap();
+    cluster.cli(&["vault", "put", "shop/db", "--file", "password"]).exits_with(0);
+    let apply = "batch run --name nightly --every @yearly --secret DB=shop/db --range 1..1 -- sh -c :";
+    let state = || cluster.cli(&["schedule", "describe", "nightly", "-o", "json"]).json()["state"].clone();
+
+    let refusal = login(&env, &cluster, "run")(apply).exits_with(5).err;
+    assert!(refusal.contains("anna --role run --classes '*,secret:shop/db' --out FILE`"), "{refusal}");
+    login(&env, &cluster, "run --classes *,secret:shop/db")(apply).exits_with(0);
+
+    let _ = login(&env, &cluster, "run --classes process,secret:shop/*");
+    assert_eq!(state(), "active");
+
+    let run = login(&env, &cluster, "run");
+    assert_eq!(state(), "revoked");
+    for (action, code) in [("resume", 5), ("run", 5), ("pause", 0), ("rm", 0)] {
+        run(&format!("schedule {action} nightly")).exits_with(code);
+    }
+}
+
+#[test]
 fn refused_data_commands_do_not_report_lost_data() {
     let env = TestEnv::new();
     let cluster = Cluster::start(&env);

@@ -6,6 +6,7 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use crate::agents::{Agent, TestEnv, eventually};
+use crate::cluster::{http, probe_address};
 use crate::state::{apply, job_counts, voters, wait_for_findings, wait_for_state};
 
 /// Starts a strict node, and waits until it responds.
@@ -91,6 +92,24 @@ fn cluster_shuts_down_moves_and_loses_two_of_three() {
     repeat(&c1, &["recover"]);
     wait_for_voters(&c1, 1);
     assert_eq!(job_counts(&c1), json!({"web": 1, "moved": 2}));
+}
+
+#[test]
+fn mqtt_probe_fails_without_a_quorum() {
+    let mut env = TestEnv::new();
+    for (name, value) in
+        [("PHALANX_STRICT_STATE", "true"), ("PHALANX_MQTT", "127.0.0.1:0"), ("PHALANX_PROBE", "127.0.0.1:0")]
+    {
+        env.variables.push((name, value.to_owned()));
+    }
+    let (c1, others) = crate::state::start_group(&env, ["c1", "c2", "c3"]);
+    let probe = probe_address(&c1);
+    let has_status = |path, status| http(&probe, path).starts_with(&format!("HTTP/1.1 {status}"));
+    eventually("the node serves MQTT", || has_status("/ready/mqtt", 200).then_some(()));
+
+    drop::<[Agent; 2]>(others);
+    eventually("the node refuses MQTT", || has_status("/ready/mqtt", 503).then_some(()));
+    assert!(has_status("/ready", 200));
 }
 
 #[test]

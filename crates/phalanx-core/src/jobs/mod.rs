@@ -14,6 +14,7 @@
 //! [`Control::jobs`]: crate::Control::jobs
 
 mod artifacts;
+mod capacity;
 mod claims;
 mod edit;
 mod missing_tasks;

@@ -66,6 +66,8 @@ impl Service for Jobs {
         Box::pin(async move {
             let counts = self.0.log.counts();
             families.count(JOB_ATTEMPTS, &[], counts.attempts);
+            self.collect_limit(families);
+
             let mut jobs = self.list().await;
             jobs.retain(|job| self.0.owned.is_assigned(&job.spec.name));
             let mut states = Vec::new();

@@ -32,7 +32,9 @@ use crate::peering::operator_requests::OperatorClass;
 use crate::peering::redial::ConnectedWorkers;
 use crate::service::Service;
 use crate::setup::NodeContext;
-use crate::shared::certificates::{self, CertificateRegistry, Certificates, Issuer, RevocationObserver};
+use crate::shared::certificates::{
+    self, AdoptionObserver, CertificateRegistry, Certificates, Issuer, RevocationObserver,
+};
 use crate::shared::cluster::{self, Ownership};
 use crate::shared::formation::FormationTracker;
 use crate::shared::locations::{self, Locations};
@@ -208,6 +210,7 @@ impl ControlContext {
         self.observed_table(certificates::PASSPORTS, self.control.registry.clone());
         self.observed_table(certificates::REVOCATIONS, revocations.clone());
         self.mirrored_table(certificates::GOSSIPED, revocations);
+        self.observed_table(certificates::ADOPTED, Arc::new(AdoptionObserver(self.control.registry.clone())));
         self.record_table(certificates::CREDENTIALS);
         self.record_table(certificates::USERS);
     }
@@ -323,7 +326,7 @@ impl ControlContext {
         let ControlSide { certificates, service, .. } = node.control();
         node.spawn.spawn(Box::pin(Issuer::new(certificates.clone(), service.clone()).run()));
         node.spawn.spawn(Box::pin(certificates.clone().reconcile_revocations()));
-        node.spawn.spawn(Box::pin(certificates.clone().record_late_uses()));
+        node.spawn.spawn(Box::pin(certificates.clone().record_uses()));
         node.spawn
             .spawn(Box::pin(certificates.clone().record_earlier_lifetimes(node.control().releases.clone())));
         running

@@ -7,6 +7,9 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_jobs::{Durations, WorkerCounts};
 use serde::{Deserialize, Serialize};
 
+use super::names;
+use crate::shared_limit::SharedLimit;
+
 /// The type of a metric family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -154,6 +157,28 @@ impl Families {
     pub fn count(&mut self, name: &str, labels: &[&str], value: u64) {
         // Exact up to 2^53.
         self.number(name, labels, value as f64);
+    }
+
+    /// Adds the usage of a shared limit, of which all users hold `total`. `holdings` yields users with their amounts,
+    /// and may repeat a user. It is consumed only from half of the limit.
+    pub fn shared_limit<U: AsRef<str> + Ord>(
+        &mut self,
+        name: &str,
+        SharedLimit(limit): SharedLimit,
+        total: u64,
+        holdings: impl Iterator<Item = (U, u64)>,
+    ) {
+        if total < limit / 2 {
+            return;
+        }
+
+        let mut sums = SortedMap::<U, u64>::new();
+        for (user, amount) in holdings {
+            *sums.entry(user).or_default() += amount;
+        }
+        if let Some((user, _)) = sums.iter().max_by_key(|(_, sum)| **sum) {
+            self.number(names::SHARED_LIMIT, &[name, user.as_ref()], total as f64 / limit.max(1) as f64);
+        }
     }
 
     /// Adds a histogram series of durations, in seconds.

@@ -112,6 +112,8 @@ crate::metric_definitions! {
     // Operators.
     OPERATORS "phalanx_operators" Gauge All [] "Connected operators."
     OPERATOR_ACTIONS "phalanx_operator_actions_total" Counter All ["action" "result"] "Changes requested by operators, by action and result."
+    SHARED_LIMIT "phalanx_shared_limit_ratio" Gauge All ["limit" "user"]
+        "The usage of each limit that users share and that is at least half used. `user` holds the largest part."
     AUDIT_WRITE_ERRORS "phalanx_audit_write_errors_total" Counter All [] "Entries that could not be written to the audit log."
     AUDIT_LOG_FAILING "phalanx_audit_log_failing" Gauge All [] "1 if the latest write to the audit log has failed."
     TLS_EXPIRY "phalanx_tls_certificate_expiry_time_seconds" Gauge Control ["listener"]

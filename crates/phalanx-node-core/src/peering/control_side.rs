@@ -136,16 +136,26 @@ impl Node {
     }
 
     pub(super) fn serve_operator(self: &Arc<Self>, link: Link) {
-        let registration = match self.control().registry.admit(&link) {
+        let registry = self.control().registry.clone();
+        let operators = self.control().operators.clone();
+        let registration = match registry.admit(&link) {
             Ok(registration) => registration,
-            Err(why) => return tracing::warn!(peer = %link.peer().boot, why, "refused an operator"),
+            Err(why) => {
+                if let Some(Err(reason)) = link.passport().map(|login| registry.check(login)) {
+                    operators.report_refusal(&link, reason.to_string());
+                }
+                return tracing::warn!(peer = %link.peer().boot, why, "refused an operator");
+            }
         };
 
         let node = self.clone();
-        let operators = self.control().operators.clone();
         self.spawn.spawn(Box::pin(async move {
             if let Some(trust) = node.judge_follower(&link).await {
-                operators.serve(link, trust).await;
+                tokio::select! {
+                    biased;
+                    () = registry.close_when_ended(&link) => {}
+                    () = operators.serve(link.clone(), trust) => {}
+                }
             }
             drop(registration);
         }));

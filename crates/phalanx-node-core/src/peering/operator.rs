@@ -34,6 +34,9 @@ use phalanx_adapters::internal::Trust;
 /// The capacity of the queue of operator streams that wait to be accepted.
 const STREAMS_WAITING_MAX: usize = 16;
 
+/// The capacity of the queue of refused logins that wait to be audited.
+const REFUSALS_WAITING_MAX: usize = 64;
+
 /// The frame kind of every operator message. The body identifies the type of the message.
 const MESSAGE: u8 = 1;
 
@@ -151,8 +154,20 @@ phalanx_base::opaque_debug!(OperatorListener);
 struct Listener {
     streams: Mutex<mpsc::Receiver<OperatorStream>>,
     requests: Mutex<mpsc::Receiver<OperatorQuestion>>,
+    refusals: Mutex<mpsc::Receiver<RefusedLogin>>,
     listens: Arc<AtomicBool>,
     accepts_certificates: Arc<AtomicBool>,
+}
+
+/// A connection that the node has refused because its login is no longer valid.
+#[derive(Debug)]
+pub struct RefusedLogin {
+    /// The name of the login.
+    pub name: NodeId,
+    /// The client's network address.
+    pub remote: Option<SocketAddr>,
+    /// What has happened to the login, such as "has expired".
+    pub reason: String,
 }
 
 impl OperatorListener {
@@ -176,6 +191,12 @@ impl OperatorListener {
         self.0.requests.lock().await.recv().await
     }
 
+    /// Waits for the next refused login. Returns `None` once the node has stopped. Cancellation safe.
+    #[doc(hidden)]
+    pub async fn refused_login(&self) -> Option<RefusedLogin> {
+        self.0.refusals.lock().await.recv().await
+    }
+
     /// Starts admitting operators.
     pub(crate) fn listening(self) -> Self {
         self.0.listens.store(true, Ordering::Relaxed);
@@ -187,6 +208,7 @@ impl OperatorListener {
 #[derive(Clone)]
 pub(crate) struct Operators {
     streams: mpsc::Sender<OperatorStream>,
+    refusals: mpsc::Sender<RefusedLogin>,
     /// Whether the application has called `Control::operators`.
     listens: Arc<AtomicBool>,
     /// Whether the application checks the permissions in operators' certificates.
@@ -202,16 +224,28 @@ impl Operators {
     pub(crate) fn new() -> (Self, OperatorListener, OperatorRequestHandler) {
         let (streams, receiver) = mpsc::channel(STREAMS_WAITING_MAX);
         let (waiting, requests) = mpsc::channel(REQUESTS_WAITING_MAX);
+        let (refusals, refused) = mpsc::channel(REFUSALS_WAITING_MAX);
         let (listens, accepts_certificates) =
             (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
         let listener = Listener {
             streams: Mutex::new(receiver),
             requests: Mutex::new(requests),
+            refusals: Mutex::new(refused),
             listens: listens.clone(),
             accepts_certificates: accepts_certificates.clone(),
         };
         let requests = OperatorRequestHandler { waiting, listens: listens.clone() };
-        (Self { streams, listens, accepts_certificates }, OperatorListener(Arc::new(listener)), requests)
+        (
+            Self { streams, refusals, listens, accepts_certificates },
+            OperatorListener(Arc::new(listener)),
+            requests,
+        )
+    }
+
+    pub(crate) fn report_refusal(&self, link: &Link, reason: String) {
+        let name = link.peer().boot.node.clone();
+        // The queue is full if the application keeps no audit log. The node's log has the refusal in any case.
+        let _ = self.refusals.try_send(RefusedLogin { name, remote: link.remote(), reason });
     }
 
     /// Queues an operator's streams for the listener until its link is lost.

@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use phalanx_base::sorted::SortedMap;
 
+use crate::shared_limit::{SharedBudget, SharedLimit};
+
 /// The operator actions whose counters are exported as zero before they first occur. A metrics scraper would
 /// otherwise miss their first increase.
 const ACTIONS: &[&str] =
@@ -18,6 +20,7 @@ pub struct OperatorCounts {
     audit_errors: AtomicU64,
     is_audit_failing: AtomicBool,
     certificate_expiries: Mutex<SortedMap<&'static str, u64>>,
+    budgets: Mutex<SortedMap<&'static str, Arc<SharedBudget>>>,
 }
 
 impl Default for OperatorCounts {
@@ -29,6 +32,7 @@ impl Default for OperatorCounts {
             audit_errors: AtomicU64::new(0),
             is_audit_failing: AtomicBool::new(false),
             certificate_expiries: Mutex::default(),
+            budgets: Mutex::default(),
         }
     }
 }
@@ -72,6 +76,18 @@ impl OperatorCounts {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .insert(listener, unix_seconds);
+    }
+
+    /// Returns the node's budget of this name, which the metrics report. The first call creates it with `limit`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn budget(&self, name: &'static str, limit: u64) -> Arc<SharedBudget> {
+        let mut budgets = self.budgets.lock().unwrap_or_else(PoisonError::into_inner);
+        budgets.entry(name).or_insert_with(|| SharedBudget::new(SharedLimit(limit))).clone()
+    }
+
+    pub(crate) fn budgets(&self) -> SortedMap<&'static str, Arc<SharedBudget>> {
+        self.budgets.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     pub(crate) fn certificate_expiries(&self) -> SortedMap<&'static str, u64> {

@@ -18,7 +18,7 @@ pub(super) const INVITATION: &str = "`phalanx invite operator ";
 ///
 /// A node sends this error as its `Display` text. Use [`of`](Self::of) to parse that text.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{who}{LACKS}{needs}{}{REMEDY}{who} --role {needs}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
+#[error("{who}{LACKS}{needs}{}{REMEDY}{who} {flags}`", .class.as_ref().map_or(String::new(), |class| format!("{FOR_CLASS}{class}")))]
 #[non_exhaustive]
 pub struct Denied {
     /// The name of the operator.
@@ -27,11 +27,25 @@ pub struct Denied {
     pub needs: OperatorRole,
     /// The job class that the operator may not run, if the refusal concerns a class.
     pub class: Option<String>,
+    /// The flags of the advised invitation. Nodes up to 0.1.15 name only the role.
+    flags: String,
 }
 
 impl Denied {
     pub(crate) fn new(who: &str, needs: OperatorRole, class: Option<&str>) -> Self {
-        Self { who: who.to_owned(), needs, class: class.map(str::to_owned) }
+        Self { who: who.to_owned(), needs, class: class.map(str::to_owned), flags: role_flag(needs) }
+    }
+
+    pub(crate) fn with_invitation_flags(self, flags: String) -> Self {
+        Self { flags, ..self }
+    }
+
+    /// Returns the flags of an invitation that adds the missing permission to the operator's others, unless the
+    /// node is too old to name them. It is unsupported, and may change in any release.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn invitation_flags(&self) -> Option<&str> {
+        (self.flags != role_flag(self.needs)).then_some(&self.flags)
     }
 
     /// Parses the message of a [`Failure`](crate::Failure), or the text from `Reason::gateway_refusal`.
@@ -39,12 +53,18 @@ impl Denied {
     #[must_use]
     pub fn of(text: &str) -> Option<Self> {
         let (who, rest) = text.split_once(LACKS)?;
-        let (lacks, _) = rest.split_once(REMEDY)?;
+        let (lacks, advice) = rest.split_once(REMEDY)?;
         let (needs, class) = match lacks.split_once(FOR_CLASS) {
             Some((needs, class)) => (needs, Some(class)),
             None => (lacks, None),
         };
-        Some(Self::new(who, OperatorRole::from_str(needs).ok()?, class))
+        let denied = Self::new(who, OperatorRole::from_str(needs).ok()?, class);
+
+        let command = advice.split('`').next().unwrap_or_default();
+        Some(match command.find("--role ") {
+            Some(start) => denied.with_invitation_flags(command[start..].to_owned()),
+            None => denied,
+        })
     }
 
     /// Finds a refusal that a longer error text quotes as its cause.
@@ -60,6 +80,10 @@ impl Denied {
     }
 }
 
+fn role_flag(role: OperatorRole) -> String {
+    format!("--role {role}")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -71,6 +95,11 @@ mod tests {
                 let denied = Denied::new("night", needs, class);
                 assert_eq!(Denied::of(&denied.to_string()), Some(denied.clone()));
                 assert!(Denied::is_told_by(&denied.to_string()));
+                assert_eq!(denied.invitation_flags(), None);
+
+                let advised =
+                    denied.with_invitation_flags("--role run --classes '*,a' --out FILE".to_owned());
+                assert_eq!(Denied::quoted_in(&format!("cannot read: {advised}")), Some(advised));
             }
         }
         assert_eq!(

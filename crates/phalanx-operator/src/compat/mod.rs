@@ -7,11 +7,13 @@ pub(crate) mod batch_wire;
 mod denied;
 
 use phalanx::CertificateChangeError;
+use phalanx::OperatorRole;
 use phalanx_consensus::internal::StateFault;
 use phalanx_data::{DataError, Refusal};
 use serde::{Deserialize, Serialize};
 
 pub use self::denied::Denied;
+use crate::caller::Caller;
 use crate::error::{ApiError, Code};
 use crate::failure::{Failure, FailureKind};
 
@@ -50,10 +52,15 @@ pub(crate) fn from_text(text: String) -> ApiError {
 }
 
 /// Returns the refusal of a change to the work of `owner`, with the phrase by which clients recognize a denial.
-pub(crate) fn not_owner(login: &str, owner: &str, change: &str) -> ApiError {
+pub(crate) fn not_owner(caller: &Caller, owner: &str, change: &str) -> ApiError {
+    let login = caller.who();
+    let flags = |role| caller.invitation_flags(role, None).unwrap_or_default();
     let (invite, option) = match phalanx::NodeId::new(owner) {
-        Ok(_) => (format!("if you are {owner}, ask an admin for"), format!("--user {owner}")),
-        Err(_) => ("an admin can promote you with".to_owned(), "--role admin".to_owned()),
+        Ok(_) => (
+            format!("if you are {owner}, ask an admin for"),
+            format!("--user {owner} {}", flags(OperatorRole::Run)),
+        ),
+        Err(_) => ("an admin can promote you with".to_owned(), flags(OperatorRole::Admin)),
     };
     let remedy = format!("{invite} {}{login} {option}`", denied::INVITATION);
     ApiError::new(Code::Denied, format!("only its owner {owner} or an admin may {change} ({remedy})"))

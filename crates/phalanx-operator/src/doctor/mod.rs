@@ -85,6 +85,7 @@ const RULES: &[Rule] = &[
     state::quota,
     space::batch_files,
     space::batch_state,
+    space::shared_limits,
     space::mqtt_log,
     work::missing_workers,
     work::unreadable_secrets,

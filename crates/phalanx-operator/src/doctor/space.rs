@@ -1,4 +1,4 @@
-//! Checks the control nodes' disk budgets, and names whatever is about to outgrow its share.
+//! Checks the control nodes' disk budgets and shared limits, and names whatever is about to outgrow its share.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +12,17 @@ const WARNING_RATIO: f64 = 0.75;
 
 const FILES: &str = "phalanx_batch_files_bytes";
 
+/// The shared limits by their names in the metrics, each with its subject and the way to free some of it.
+const SHARED_LIMITS: [(&str, &str, &str); 7] = [
+    ("operator-connections", "operator connections", "Have that user run fewer commands at once."),
+    ("http-connections", "HTTP connections", "Have that user close some connections."),
+    ("http-streams", "HTTP streams", "Have that user close some dashboard tabs or streams."),
+    ("http-bodies", "memory for HTTP request bodies", "Have that user send fewer uploads at once."),
+    ("batches", "batches", "Remove finished batches with `phalanx batch rm`."),
+    ("schedules", "schedules", "Remove schedules with `phalanx schedule rm`."),
+    ("jobs", "jobs", "Remove jobs with `phalanx job rm`, or add a control node."),
+];
+
 impl Facts {
     /// Returns the nodes on which the metric `used` is close to `capacity`, and the highest percentage, if there are any.
     fn nearly_full(&self, used: &str, capacity: &str) -> Option<(Vec<String>, f64)> {
@@ -20,6 +31,17 @@ impl Facts {
             sizes.filter_map(|(node, bytes)| Some((node.to_string(), bytes / capacities.get(node)?)));
         let (nodes, ratios): (Vec<_>, Vec<_>) = ratios.filter(|(_, ratio)| *ratio > WARNING_RATIO).unzip();
         Some((nodes, ratios.into_iter().reduce(f64::max)?.min(1.0) * 100.0))
+    }
+
+    /// Returns the largest user of a shared limit and its usage, on the node where that is highest.
+    fn shared_usage(&self, limit: &str) -> Option<(&str, f64)> {
+        let families = self.metrics.values().flatten().filter(|it| it.name == "phalanx_shared_limit_ratio");
+        let usages =
+            families.flat_map(|family| &family.series).filter_map(|series| match &series.labels[..] {
+                [name, user] if name == limit => Some((user.as_str(), number(&series.value))),
+                _ => None,
+            });
+        usages.max_by(|one, other| one.1.total_cmp(&other.1))
     }
 
     /// Returns the percentage of the MQTT log that is in use, if it is nearly full.
@@ -74,8 +96,10 @@ pub(super) fn batch_files(facts: &Facts) -> Vec<Finding> {
 
 pub(super) fn batch_state(facts: &Facts) -> Vec<Finding> {
     let finding = |(_, percent)| {
+        let user = facts.shared_usage("batch-state").map(|(user, _)| format!(" The largest user is {user}."));
         let description = format!(
-            "Batches take {percent:.0}% of their share of the cluster state. At 100%, new batches are refused."
+            "Batches take {percent:.0}% of their share of the cluster state. At 100%, new batches are refused.{}",
+            user.unwrap_or_default()
         );
         let remedy =
             "Remove old batches with `phalanx batch rm`, or raise `state-quota` on every control node.";
@@ -84,6 +108,18 @@ pub(super) fn batch_state(facts: &Facts) -> Vec<Finding> {
     Vec::from_iter(
         facts.nearly_full("phalanx_batch_state_bytes", "phalanx_batch_state_capacity_bytes").map(finding),
     )
+}
+
+pub(super) fn shared_limits(facts: &Facts) -> Vec<Finding> {
+    let finding = |(limit, subject, remedy): (&str, &str, &str)| {
+        let (user, ratio) = facts.shared_usage(limit).filter(|(_, ratio)| *ratio > WARNING_RATIO)?;
+        let description = format!(
+            "The limit on {subject} is {:.0}% used. The largest user is {user}, who is refused first at 100%.",
+            ratio * 100.0
+        );
+        Some(Finding::new("shared-limit-nearly-reached", vec![limit.to_owned()], description, remedy))
+    };
+    SHARED_LIMITS.into_iter().filter_map(finding).collect()
 }
 
 pub(super) fn mqtt_log(facts: &Facts) -> Vec<Finding> {

@@ -25,6 +25,7 @@ impl Service {
         let job = jobs.job(&name).await.ok_or(JobChangeError::NotFound(name))?;
         let mut details = JobDetails { status: jobs.state(&job).await.to_string(), ..job.into() };
         self.caller.redact(&mut details);
+        self.hide_private_environment(&mut details.spec);
         Ok(details)
     }
 
@@ -55,6 +56,10 @@ impl Service {
         let jobs = self.control()?.jobs();
         jobs.edit(name, |current| {
             current.map_or(Ok(()), |current| self.check_job_change(current))?;
+            if current.is_none() {
+                jobs.check_capacity(self.caller.owner(), self.caller.claimant()).map_err(ApiError::failed)?;
+            }
+
             let owner = current.map_or_else(|| Some(self.caller.owner().to_owned()), JobSpec::owner);
             let spec = edit(current)?.with_owner(owner.clone());
             if spec.owner() != owner {

@@ -6,7 +6,7 @@ use phalanx::{NodeId, OperatorToken, Permissions};
 
 use crate::caller::Caller;
 use crate::error::ApiError;
-use crate::permissions::{ADMIN, READ, may_use};
+use crate::permissions::{ADMIN, READ};
 use crate::quorum::RecordAccess;
 use crate::service::Service;
 use crate::tokens::TokenRequest;
@@ -50,10 +50,10 @@ fn identity(caller: &Caller) -> Result<(NodeId, &Permissions), ApiError> {
 fn check_within(requested: Permissions, own: &Permissions) -> Result<Permissions, ApiError> {
     let has_classes = match (requested.classes(), own.classes()) {
         _ if requested.may_read_all_logs() && !own.may_read_all_logs() => false,
-        (Some(requested), _) => requested.iter().all(|entry| may_use(own, entry)),
+        (Some(requested), _) => requested.iter().all(|entry| own.may_run(entry)),
         (None, None) => true,
-        // The request names no classes, which is allowed only for a lower role, which runs no job class.
-        (None, Some(_)) => requested.right() < own.right(),
+        // The request names no classes, which needs a lower role or a list that covers them all.
+        (None, Some(_)) => requested.right() < own.right() || own.may_run("*"),
     };
     match requested.right() <= own.right() && has_classes {
         true => Ok(requested),

@@ -1,9 +1,10 @@
 //! Permissions, and those that calls to workers require. A request or an operation declares its own.
 
 use bytes::Bytes;
-use phalanx::{JobClass, JobName, OperatorRole, Permissions, TaskId};
-use phalanx_data::Copies;
+use phalanx::{JobClass, JobName, OperatorRole, TaskId};
 use phalanx_data::sets::{SetQuestion, SetRequest};
+use phalanx_data::wire::CopyQuestion;
+use phalanx_data::{Copies, SetName, What};
 use phalanx_jobs::{
     DataQuestions, GatewayUse, HealthQuestions, MetricsQuestions, Operation, Operations, OperatorQuestions,
     TaskQuestion, TaskQuestions, TaskUse, TopicQuestions,
@@ -16,9 +17,6 @@ use crate::topics::TopicRequest;
 /// The name prefix of the built-in job classes. A built-in class that this module does not list is internal
 /// to nodes, and requires the `admin` role.
 const BUILT_IN_PREFIX: &str = "phalanx.";
-
-/// The prefix of the entries in a class list that permit the use of secrets.
-const SECRET_PREFIX: &str = "secret:";
 
 /// The job class that runs programs. Viewing command lines requires permission to run this class, because
 /// they can contain passwords.
@@ -52,18 +50,6 @@ pub enum Requirement {
 
 pub(crate) const READ: Requirement = Requirement::Role(OperatorRole::Read);
 pub(crate) const ADMIN: Requirement = Requirement::Role(OperatorRole::Admin);
-
-/// Returns whether `permissions` cover a job class, or the entry `secret:NAME` of a class list.
-///
-/// Only an admin has such an entry without listing it. A listed entry that ends with `*` covers every name, and every
-/// longer pattern, that starts with the rest.
-pub(crate) fn may_use(permissions: &Permissions, entry: &str) -> bool {
-    if !entry.starts_with(SECRET_PREFIX) || permissions.right() == OperatorRole::Admin {
-        return permissions.may_run(entry);
-    }
-    let mut listed = permissions.classes().into_iter().flatten().filter(|it| it.starts_with(SECRET_PREFIX));
-    listed.any(|it| it.strip_suffix('*').map_or(it == entry, |prefix| entry.starts_with(prefix)))
-}
 
 pub(crate) fn class<C: JobClass>() -> Requirement {
     Requirement::Class(C::NAME.to_owned())
@@ -111,6 +97,28 @@ pub(crate) fn changed_task(call: &GatewayUse<'_>) -> Option<TaskId> {
         },
         _ => None,
     }
+}
+
+/// Returns the data set that a call removes, if any.
+pub(crate) fn removed_set(call: &GatewayUse<'_>) -> Option<SetName> {
+    let GatewayUse::Request { class: DataQuestions::NAME, body, .. } = call else { return None };
+
+    match SetQuestion::decode(&postcard::from_bytes::<Bytes>(body).ok()?)? {
+        SetQuestion::Remove(set) => Some(set),
+        _ => None,
+    }
+}
+
+/// Names the data set or the objects that a call removes, if any.
+pub(crate) fn removed_data(call: &GatewayUse<'_>) -> Option<String> {
+    let GatewayUse::Request { class: Copies::NAME, body, .. } = call else {
+        return removed_set(call).map(|set| set.to_string());
+    };
+    let Ok(CopyQuestion::Write { of, entries, .. }) = postcard::from_bytes(body) else { return None };
+
+    let removed = entries.iter().filter(|it| it.entry.what == What::Removed);
+    let names = Vec::from_iter(removed.map(|it| it.name.to_string()));
+    (!names.is_empty()).then(|| format!("{} {}", of.set, crate::doctor::name_list(&names)))
 }
 
 /// Returns whether a call only fetches extra details for a task list. An operator without permission to see

@@ -221,8 +221,11 @@ async fn network_client_opens_many_streams_at_once() {
 #[tokio::test]
 async fn connections_are_limited_and_closing_one_frees_a_slot() {
     let node = Node::start().await;
+    // The first use of a budget sets its limit. The socket may also use the reserve of a quarter.
+    drop(node.control.operator_counts().budget("operator-connections", 16));
+
     let mut streams = Vec::new();
-    for _ in 0..128 {
+    for _ in 0..20 {
         streams.push(node.client().await.events(None).await.unwrap());
         let first = timeout(TIMEOUT, streams.last_mut().unwrap().next()).await.unwrap().unwrap();
         assert_eq!(first, Some(Told::CaughtUp), "the connection is served");

@@ -197,7 +197,9 @@ impl Permissions {
             return self.right() == OperatorRole::Admin;
         }
         if !class.starts_with(SECRET_PREFIX) {
-            return self.classes().is_none_or(|listed| listed.contains(class) || listed.contains(ALL_CLASSES));
+            return self
+                .classes()
+                .is_none_or(|listed| listed.contains(class) || listed.contains(ALL_CLASSES));
         }
 
         let mut secrets = self.classes().into_iter().flatten().filter(|it| it.starts_with(SECRET_PREFIX));
@@ -242,7 +244,8 @@ mod tests {
 
     #[test]
     fn extended_permissions_gain_the_class_and_lose_nothing() {
-        let listed = |classes: &[&str]| Permissions::for_classes(OperatorRole::Run, classes.to_vec()).unwrap();
+        let listed =
+            |classes: &[&str]| Permissions::for_classes(OperatorRole::Run, classes.to_vec()).unwrap();
         let lists = [listed(&["process"]), listed(&["*", "secret:shop/*"])];
         let entries = ["process", "docker", "secret:shop/db", "secret:s3"];
 
@@ -253,7 +256,11 @@ mod tests {
                 assert_eq!(after.check(), Ok(()));
                 assert_eq!(after.may_read_all_logs(), before.may_read_all_logs(), "{before} and {added}");
                 for entry in entries {
-                    assert_eq!(after.may_run(entry), entry == added || before.may_run(entry), "{after}: {entry}");
+                    assert_eq!(
+                        after.may_run(entry),
+                        entry == added || before.may_run(entry),
+                        "{after}: {entry}"
+                    );
                 }
             }
         }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use phalanx_jobs::items::{CHUNK_BYTES, Cause, Item, ItemFailure};
+use phalanx_node::internal::Claimant;
 use tokio::time::Instant;
 
 use super::super::archive::MERGED_PAGES;
@@ -28,7 +29,10 @@ impl Queue {
         let (_node, catalog) = start().await;
         let mut spec = Spec::new("queue".to_owned(), ClassId { name: "class".into(), version: 1 });
         spec.fields.set(&Retention(RETENTION)).unwrap();
-        catalog.create(QUEUE, &spec, "ada", &range(items), Some(Start { is_open: true })).await.unwrap();
+        catalog
+            .create(QUEUE, &spec, ("ada", Claimant::User), &range(items), Some(Start { is_open: true }))
+            .await
+            .unwrap();
         until("the cluster is upgraded", async || {
             catalog.0.releases.is_in_use(&crate::model::feature::COMPACTION)
         })

@@ -12,6 +12,7 @@ use phalanx_data::{KnownSet, SetName};
 use phalanx_jobs::WorkerHandle;
 use phalanx_jobs::items::{Command, Content, Item, ItemEnd, NamedFile, Piece, Word};
 use phalanx_jobs::wire::ClassId;
+use phalanx_node::internal::Claimant;
 use phalanx_node::internal::{ControlOptions, Running, Setup};
 use phalanx_transport::Secret;
 use test_kit::until;
@@ -52,7 +53,7 @@ fn range(count: u64) -> Items {
 
 async fn create(catalog: &Catalog, id: BatchId, name: &str, start: Option<Start>) -> Result<(), BatchError> {
     let spec = Spec::new(name.to_owned(), ClassId { name: "class".into(), version: 1 });
-    catalog.create(id, &spec, "ada", &range(10), start).await
+    catalog.create(id, &spec, ("ada", Claimant::User), &range(10), start).await
 }
 
 /// Starts a node with one open batch.
@@ -199,7 +200,7 @@ async fn submit_pipeline(catalog: &Catalog, id: BatchId) -> Vec<BatchId> {
     let items = [Items::List(vec![photo, Item::default(), Item::default()]), range(0), range(1)];
     for ((step, spec), items) in steps.iter().zip(items) {
         assert!(catalog.change(id, Change::Start(Start { is_open: false })).await.is_err());
-        catalog.create(*step, spec, "ada", &items, None).await.unwrap();
+        catalog.create(*step, spec, ("ada", Claimant::User), &items, None).await.unwrap();
         catalog.catch_up().await.unwrap();
     }
     steps.into_iter().map(|(id, _)| id).collect()
@@ -300,7 +301,10 @@ async fn lease_ends_only_after_its_time_without_a_renewal() {
     let (id, lease) = (BatchId(2), std::time::Duration::from_secs(3_600));
     let mut spec = Spec::new("leased".to_owned(), ClassId { name: "class".into(), version: 1 });
     spec.lease = Some(lease);
-    catalog.create(id, &spec, "ada", &range(10), Some(Start { is_open: true })).await.unwrap();
+    catalog
+        .create(id, &spec, ("ada", Claimant::User), &range(10), Some(Start { is_open: true }))
+        .await
+        .unwrap();
     catalog.catch_up().await.unwrap();
     let mut silences = catalog.count_tick(&Default::default()).await;
     for is_renewed in [true, false] {

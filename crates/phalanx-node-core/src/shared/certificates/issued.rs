@@ -364,7 +364,9 @@ impl Certificates {
             Ok(()) => CredentialState::Valid,
             Err(InvalidReason::Used) => CredentialState::Used,
             Err(InvalidReason::Expired | InvalidReason::Forgotten) => CredentialState::Expired,
-            Err(InvalidReason::Revoked | InvalidReason::Replaced) => CredentialState::Revoked,
+            Err(InvalidReason::Revoked | InvalidReason::Replaced | InvalidReason::NotRestored) => {
+                CredentialState::Revoked
+            }
         };
         let (name, issued_unix_ms, until_unix_ms) = claims.common();
         CredentialStatus {

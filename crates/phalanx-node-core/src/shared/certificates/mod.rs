@@ -4,6 +4,7 @@
 //! `record` holds the validation rules, `registry` the local copy of the tables, `issued` the records of tokens
 //! and invitations, `issuer` the task that issues workers' certificates, and `renewal` the renewal of operators' ones.
 
+mod adoption;
 mod delegation;
 mod horizon;
 mod issued;
@@ -39,9 +40,10 @@ use phalanx_transport::{
 use super::metadata::{MetadataHandle, SetError};
 use super::records::{RecordError, RecordTable, Records, Write};
 use crate::setup::NodeContext;
+pub(crate) use adoption::{ADOPTED, AdoptionObserver};
 pub(crate) use issuer::Issuer;
-pub use record::invitation_flags;
 use record::{CertificateStatus, InvalidReason, Record, Terms};
+pub use record::{invitation_flags, permission_flags};
 pub use registry::CertificateRegistry;
 pub(crate) use registry::RevocationObserver;
 pub use renewal::LOGIN_TERMS;
@@ -327,7 +329,7 @@ impl Certificates {
                 is_locked_out: record.origin.secret.is_some_and(|secret| self.is_retired(&secret)),
             })
         };
-        self.registry.records().into_iter().filter_map(status).collect()
+        self.registry.records_with_adopted().into_iter().filter_map(status).collect()
     }
 
     /// Returns the public key with which operators authenticate the control nodes.

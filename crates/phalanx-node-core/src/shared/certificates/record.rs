@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use phalanx_base::{NodeId, Role};
-use phalanx_transport::{Certificate, CertificateKind};
+use phalanx_transport::{Certificate, CertificateKind, Permissions};
 use serde::{Deserialize, Serialize};
 
 use super::temporary::is_temporary;
@@ -106,6 +106,8 @@ pub(crate) enum InvalidReason {
     Expired,
     #[error("was forgotten")]
     Forgotten,
+    #[error("is not in the snapshot from which the cluster was restored")]
+    NotRestored,
 }
 
 impl InvalidReason {
@@ -131,8 +133,12 @@ impl InvalidReason {
 /// Returns the flags of `phalanx invite` that give the holder of a certificate the same permissions again.
 #[must_use]
 pub fn invitation_flags(certificate: &Certificate) -> String {
-    let Some(permissions) = &certificate.rights else { return "--out FILE".to_owned() };
+    certificate.rights.as_ref().map_or_else(|| "--out FILE".to_owned(), permission_flags)
+}
 
+/// Returns the flags of `phalanx invite operator` that give `permissions`.
+#[must_use]
+pub fn permission_flags(permissions: &Permissions) -> String {
     // A class such as `secret:db*` must not be expanded by the shell.
     let classes = permissions.classes().map_or_else(String::new, |classes| {
         let list = Vec::from_iter(classes.iter().map(String::as_str)).join(",");

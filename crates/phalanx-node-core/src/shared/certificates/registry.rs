@@ -2,6 +2,7 @@
 //! links, so that revoking a certificate closes them at once.
 
 use std::collections::BTreeSet;
+use std::future::pending;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -11,11 +12,12 @@ use phalanx_base::{NodeId, Role};
 use phalanx_metadata::Entry;
 use phalanx_transport::{Certificate, CertificateKind, CloseReason, Credential, Link};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::adoption::Adoptions;
 use super::horizon::PruneHorizon;
 use super::issued::Claims;
-use super::record::{InvalidReason, Record, has_been_revoked, shared_key_refused, validate};
+use super::record::{InvalidReason, Record, Renewal, has_been_revoked, shared_key_refused, validate};
 use super::revocations::{Revocations, key_of_name};
 use super::{CertificateChangeError, OperatorToken};
 use crate::link::certificate::CERTIFICATE_INVALID;
@@ -35,6 +37,9 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 /// nodes agrees on the time.
 const SKEW_MAX_MINUTES: u64 = 60;
 
+/// The longest time between two checks of whether a connected login has ended. The wall clock can jump in between.
+const END_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
 const MINUTE_MS: i64 = 60_000;
 
 /// This node's copy of the certificate records, and the open links that depend on them.
@@ -49,8 +54,8 @@ pub struct CertificateRegistry {
     wake: Notify,
     /// Signalled when a table may lack a revocation.
     wake_reconciler: Notify,
-    /// Signalled when an operator has presented a certificate that is near its end.
-    late_use: Notify,
+    /// Signalled when the use of a login has to be recorded.
+    new_use: Notify,
     /// The names of the temporary workers.
     pub(super) temporary: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -67,8 +72,9 @@ struct State {
     /// The admitted links, by link ID.
     links: SortedMap<u64, AdmittedLink>,
     horizon: PruneHorizon,
-    /// The operators' certificates whose late use has yet to be recorded, by name.
-    late_uses: SortedMap<NodeId, Arc<Certificate>>,
+    adoptions: Adoptions,
+    /// The logins whose late use or adoption has yet to be recorded, by name.
+    unrecorded_uses: SortedMap<NodeId, Arc<Certificate>>,
 }
 
 impl State {
@@ -78,7 +84,10 @@ impl State {
         {
             return Err(InvalidReason::Revoked);
         }
-        validate(self.records.get(certificate.name.as_str()), certificate, now)
+
+        let record = self.records.get(certificate.name.as_str());
+        validate(record, certificate, now)?;
+        if record.is_none() { self.adoptions.validate(certificate) } else { Ok(()) }
     }
 
     fn set(&mut self, name: &str, record: Option<Record>) {
@@ -129,7 +138,7 @@ impl CertificateRegistry {
             state: Mutex::default(),
             wake: Notify::new(),
             wake_reconciler: Notify::new(),
-            late_use: Notify::new(),
+            new_use: Notify::new(),
             temporary: watch::Sender::default(),
         })
     }
@@ -162,7 +171,7 @@ impl CertificateRegistry {
     }
 
     /// Checks that a certificate is currently valid.
-    pub(super) fn check(&self, certificate: &Certificate) -> Result<(), InvalidReason> {
+    pub(crate) fn check(&self, certificate: &Certificate) -> Result<(), InvalidReason> {
         let (now, is_certain) = self.time();
         self.state().validate(certificate, is_certain.then_some(now))
     }
@@ -239,23 +248,56 @@ impl CertificateRegistry {
             self.wake.notify_one();
         }
         if let Some(certificate) = certificate
-            && self
-                .record(certificate.name.as_str())
-                .is_some_and(|it| it.is_late_use(&certificate, self.time().0))
+            && (self.is_late_use(&certificate) || self.needs_adoption(&certificate))
         {
-            self.state().late_uses.insert(certificate.name.clone(), certificate);
-            self.late_use.notify_one();
+            self.state().unrecorded_uses.insert(certificate.name.clone(), certificate);
+            self.new_use.notify_one();
         }
         Ok(Some(registration))
     }
 
-    /// Waits until an operator has presented a certificate that is near its end, and returns that.
-    pub(super) async fn next_late_use(&self) -> Arc<Certificate> {
+    fn is_late_use(&self, certificate: &Certificate) -> bool {
+        self.record(certificate.name.as_str()).is_some_and(|it| it.is_late_use(certificate, self.time().0))
+    }
+
+    pub(super) fn needs_adoption(&self, certificate: &Certificate) -> bool {
+        let state = self.state();
+        !state.records.contains_key(certificate.name.as_str()) && state.adoptions.is_due(certificate)
+    }
+
+    pub(super) fn apply_adoption(&self, name: &str, value: Option<&Bytes>) {
+        self.state().adoptions.apply(name, value);
+        self.close_invalid(|_| true);
+    }
+
+    /// Closes an operator's link once its login has expired and does not renew itself. Never returns for another link.
+    pub(crate) async fn close_when_ended(&self, link: &Link) {
+        let Some(presented) = link.passport() else { return pending().await };
+
         loop {
-            let next = self.state().late_uses.pop_first();
+            // Another connection may have renewed the login since this one presented it.
+            let record = self.record(presented.name.as_str()).filter(|it| it.is_renewed_by(presented));
+            let renews = record.as_ref().is_some_and(|it| it.terms.renewal == Renewal::Allowed);
+            let renewed_until = record.and_then(|it| it.certificate).map_or(0, |it| it.until_unix_ms);
+
+            let (now, is_certain) = self.time();
+            let remaining =
+                Duration::from_millis(presented.until_unix_ms.max(renewed_until).saturating_sub(now));
+            if remaining.is_zero() && is_certain && !renews {
+                return close(link, InvalidReason::Expired.explain(presented));
+            }
+            sleep(if remaining.is_zero() { END_CHECK_INTERVAL } else { remaining.min(END_CHECK_INTERVAL) })
+                .await;
+        }
+    }
+
+    /// Waits until an operator has presented a login whose use has to be recorded, and returns that.
+    pub(super) async fn next_unrecorded_use(&self) -> Arc<Certificate> {
+        loop {
+            let next = self.state().unrecorded_uses.pop_first();
             match next {
                 Some((_, certificate)) => return certificate,
-                None => self.late_use.notified().await,
+                None => self.new_use.notified().await,
             }
         }
     }
@@ -345,6 +387,18 @@ impl CertificateRegistry {
         self.state().records.clone()
     }
 
+    /// Like [`records`](Self::records), with the adopted logins that have no record and have not expired.
+    pub(super) fn records_with_adopted(&self) -> SortedMap<String, Record> {
+        let (now, _) = self.time();
+        let state = self.state();
+
+        let mut records = state.records.clone();
+        for (name, login) in state.adoptions.logins.iter().filter(|(_, login)| login.until_unix_ms > now) {
+            records.entry(name.clone()).or_insert_with(|| Record::new(login.clone()));
+        }
+        records
+    }
+
     /// Returns the number of records other than revocations, and the names of those that have expired.
     pub(super) fn usage(&self) -> (usize, Vec<String>) {
         let ((now, is_certain), state) = (self.time(), self.state());
@@ -392,7 +446,7 @@ impl CertificateRegistry {
 
     /// Closes the links whose certificates were revoked or replaced. Also closes the link of a worker that
     /// used the shared worker key, if a certificate now exists for its name. A link stays open if its
-    /// certificate has merely expired, or if its invitation has since been used.
+    /// invitation has since been used. [`close_when_ended`](Self::close_when_ended) handles expiry.
     fn close_invalid(&self, is_named: impl Fn(&str) -> bool) {
         let mut invalid = Vec::new();
         {
@@ -404,9 +458,11 @@ impl CertificateRegistry {
                 let record = state.records.get(name.as_str());
                 let why = match &admitted.certificate {
                     Some(certificate) => match state.validate(certificate, None) {
-                        Err(why @ (InvalidReason::Revoked | InvalidReason::Replaced)) => {
-                            Some(why.explain(certificate))
-                        }
+                        Err(
+                            why @ (InvalidReason::Revoked
+                            | InvalidReason::Replaced
+                            | InvalidReason::NotRestored),
+                        ) => Some(why.explain(certificate)),
                         Ok(())
                         | Err(InvalidReason::Used | InvalidReason::Expired | InvalidReason::Forgotten) => {
                             None

@@ -139,22 +139,27 @@ impl Certificates {
         }
     }
 
-    /// Records the late uses of logins, until the node stops. The node detects them when a certificate is presented. It
-    /// cannot rely on renewal requests, because a client that cannot renew its login sends none.
-    pub(crate) async fn record_late_uses(self) {
+    /// Records the late uses of logins, and adopts those without a record, until the node stops. The node detects both when
+    /// a certificate is presented. It cannot rely on renewal requests, because a client that cannot renew its login sends none.
+    pub(crate) async fn record_uses(self) {
         loop {
-            let presented = self.registry.next_late_use().await;
+            let presented = self.registry.next_unrecorded_use().await;
             let name = presented.name.as_str();
             let write = || {
-                let (record, revision) = self.current(name);
-                let mut write = Write::new();
-                if let Some(mut record) =
-                    record.filter(|it| it.is_late_use(&presented, self.registry.time().0))
-                {
-                    record.terms.is_used_late = true;
-                    write =
-                        write.if_revision(PASSPORTS, name, revision).put(PASSPORTS, name, record.encode());
-                }
+                let write = match self.current(name) {
+                    (Some(mut record), revision)
+                        if record.is_late_use(&presented, self.registry.time().0) =>
+                    {
+                        record.terms.is_used_late = true;
+                        Write::new().if_revision(PASSPORTS, name, revision).put(
+                            PASSPORTS,
+                            name,
+                            record.encode(),
+                        )
+                    }
+                    _ if self.registry.needs_adoption(&presented) => self.adopt(&presented),
+                    _ => Write::new(),
+                };
                 Ok::<_, CertificateChangeError>((write, ()))
             };
 

@@ -62,7 +62,8 @@ pub(in crate::api) async fn definition(
         let Ok(Some(DefinitionText(text))) = spec.fields.get() else {
             return Err(ApiError::failed(format!(
                 "{name} has no stored definition: no batch file can express it, it is too long, or it comes from `phalanx submit`, Python calls, a \
-                 job class or a version before 0.1.15; `describe` shows its settings"
+                 job class or a version before 0.1.15. A colleague's definition is also hidden if it sets environment \
+                 variables. `describe` shows its settings"
             )));
         };
         definition.file += &text;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::{JobOwnership, check_version};
 use crate::api::{ApiOperation, Context, Spec, Text};
 use crate::forms::{ApiError, Size, file_of, is_redacted, job_of};
+use crate::job_environment::hide_environment;
 
 /// The size limit of a job file. The cluster would reject a larger job anyway.
 pub const FILE_BYTES_MAX: usize = 64 << 10;
@@ -81,12 +82,16 @@ impl ApiOperation for ShowJob {
     async fn run(self, cx: &Context) -> Result<JobDefinition, ApiError> {
         let spec = cx.job(self.name.0).await?.spec;
         let file = file_of(&spec);
+
+        // If hiding the environment changes nothing, the node has hidden it already.
+        let mut hidden = spec.clone();
+        let lacks_values = hide_environment(&mut hidden) && hidden == spec;
         Ok(JobDefinition {
             name: spec.name.to_string(),
             class: format!("{}/{}", spec.class.name, spec.class.version),
             ownership: (&spec).into(),
             file: file.text,
-            complete: file.is_whole,
+            complete: file.is_whole && !lacks_values,
             hidden: is_redacted(&spec),
         })
     }

@@ -44,7 +44,8 @@ impl ApiOperation for GetJobHistory {
     type Response = Vec<JobHistoryEntry>;
 
     async fn run(self, cx: &Context) -> Result<Vec<JobHistoryEntry>, ApiError> {
-        let (control, caller) = cx.control_and_caller()?;
+        let service = cx.in_node()?;
+        let control = service.control()?;
         let versions = control.jobs().history(&self.name);
         if versions.is_empty() {
             return Err(not_found(&self.name));
@@ -52,7 +53,8 @@ impl ApiOperation for GetJobHistory {
         let entries = versions.iter().enumerate().map(|(index, version)| {
             let previous = versions.get(index + 1).map(|previous| &previous.spec);
             let mut spec = version.spec.clone();
-            caller.redact_spec(&mut spec);
+            service.caller.redact_spec(&mut spec);
+            service.hide_private_environment(&mut spec);
             let reverted = version.revert_reason.as_ref().map(|_| "reverted");
             JobHistoryEntry {
                 version: spec.version,

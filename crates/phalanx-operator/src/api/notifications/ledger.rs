@@ -25,7 +25,8 @@ const REPORTED_MAX: usize = 2_048;
 const LINE_BYTES_MAX: usize = 900;
 
 const MINUTE_MS: u64 = 60_000;
-const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The interval at which the sender renews its claim.
 const RENEWAL_MS: u64 = 2 * MINUTE_MS;
@@ -119,6 +120,12 @@ pub(super) fn causes(mut findings: Vec<FindingView>) -> Vec<FindingView> {
     findings
 }
 
+/// Returns the schedule and the hour of a run that has failed. The failure of a retry has neither.
+fn failing_hour(end: &BatchEnd) -> Option<(&str, u64)> {
+    let is_first_failure = end.outcome == "failed" && end.round == 0;
+    is_first_failure.then_some((end.schedule.as_deref()?, end.unix_ms / HOUR_MS))
+}
+
 impl Ledger {
     /// Creates a ledger. The batches in `ends` have ended before the ledger existed, and cause no notices.
     pub(super) fn new(sender: NodeId, now_ms: u64, ends: &[BatchEnd]) -> Self {
@@ -200,11 +207,18 @@ impl Ledger {
         self.pending.retain(|pending| pending.message.id != id);
     }
 
+    /// Adds a notice for each new end. The failed runs of a schedule give at most one in each hour.
     pub(super) fn add_ends(&mut self, ends: &[BatchEnd]) {
         let earlier = std::mem::take(&mut self.ended);
+        let is_handled = |end: &&BatchEnd| earlier.get(&end.id.0) == Some(&end.round);
+        let mut reported_hours = BTreeSet::from_iter(ends.iter().filter(is_handled).filter_map(failing_hour));
+
         for end in ends.iter().filter(|end| end.is_notified) {
-            if earlier.get(&end.id.0) == Some(&end.round) || self.add(Message::of_end(end)) {
+            let hour = failing_hour(end);
+            let is_repeated = hour.is_some_and(|hour| reported_hours.contains(&hour));
+            if is_handled(&end) || is_repeated || self.add(Message::of_end(end)) {
                 self.ended.insert(end.id.0, end.round);
+                reported_hours.extend(hour);
             }
         }
     }
@@ -306,7 +320,21 @@ mod tests {
             items: 2,
             failed: 1,
             is_notified: true,
+            unix_ms: 0,
+            schedule: None,
         }
+    }
+
+    #[test]
+    fn failing_schedule_gives_one_notice_in_each_hour() {
+        let mut ledger = Ledger::new(node("a"), 0, &[]);
+        let run =
+            |id| BatchEnd { schedule: Some("night".into()), unix_ms: id * 20 * MINUTE_MS, ..failure(id, 0) };
+
+        for id in 1..7 {
+            ledger.add_ends(&[run(id - 1), run(id)]);
+        }
+        assert_eq!(deliver(&mut ledger), [0, 3, 6].map(|id| format!("batch-failed night  {id}")));
     }
 
     fn deliver(ledger: &mut Ledger) -> Vec<String> {

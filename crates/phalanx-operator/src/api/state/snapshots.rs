@@ -25,6 +25,7 @@ use crate::forms::{ApiError, Code, time};
 /// schedule fires again, and neither usage nor a feature in use is forgotten.
 const KEPT: &[&str] = &[
     "core/passports/",
+    "core/adopted-logins/",
     "core/revocations/",
     "core/credentials/",
     "core/machines/",
@@ -226,7 +227,10 @@ impl ApiOperation for RestoreSnapshot {
             live: LIVE.iter().map(|(prefix, _)| (*prefix).to_owned()).collect(),
         };
         let existing = schedule_names(cx.control()?).await;
+        let existing_logins = logins(cx.control()?);
         let (info, revision) = consensus.finish_restore(parse_cursor(&self.cursor)?, rules).await?;
+        report_logins(cx, &existing_logins).await?;
+
         let restored: Vec<String> =
             schedule_names(cx.control()?).await.difference(&existing).cloned().collect();
         if !restored.is_empty() && !self.has_files {
@@ -253,6 +257,32 @@ impl ApiOperation for RestoreSnapshot {
         }
         Ok(RestoredSnapshot { snapshot: info.into(), revision })
     }
+}
+
+/// Returns the name and role of each login that has not been revoked.
+fn logins(control: &Control) -> SortedSet<String> {
+    let unrevoked = control.certificates().list().into_iter().filter(|it| !it.is_revoked);
+    unrevoked.filter_map(|it| Some(format!("{} ({})", it.name, it.passport?.rights?.right()))).collect()
+}
+
+/// Ends the logins that a restore has left without a record, and names those that it has brought back.
+async fn report_logins(cx: &Context, existing: &SortedSet<String>) -> Result<(), ApiError> {
+    let control = cx.control()?;
+    if let Err(error) = control.certificates().note_restore().await {
+        cx.warn(format!(
+            "logins that are newer than the snapshot stay valid, and are listed once they are used: {error}"
+        ));
+    }
+
+    let restored = Vec::from_iter(logins(control).difference(existing).cloned());
+    if !restored.is_empty() {
+        cx.warn(format!(
+            "restored these logins as the snapshot has them; repeat each later `phalanx revoke`, `invite operator` or \
+             `renew --never` for them: {}",
+            restored.join(", ")
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the names of the schedules in the local replica, or none if it cannot be read.
