@@ -4,9 +4,8 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use phalanx_base::sorted::SortedMap;
-use phalanx_topics::{Correction, Delivery, Exchange, Filter, Message, Now, Qos, SubscriberId, TopicName};
+use phalanx_topics::{Correction, Delivery, Exchange, Message, Now, Qos, SubscriberId, TopicName};
 
 use super::Clients;
 
@@ -74,7 +73,7 @@ impl Clients {
     pub(super) fn correct_merged(
         &mut self,
         now: Now,
-        exchange: &Exchange,
+        exchange: &mut Exchange,
         subscriber: SubscriberId,
         position: u64,
     ) {
@@ -84,10 +83,10 @@ impl Clients {
             retained.map(|delivery| (delivery.message.topic.clone(), delivery.clone())).collect();
 
         for (topic, merged) in last {
-            let Ok(filter) = Filter::new(topic.as_str()) else { continue };
-            let removal = || Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) });
-            let message = exchange.next_retained(now, &filter, None).unwrap_or_else(removal);
+            // This node may not have the latest value yet, even if its other subscribers have received it.
+            exchange.forget_delivered(&topic);
 
+            let message = exchange.current_retained(now, topic);
             if message.payload != merged.message.payload {
                 self.accept(now, Delivery { message, retain: true, ..merged });
             }

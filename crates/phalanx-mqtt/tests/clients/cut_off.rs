@@ -226,6 +226,30 @@ fn withdrawn_message_is_not_logged_when_the_quorum_returns() {
 }
 
 #[test]
+fn withdrawn_retained_message_is_logged_unless_it_was_replaced() {
+    for (replacement, expected) in [(None, "old"), (Some("new"), "new")] {
+        let mut world = World::new(1);
+        let reader = world.subscriber(0, persistent("reader"), "valve", Qos::AtLeastOnce);
+        let (sender, _) = world.join(0, transient("sender"));
+
+        world.node(0).send(sender, retain("valve", "old"));
+        world.follow(0);
+        world.tick(3_000);
+        world.node(0).lose(sender);
+        world.tick(0);
+        world.fail(0);
+        world.advance_secs(1);
+
+        if let Some(payload) = replacement {
+            let (sender, _) = world.join(0, transient("sender"));
+            world.exchange(0, sender, retain("valve", payload));
+        }
+        world.advance_secs(5);
+        assert_eq!(world.node(0).texts(reader), [expected]);
+    }
+}
+
+#[test]
 fn strict_node_serves_no_client_without_a_quorum_whatever_gossip_shows() {
     // Whether the node lacks its quorum, whether it sees a majority, and how many seconds have passed.
     for (lacks_quorum, has_majority, seconds, is_served) in

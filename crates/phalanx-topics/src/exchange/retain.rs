@@ -1,5 +1,7 @@
 //! The exchange's writes of retained messages, and their confirmation by the other control nodes.
 
+use std::sync::Arc;
+
 use super::{Exchange, PublishError, Receipt, settle};
 use crate::message::{Message, Qos};
 use crate::now::Now;
@@ -67,6 +69,24 @@ impl Exchange {
     /// with another.
     pub fn poll_backfill(&mut self, now: Now) -> Option<Correction> {
         self.retained.poll_backfill(now)
+    }
+
+    /// Returns a topic's retained message, or an empty one if it has none.
+    #[must_use]
+    pub fn current_retained(&self, now: Now, topic: TopicName) -> Arc<Message> {
+        self.retained.current(now, topic)
+    }
+
+    /// Returns whether this node has synced its retained messages with every live node.
+    #[must_use]
+    pub fn has_synced_retained(&self) -> bool {
+        self.retained.has_synced()
+    }
+
+    /// Notes that the local subscribers of a topic may have different retained values, so that
+    /// [`poll_backfill`](Self::poll_backfill) reports the next one that a sync brings.
+    pub fn forget_delivered(&mut self, topic: &TopicName) {
+        self.retained.forget_delivered(topic);
     }
 
     /// Returns the next retained message that a will from another node has replaced.

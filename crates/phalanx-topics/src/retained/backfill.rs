@@ -121,6 +121,10 @@ impl Backfill {
         }
     }
 
+    pub(super) fn forget_delivered(&mut self, topic: &TopicName) {
+        self.delivered.remove(topic);
+    }
+
     fn expects_replay(&self, now: Instant) -> bool {
         self.replay_until.is_some_and(|until| now < until)
     }

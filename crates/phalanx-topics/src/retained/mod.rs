@@ -347,11 +347,25 @@ impl Retained {
     }
 
     pub(crate) fn poll_backfill(&mut self, now: Now) -> Option<Correction> {
-        self.backfill.poll(now.at, |topic| {
-            let stored = self.entries.get(&key_of(&self.table, &topic)).map(|entry| entry.message.clone());
-            let current = stored.filter(|message| message.expires_at.is_none_or(|at| at > now.at));
-            current.unwrap_or_else(|| Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) }))
-        })
+        let mut backfill = std::mem::take(&mut self.backfill);
+        let correction = backfill.poll(now.at, |topic| self.current(now, topic));
+        self.backfill = backfill;
+        correction
+    }
+
+    /// Returns a topic's retained message, or an empty one.
+    pub(crate) fn current(&self, now: Now, topic: TopicName) -> Arc<Message> {
+        let stored = self.entries.get(&key_of(&self.table, &topic)).map(|entry| entry.message.clone());
+        let current = stored.filter(|message| message.expires_at.is_none_or(|at| at > now.at));
+        current.unwrap_or_else(|| Arc::new(Message { retain: true, ..Message::new(topic, Bytes::new()) }))
+    }
+
+    pub(crate) fn has_synced(&self) -> bool {
+        self.peers.keys().all(|node| self.metadata.has_synced_with(node))
+    }
+
+    pub(crate) fn forget_delivered(&mut self, topic: &TopicName) {
+        self.backfill.forget_delivered(topic);
     }
 
     /// Returns the next replication message for a node. The protocol tolerates its loss.

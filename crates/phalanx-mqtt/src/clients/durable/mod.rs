@@ -26,7 +26,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use phalanx_base::sorted::{SharedSort, SortedMap, SortedSet};
 use phalanx_base::{Boot, planted};
-use phalanx_topics::{Exchange, Message, Now, Qos, Receipt, SubscriberId, Subscription};
+use phalanx_topics::{Exchange, Message, Now, Qos, Receipt, SubscriberId, Subscription, TopicName};
 
 pub(super) use self::connected::DurableState;
 use self::ledger::{Ledger, Session};
@@ -131,6 +131,9 @@ pub(super) struct Durable {
     schedule: Schedule,
     appends: VecDeque<Append>,
     append_bytes: usize,
+    /// The last withdrawn message with the retain flag on each topic, and when to decide whether to log them.
+    withdrawn_retained: SortedMap<TopicName, Append>,
+    withdrawn_due: Option<Instant>,
     /// The epochs and packet IDs of the QoS 2 messages in `appends`. A record gets such an ID only with the
     /// message, or a resent message would be discarded as a duplicate of one that was never logged.
     unlogged: SortedSet<(u64, u16)>,
@@ -255,6 +258,8 @@ impl Clients {
             schedule: Schedule::default(),
             appends: VecDeque::new(),
             append_bytes: 0,
+            withdrawn_retained: SortedMap::new(),
+            withdrawn_due: None,
             unlogged: SortedSet::new(),
             trim_at: None,
             offline: share::OfflineQueues::default(),
@@ -288,6 +293,9 @@ impl Clients {
             durable.pending_since = None;
         }
         let is_backlog = !durable.mode.is_current || durable.mode.is_behind;
+        if durable.has_lost_lease(now) {
+            durable.postpone_withdrawn_retained(now);
+        }
         durable.mode = mode;
         self.quarantine.note_lease(now, mode.lease);
         durable.groups.apply(now, &entries, is_backlog);

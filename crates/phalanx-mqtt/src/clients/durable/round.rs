@@ -42,6 +42,9 @@ const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// How long transactions leave out the changes that need space, after one has exceeded the quota.
 const OVER_QUOTA_DELAY: Duration = Duration::from_secs(1);
 
+/// How long after an outage the retained messages of the other nodes are expected to have arrived.
+const RETAINED_SYNC_TIME: Duration = Duration::from_secs(3);
+
 const GROUP_FULL: &str = "dropped the oldest stored messages of a shared subscription; add members to it";
 
 /// A published message that waits to be logged.
@@ -115,7 +118,7 @@ impl Durable {
         }
         let sessions = self.schedule.next_timer().into_iter().chain(self.groups.schedule.next_timer()).min();
         let sessions = sessions.filter(|_| self.restriction() <= 1);
-        let timers = [sessions, self.trim_at, self.over_quota.map(|(_, until)| until)];
+        let timers = [sessions, self.trim_at, self.withdrawn_due, self.over_quota.map(|(_, until)| until)];
         self.retry_at.or(timers.into_iter().flatten().min())
     }
 
@@ -279,6 +282,42 @@ impl Durable {
         self.failures = self.failures.saturating_add(1);
     }
 
+    /// Leaves a message out of the log. If it is a retained one, it may be logged later.
+    fn withdraw(&mut self, now: Now, exchange: &mut Exchange, append: Append) {
+        self.release(exchange, &append);
+
+        if append.message.retain && append.group.is_none() {
+            let append = Append { receipt: None, known_groups: None, ..append };
+            self.withdrawn_retained.insert(append.message.topic.clone(), append);
+            self.postpone_withdrawn_retained(now);
+        }
+    }
+
+    pub(super) fn postpone_withdrawn_retained(&mut self, now: Now) {
+        self.withdrawn_due = (!self.withdrawn_retained.is_empty()).then_some(now.at + RETAINED_SYNC_TIME);
+    }
+
+    /// Queues the withdrawn messages that are still retained after the node has caught up. Their publishers have sent
+    /// nothing newer, and durable sessions would otherwise keep the topics' earlier values.
+    fn queue_withdrawn_retained(&mut self, now: Now, exchange: &Exchange) {
+        if self.withdrawn_due.is_none_or(|due| now.at < due) {
+            return;
+        }
+        if self.has_lost_lease(now) || !self.has_majority || !exchange.has_synced_retained() {
+            return self.postpone_withdrawn_retained(now);
+        }
+
+        self.withdrawn_due = None;
+        for (topic, append) in std::mem::take(&mut self.withdrawn_retained) {
+            let is_current = exchange.current_retained(now, topic).payload == append.message.payload;
+            if is_current && !self.has_logged(&append.message) {
+                self.append_bytes += append.message.bytes();
+                // Any queued message on the topic is newer.
+                self.appends.push_front(append);
+            }
+        }
+    }
+
     /// Lets the publisher of a message be acknowledged.
     fn release(&mut self, exchange: &mut Exchange, append: &Append) {
         self.append_bytes -= append.message.bytes();
@@ -317,6 +356,8 @@ impl Clients {
         let durable = self.durable.as_deref_mut().filter(|durable| durable.round.is_none())?;
         durable.retry_at = None;
         durable.over_quota.take_if(|(_, until)| *until <= now.at);
+        durable.queue_withdrawn_retained(now, exchange);
+
         let restriction = durable.restriction();
         let expected = if restriction <= 1 { durable.ledger.expected.len() } else { 0 };
         let mut round = Round { is_partial: restriction > 0, expected, ..Round::default() };
@@ -467,7 +508,7 @@ impl Clients {
         {
             if append.is_withdrawn(exchange) {
                 let Some(durable) = self.durable.as_deref_mut() else { return };
-                durable.release(exchange, &append);
+                durable.withdraw(now, exchange, append);
                 continue;
             }
 
