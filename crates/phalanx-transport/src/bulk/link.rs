@@ -31,6 +31,9 @@ const ROUND_TRIPS: u32 = 6;
 /// How long bulk streams stay on the link after a bulk connection could not be established, or has stalled.
 /// Firewalls rarely change, and each attempt delays one transfer.
 const RETRY_BACKOFF: Duration = Duration::from_secs(300);
+/// The first such delay on a link over TCP, which doubles with each further failure. Behind a load balancer, a dial
+/// also fails while another node restarts.
+const TCP_RETRY_BACKOFF_MIN: Duration = Duration::from_secs(5);
 /// The maximum number of bulk connections per link, counting those about to close. Further ones are rejected.
 const CONNECTIONS_MAX: usize = 4;
 /// The number of bulk connections from which new streams share one with a large transfer. It is below
@@ -73,6 +76,8 @@ pub(super) struct State {
     /// The bulk connections being served, oldest first, including those about to close.
     connections: Vec<Arc<MuxCarrier>>,
     attempt: Attempt,
+    /// The number of attempts that have failed in a row.
+    failures: u32,
     /// When a bulk connection last timed out.
     stalled_at: Option<Instant>,
     /// Streams received on bulk connections and not yet accepted. Bounded by the number of streams that the
@@ -232,12 +237,17 @@ impl BulkSlot {
         }
     }
 
-    /// Ends the current connection attempt. If it produced no connection, the next attempt waits for
+    /// Ends the current connection attempt. If it produced no connection, the next attempt waits for up to
     /// [`RETRY_BACKOFF`].
     pub(super) fn finish_attempt(&self) {
         let mut state = self.state();
         if state.attempt == Attempt::InFlight {
-            state.attempt = Attempt::NotBefore(Instant::now() + RETRY_BACKOFF);
+            let backoff = match self.kind {
+                LinkKind::Quic => RETRY_BACKOFF,
+                LinkKind::Tcp => RETRY_BACKOFF.min(TCP_RETRY_BACKOFF_MIN * (1 << state.failures.min(8))),
+            };
+            state.attempt = Attempt::NotBefore(Instant::now() + backoff);
+            state.failures += 1;
         }
         drop(state);
         self.attempt_finished.notify_waiters();
@@ -256,6 +266,7 @@ impl BulkSlot {
         }
         state.connections.push(mux.clone());
         state.attempt = Attempt::None;
+        state.failures = 0;
         drop(state);
         self.attempt_finished.notify_waiters();
         Some(serve(link, mux))

@@ -27,7 +27,7 @@
 //!
 //! If no bulk connection can be established, bulk streams use the link itself. This happens when a firewall
 //! allows only UDP, a proxy allows no further connection, the peer does not listen, or an older peer refuses
-//! the signal stream. The failure is remembered for a few minutes, and so is a bulk connection that has timed out.
+//! the signal stream. The failure is remembered for up to a few minutes, and so is a bulk connection that has timed out.
 
 mod link;
 mod negotiation;

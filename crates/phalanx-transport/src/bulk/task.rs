@@ -47,6 +47,7 @@ pub(super) fn serve(
         let idle_max = IDLE_MAX + CLOSE_GRACE;
 
         loop {
+            let idle_for = mux.idle_since().map_or(Duration::ZERO, |since| since.elapsed());
             tokio::select! {
                 biased;
                 arrived = mux.next_incoming() => match arrived {
@@ -69,7 +70,7 @@ pub(super) fn serve(
                     }
                 },
                 () = &mut link_ended => break,
-                () = sleep(idle_max) => {
+                () = sleep(idle_max.saturating_sub(idle_for)) => {
                     if mux.idle_since().is_some_and(|since| since.elapsed() >= idle_max) {
                         return;
                     }
