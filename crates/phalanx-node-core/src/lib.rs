@@ -61,7 +61,7 @@ pub mod internal {
     pub use crate::runtime::timer::{Alarm, until};
     pub use crate::service::{Reservation, Service, ServiceError, StopPhase};
     pub use crate::setup::{ListenAddress, NodeContext, Setup};
-    pub use crate::shared_limit::{Claimant, Share, SharedBudget, SharedLimit};
+    pub use crate::shared_limit::{Claimant, Share, SharedBudget, SharedLimit, open_files_max};
     pub use crate::{builtin_class, metric_definitions};
     pub use phalanx_adapters::internal::{Trust, stream};
     pub use phalanx_transport::{ByteStream, Seams, Ticket, TicketDialler, TicketListener};

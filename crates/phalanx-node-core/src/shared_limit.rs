@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use phalanx_base::sorted::SortedMap;
+use phalanx_transport::{OperatorRole, Permissions};
 
 use crate::metrics::Families;
 
@@ -16,6 +17,24 @@ pub enum Claimant {
     User,
     /// An admin, who must be able to act when users have taken everything that they may.
     Admin,
+}
+
+impl Claimant {
+    /// Returns the standing of an operator with these permissions.
+    #[must_use]
+    pub fn of(permissions: &Permissions) -> Self {
+        if permissions.right() == OperatorRole::Admin { Self::Admin } else { Self::User }
+    }
+}
+
+/// Returns the process's limit on open files, which its connections of all kinds share.
+#[must_use]
+pub fn open_files_max() -> u64 {
+    #[cfg(unix)]
+    if let Some(files) = rustix::process::getrlimit(rustix::process::Resource::Nofile).current {
+        return files;
+    }
+    u64::MAX
 }
 
 /// A limit at which the largest user is refused first.

@@ -1,6 +1,7 @@
 //! The identity of an operator, and the authorization of each request and call.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use phalanx::{Certificate, CertificateKind, JobSpec, OperatorRole, Permissions};
@@ -29,6 +30,8 @@ pub(crate) struct Caller {
     pub(crate) user: Option<String>,
     /// For a token, the permissions of its name's login, which may exceed the token's.
     pub(crate) login_permissions: Option<Permissions>,
+    /// The remaining time of the name's login, if that is meant to end.
+    pub(crate) login_lifetime: Option<Duration>,
     from: String,
     certificate: Option<Arc<Certificate>>,
     token: Option<Box<phalanx::OperatorToken>>,
@@ -49,6 +52,7 @@ impl Caller {
             who,
             user: None,
             login_permissions: None,
+            login_lifetime: None,
             from,
             certificate: None,
             token: None,
@@ -177,10 +181,12 @@ impl Caller {
         Err(ApiError::failed(message))
     }
 
-    /// Returns the flags of an invitation that keeps the caller's permissions, and adds `role` and `class`.
+    /// Returns the flags of an invitation that keeps the caller's permissions and the end of its login, and adds `role` and `class`.
     pub(crate) fn invitation_flags(&self, role: OperatorRole, class: Option<&str>) -> Option<String> {
         let current = self.login_permissions.as_ref().or(self.permissions())?;
-        Some(permission_flags(&current.extended(role, class)))
+        let lifetime =
+            self.login_lifetime.map(|time| format!(" --lifetime {}m", time.as_secs().div_ceil(60).max(1)));
+        Some(permission_flags(&current.extended(role, class)) + &lifetime.unwrap_or_default())
     }
 
     /// Returns the error for a missing permission. A new login replaces the old one, so the advised invitation also
@@ -191,7 +197,15 @@ impl Caller {
             denied = denied.with_invitation_flags(flags);
         }
 
-        let next_step = if self.token.is_some() { ", and you then need a new token" } else { "" };
+        let login_suffices =
+            self.login_permissions.as_ref().is_some_and(|it| it.extended(required, class) == *it);
+        let next_step = match (&self.token, login_suffices) {
+            (None, _) => "",
+            (Some(_), false) => ", and you then need a new token",
+            (Some(_), true) => {
+                ", but your login has it already, so create a token without --role and --classes instead"
+            }
+        };
         ApiError::new(Code::Denied, format!("{denied}{next_step}"))
     }
 

@@ -83,6 +83,7 @@ impl Door {
     pub(crate) fn service(&self, mut caller: Caller) -> Service {
         if let Operated::Control(control) = &self.node {
             caller.user = Some(control.certificates().user_of(caller.login_name()));
+            caller.login_lifetime = control.certificates().remaining_lifetime(caller.login_name());
             if caller.token().is_some() {
                 caller.login_permissions = control.certificates().permissions_since(caller.login_name(), 0);
             }

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use phalanx::OperatorListener;
-use phalanx_node::internal::RefusedLogin;
-use rustix::process::{Resource, getrlimit};
+use phalanx_node::internal::{RefusedLogin, open_files_max};
 use tokio::net::UnixStream;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -93,11 +92,6 @@ impl Server {
     }
 }
 
-/// Returns the limit of operator connections. Those on the socket must leave file descriptors for the node's own work.
-fn connection_limit() -> u64 {
-    getrlimit(Resource::Nofile).current.map_or(CONNECTIONS_MAX, |files| CONNECTIONS_MAX.min(files / 2))
-}
-
 impl Door {
     async fn listen(self, socket: Option<Socket>) {
         // Accept certificate holders too, because `admit` checks the permissions for each request.
@@ -150,7 +144,9 @@ impl Door {
     async fn spawn_connection(&self, mut channel: Channel, connections: &mut JoinSet<()>) {
         let service = self.service(Caller::from_channel(&channel));
         let user = service.caller.owner().to_owned();
-        let limit = connection_limit();
+
+        // Each connection on the socket takes a file descriptor.
+        let limit = CONNECTIONS_MAX.min(open_files_max() / 4);
         let budget = self.node().operator_counts().budget("operator-connections", limit);
 
         if let Some(share) = budget.take(&user, service.caller.claimant(), 1) {

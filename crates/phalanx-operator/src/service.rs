@@ -17,8 +17,7 @@ use crate::job_environment::hide_environment;
 use crate::message::RequestV2;
 use crate::mqtt::MqttRequest;
 use crate::permissions::{
-    ADMIN, READ, Requirement, changed_task, forwarded_request, gateway_requirement, is_optional,
-    removed_data, removed_set,
+    ADMIN, DataRemoval, READ, Requirement, changed_task, forwarded_request, gateway_requirement, is_optional,
 };
 use crate::quorum::RecordAccess;
 
@@ -117,21 +116,18 @@ impl Service {
         }
     }
 
-    /// Refuses to remove a data set that has the files of another user's batch, if the cluster enforces ownership.
-    fn check_set_removal(&self, call: &GatewayUse<'_>) -> Result<(), ApiError> {
-        let Some(set) = removed_set(call) else { return Ok(()) };
+    /// Refuses a call that can delete the files of another user's batch from a data set, if the cluster enforces ownership.
+    pub(crate) fn check_data_removal(&self, removal: &DataRemoval) -> Result<(), ApiError> {
+        let Some(set) = removal.affected_set() else { return Ok(()) };
         if !self.is_limited_to_own_work() {
             return Ok(());
         }
 
         let control = self.control()?;
-        for (batch, owner) in control.batches_in_data_set(set.as_str()).map_err(ApiError::failed)? {
+        for (work, owner) in control.batches_in_data_set(set.as_str()).map_err(ApiError::failed)? {
             let owner =
                 if self.caller.is_owner(&owner) { owner } else { control.certificates().user_of(&owner) };
-            self.check_owner(
-                Some(owner),
-                &format!("remove data set {set}, which has the files of batch {batch}"),
-            )?;
+            self.check_owner(Some(owner), &format!("{removal}, which has the files of {work}"))?;
         }
         Ok(())
     }
@@ -224,7 +220,9 @@ impl GatewayGuard for Service {
 
     fn begin(&self, worker: &NodeId, call: &GatewayUse<'_>) -> Result<Ended, String> {
         let required = gateway_requirement(call);
-        let authorized = self.caller.check(&required).and_then(|()| self.check_set_removal(call));
+        let check_removal =
+            |()| DataRemoval::of(call).map_or(Ok(()), |removal| self.check_data_removal(&removal));
+        let authorized = self.caller.check(&required).and_then(check_removal);
         if let (Err(failure), true) = (&authorized, is_optional(call)) {
             return Err(failure.message.clone());
         }
@@ -251,8 +249,8 @@ impl GatewayGuard for Service {
 /// Returns the action and object of a call for the audit log.
 fn describe_call(worker: &NodeId, call: &GatewayUse<'_>) -> (&'static str, String) {
     match call {
-        GatewayUse::Request { class, .. } if let Some(removed) = removed_data(call) => {
-            ("call", format!("{worker} {class} remove {removed}"))
+        GatewayUse::Request { class, .. } if let Some(removal) = DataRemoval::of(call) => {
+            ("call", format!("{worker} {class} {removal}"))
         }
         GatewayUse::Request { class, .. } => ("call", format!("{worker} {class}")),
         GatewayUse::Start { class, .. } => ("start_task", format!("{worker} {class}")),

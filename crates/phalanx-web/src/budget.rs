@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use phalanx::{Certificates, OperatorCounts, OperatorRole};
-use phalanx_node::internal::{Claimant, Share, SharedBudget};
+use phalanx::{Certificates, OperatorCounts};
+use phalanx_node::internal::{Claimant, Share, SharedBudget, open_files_max};
 use phalanx_operator::Visitor;
 
 /// The limit of connections that have carried an authenticated request. A browser opens up to six.
@@ -28,7 +28,7 @@ impl Budgets {
     /// Returns the budgets that `counts` reports in its node's metrics.
     pub(crate) fn new(counts: &OperatorCounts, certificates: Option<Certificates>) -> Self {
         Self {
-            connections: counts.budget("http-connections", CONNECTIONS_MAX),
+            connections: counts.budget("http-connections", CONNECTIONS_MAX.min(open_files_max() / 3)),
             streams: counts.budget("http-streams", STREAMS_MAX),
             bodies: counts.budget("http-bodies", BODIES_BYTES_MAX),
             certificates,
@@ -38,8 +38,6 @@ impl Budgets {
     /// Takes `amount` from one of the budgets, or returns `None` if too little is left for this client.
     pub(crate) fn take(&self, budget: &Arc<SharedBudget>, client: &Visitor, amount: u64) -> Option<Share> {
         let user = self.certificates.as_ref().map(|certificates| certificates.user_of(client.name()));
-        let is_admin = client.rights().right() == OperatorRole::Admin;
-        let claimant = if is_admin { Claimant::Admin } else { Claimant::User };
-        budget.take(user.as_deref().unwrap_or(client.name()), claimant, amount)
+        budget.take(user.as_deref().unwrap_or(client.name()), Claimant::of(client.rights()), amount)
     }
 }

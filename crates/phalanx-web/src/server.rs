@@ -11,7 +11,7 @@ use axum::{Extension, Router};
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use phalanx_node::internal::Share;
+use phalanx_node::internal::{Share, open_files_max};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -22,7 +22,7 @@ use crate::tls::{HttpCertificate, Identity};
 
 /// The maximum number of concurrent connections. It exceeds the budget of authenticated ones, so that a further client
 /// can still authenticate.
-const CONNECTIONS_MAX: usize = 1_024;
+const CONNECTIONS_MAX: u64 = 1_024;
 
 /// The timeout for a TLS handshake and for a request's headers, which also limits the idle time between requests.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -102,13 +102,14 @@ impl HttpServer {
     /// new clients wait until another connection closes.
     pub async fn serve(self, router: Router) {
         let mut connections = JoinSet::new();
+        let limit = CONNECTIONS_MAX.min(open_files_max() / 2) as usize;
         loop {
             self.open
                 .send_if_modified(|open| std::mem::replace(open, connections.len()) != connections.len());
             tokio::select! {
                 biased;
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
-                accepted = self.listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                accepted = self.listener.accept(), if connections.len() < limit => match accepted {
                     Ok((stream, address)) => {
                         let tls = self.certificate.as_ref().map(HttpCertificate::current);
                         let peer = Peer { address, tls, share: Arc::default() };

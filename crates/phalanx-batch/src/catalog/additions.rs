@@ -78,6 +78,22 @@ impl Catalog {
         self.edit(id, || self.prepare_add(id, additions)).await
     }
 
+    /// Checks that `claimant` may use more space for a batch's items. A repeated addition needs none.
+    pub(crate) async fn check_addition_space(
+        &self,
+        id: BatchId,
+        addition: &NewItems,
+        claimant: Claimant,
+    ) -> Result<(), BatchError> {
+        let Err(full) = self.check_capacity((&self.get(id)?.root.owner, claimant), 0, FIXED_BYTES) else {
+            return Ok(());
+        };
+
+        self.catch_up().await?;
+        let is_new = addition.items.count() > 0 && self.known_keys(id, vec![addition.key]).await?.is_empty();
+        if is_new { Err(full) } else { Ok(()) }
+    }
+
     async fn prepare_add(&self, id: BatchId, additions: &[NewItems]) -> Edit<Vec<Result<Added, BatchError>>> {
         let stored = self.get(id)?;
         let keys = Vec::from_iter(additions.iter().map(|addition| addition.key));
@@ -171,6 +187,8 @@ impl Catalog {
                 spec.name
             )));
         }
-        self.check_capacity((&stored.root.owner, Claimant::User), 0, FIXED_BYTES)
+
+        // Only the node that has received the request knows its caller, and has applied the lower limit of a user.
+        self.check_capacity((&stored.root.owner, Claimant::Admin), 0, FIXED_BYTES)
     }
 }

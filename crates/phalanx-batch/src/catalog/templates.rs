@@ -79,7 +79,7 @@ impl Catalog {
         template: BatchId,
         run: BatchId,
         (name, tick_ms, tick): (&str, u64, &str),
-        owner: &str,
+        (owner, claimant): (&str, Claimant),
     ) -> Result<Transaction, BatchError> {
         let mut transaction = self.take_name(transaction, run, name, owner).await?;
         let (group, mut total) = (self.group(template)?, 0);
@@ -108,7 +108,7 @@ impl Catalog {
                 &Settings { items: stored.settings.items, bytes, ..started },
             );
         }
-        self.check_capacity((owner, Claimant::User), group.members.len() as u64, total)?;
+        self.check_capacity((owner, claimant), group.members.len() as u64, total)?;
         Ok(transaction)
     }
 }

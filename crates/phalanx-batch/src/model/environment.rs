@@ -16,13 +16,15 @@ impl Spec {
         }
         let Ok(mut command) = postcard::from_bytes::<Command>(&self.template) else { return };
 
-        if let Ok(Some(DefinitionText(text))) = self.fields.get()
-            && command.environment.keys().any(|name| text.contains(name))
-        {
-            self.fields.remove::<DefinitionText>();
-        }
+        let definition =
+            self.fields.get().ok().flatten().map(|DefinitionText(text)| text).unwrap_or_default();
 
-        for value in command.environment.values_mut() {
+        // A value that consists of placeholders, such as a script's `item`, reveals nothing.
+        let has_text = |value: &Word| value.0.iter().any(|piece| matches!(piece, Piece::Text(_)));
+        for (name, value) in command.environment.iter_mut().filter(|(_, value)| has_text(value)) {
+            if definition.contains(name) {
+                self.fields.remove::<DefinitionText>();
+            }
             *value = Word(vec![Piece::Text(HIDDEN_VALUE.into())]);
         }
         self.template = postcard::to_vec(&command).unwrap_or_default().into();

@@ -23,7 +23,7 @@ use phalanx_consensus::{StateEntry, Transaction};
 use phalanx_jobs::internal::SecretRef;
 use phalanx_jobs::items::BatchId;
 use phalanx_node::Certificates;
-use phalanx_node::internal::{ControlContext, Owned, hashed_key};
+use phalanx_node::internal::{Claimant, ControlContext, Owned, hashed_key};
 use tokio::sync::watch;
 
 use crate::catalog::Catalog;
@@ -121,6 +121,15 @@ impl ScheduleService {
 
     fn user(&self, record: &Record) -> String {
         self.0.certificates.user_of(&record.owner.name)
+    }
+
+    fn claimant(&self, Owner { name, identity, .. }: &Owner) -> Claimant {
+        let permissions = match identity {
+            Identity::Cluster => return Claimant::Admin,
+            Identity::Operator { .. } => self.0.certificates.permissions_since(name, 0),
+            Identity::Token(token) => Some(token.rights.clone()),
+        };
+        permissions.map_or(Claimant::User, |permissions| Claimant::of(&permissions))
     }
 
     /// Checks that the owner is not revoked, and may still run the template.
@@ -241,7 +250,13 @@ impl ScheduleService {
         let transaction = self
             .0
             .catalog
-            .instantiate(condition, record.template, id, (&name, tick_ms, &time), owner)
+            .instantiate(
+                condition,
+                record.template,
+                id,
+                (&name, tick_ms, &time),
+                (owner, self.claimant(&record.owner)),
+            )
             .await?;
         record.start(tick, id, name.clone(), now_ms);
         self.0.state.commit(transaction.put(key(&record.schedule.name), record.encode())).await?;

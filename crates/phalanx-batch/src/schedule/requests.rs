@@ -259,7 +259,13 @@ impl ScheduleService {
         let transaction = self
             .0
             .catalog
-            .instantiate(transaction, record.template, id, (&batch, tick_ms, &time), owner)
+            .instantiate(
+                transaction,
+                record.template,
+                id,
+                (&batch, tick_ms, &time),
+                (owner, claimant(principal)),
+            )
             .await?;
         let run = record.start_manual(tick_ms, id, batch, self.now_ms());
         self.0.state.commit(transaction.put(key(name), record.encode())).await?;

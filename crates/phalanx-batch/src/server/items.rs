@@ -11,7 +11,7 @@ use super::session::Session;
 use super::validation::check_items;
 use crate::catalog::{Added, NewItems};
 use crate::engine::{INPUT_WAIT, Ranges, single};
-use crate::model::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Response};
+use crate::model::backend::{CANCELLED_MAX, DELAY_MAX, EXPIRED_RANGES_MAX, Filter, Response, claimant};
 use crate::model::error::BatchError;
 use crate::model::feature;
 use crate::model::{BatchState, ItemResult, RunId, RunningItems};
@@ -30,6 +30,7 @@ impl Session {
         self.may_change(&stored)?;
         self.may_submit(spec)?;
         check_items(spec, &addition.items)?;
+        self.parts.catalog.check_addition_space(id, &addition, claimant(&*self.principal)).await?;
         self.parts.schedulers.intake().add(id, addition).await
     }
 

@@ -141,7 +141,7 @@ impl BatchService {
         Ok(ends)
     }
 
-    /// Returns the name and owner of each batch and schedule that keeps its files in the data set `set`.
+    /// Returns a description and the owner of each batch and schedule that keeps its files in the data set `set`.
     ///
     /// # Errors
     /// Fails if this node has not caught up with the cluster state since it started.
@@ -153,9 +153,12 @@ impl BatchService {
 
         let entries = catalog.entries();
         let entries = entries.borrow();
-        let headers = entries.values().map(|entry| &entry.header);
-        let in_set = headers.filter(|header| header.spec.data_set.as_deref() == Some(set));
-        Ok(in_set.map(|header| (header.spec.group_name().to_owned(), header.owner.clone())).collect())
+        let in_set = entries.values().filter(|entry| entry.header.spec.data_set.as_deref() == Some(set));
+        let describe = |entry: &Entry| match entry.is_template() {
+            true => "a schedule".to_owned(),
+            false => format!("batch {}", entry.header.spec.group_name()),
+        };
+        Ok(in_set.map(|entry| (describe(entry), entry.header.owner.clone())).collect())
     }
 
     /// Returns the handle through which a provisioner describes its workers.

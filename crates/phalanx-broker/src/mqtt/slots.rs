@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
+use phalanx_node::internal::open_files_max;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Duration, Instant, sleep};
 
@@ -25,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The process-wide slots. All nodes and listeners in a process share its open-file limit.
 static SLOTS: LazyLock<Arc<ConnectionSlots>> =
-    LazyLock::new(|| Arc::new(ConnectionSlots::new(open_files_max())));
+    LazyLock::new(|| Arc::new(ConnectionSlots::new(open_files_max().try_into().unwrap_or(usize::MAX))));
 
 /// The slots that limit the number of MQTT connections.
 #[derive(Debug)]
@@ -96,18 +97,6 @@ impl ConnectionSlots {
         }
         slot
     }
-}
-
-#[cfg(unix)]
-fn open_files_max() -> usize {
-    use rustix::process::{Resource, getrlimit};
-    let files = getrlimit(Resource::Nofile).current;
-    files.and_then(|files| usize::try_from(files).ok()).unwrap_or(usize::MAX)
-}
-
-#[cfg(not(unix))]
-fn open_files_max() -> usize {
-    usize::MAX
 }
 
 #[cfg(test)]

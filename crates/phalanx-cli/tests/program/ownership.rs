@@ -20,7 +20,7 @@ fn words(line: &str) -> Vec<&str> {
 
 fn start_node(env: &TestEnv, flags: &str) -> Agent {
     let policy = format!(
-        "--drivers.process.programs sleep --drivers.process.keep true --drivers.process.roots {} {flags}",
+        "--drivers.process.programs sleep --drivers.process.programs bash --drivers.process.keep true --drivers.process.roots {} {flags}",
         env.path("root").display()
     );
     let node = env.agent("control-1", &words(&policy));
@@ -105,6 +105,7 @@ fn colleague_cannot_remove_the_data_set_of_a_batch() {
     team.run("laptop", "batch run --name daily --every @yearly --data results -- sleep 0").exits_with(0);
 
     team.assert_refused("data rm results --set");
+    team.assert_refused("data create results --change --replicas 1 --keep 1s");
     team.run("ben", "data rm unused --set").exits_with(0);
     team.run("desk", "data rm results --set").exits_with(0);
     assert!(team.admin("audit --who desk").out.contains("results"));
@@ -126,8 +127,16 @@ fn environment_is_hidden_from_colleagues() {
         assert!(!team.run("ben", line).out.contains("swordfish"), "{line}");
     }
 
-    let shown = team.run("ben", "job show web -o json").json();
-    assert!(shown["file"].as_str().unwrap().contains("(hidden)") && shown["complete"] == false, "{shown}");
+    assert!(team.run("ben", "job show web").out.contains("PASSWORD = \"(hidden)\""));
+
+    team.run("laptop", "job apply shared.toml").exits_with(0);
+    team.assert_refused("job rollback web");
+
+    team.env
+        .write("script.toml", "name = 'script'\nevery = '@yearly'\nrange = '1..1'\nscript = 'echo $item'\n")
+        .unwrap();
+    team.run("laptop", "schedule apply script.toml").exits_with(0);
+    team.run("ben", "schedule show script").exits_with(0);
 }
 
 #[test]
@@ -146,12 +155,22 @@ fn expired_login_loses_its_connection_and_its_further_use_is_audited() {
 }
 
 #[test]
+fn advised_invitation_keeps_the_end_of_a_login() {
+    let team = Team::new("");
+    team.admin("invite operator guest --role read --lifetime 2h --out guest.invitation").exits_with(0);
+    team.env.run(&words("login guest.invitation --as guest")).exits_with(0);
+
+    let refused = team.run("guest", "job apply web.toml").exits_with(5);
+    assert!(refused.err.contains("--out FILE --lifetime 1"), "{refused:?}");
+}
+
+#[test]
 fn logins_are_listed_after_a_loss_of_the_state_and_named_by_a_restore() {
     let mut team = Team::new("");
     team.admin("snapshot save early.snap").exits_with(0);
-    for login in ["used", "unused"] {
-        team.admin(&format!("invite operator {login} --role read --out {login}.invitation")).exits_with(0);
-        team.env.run(&words(&format!("login {login}.invitation --as {login}"))).exits_with(0);
+    for login in ["used", "unused", "desk"] {
+        team.admin(&format!("invite operator {login} --role read --out {login}.later")).exits_with(0);
+        team.env.run(&words(&format!("login {login}.later --as {login}"))).exits_with(0);
     }
 
     team.node.signal(Signal::TERM);
@@ -160,11 +179,13 @@ fn logins_are_listed_after_a_loss_of_the_state_and_named_by_a_restore() {
     team.node = start_node(&team.env, "");
     team.address = team.node.listen();
 
-    team.run("used", "whoami").exits_with(0);
-    eventually("the login is listed", || team.admin("certificates").out.contains("used").then_some(()));
+    for login in ["used", "desk"] {
+        team.run(login, "whoami").exits_with(0);
+        eventually("the login is listed", || team.admin("certificates").out.contains(login).then_some(()));
+    }
 
     let restored = team.admin("snapshot restore early.snap").exits_with(0);
-    assert!(restored.err.contains("ben (run), desk (run), laptop (run)"), "{restored:?}");
+    assert!(restored.err.contains("ben (run), laptop (run)"), "{restored:?}");
     assert!(team.run("unused", "whoami").exits_with(5).err.contains("is not in the snapshot"));
 
     team.run("used", "whoami").exits_with(0);

@@ -1,5 +1,7 @@
 //! Permissions, and those that calls to workers require. A request or an operation declares its own.
 
+use std::fmt;
+
 use bytes::Bytes;
 use phalanx::{JobClass, JobName, OperatorRole, TaskId};
 use phalanx_data::sets::{SetQuestion, SetRequest};
@@ -99,26 +101,55 @@ pub(crate) fn changed_task(call: &GatewayUse<'_>) -> Option<TaskId> {
     }
 }
 
-/// Returns the data set that a call removes, if any.
-pub(crate) fn removed_set(call: &GatewayUse<'_>) -> Option<SetName> {
-    let GatewayUse::Request { class: DataQuestions::NAME, body, .. } = call else { return None };
+/// A call that can delete stored data.
+pub(crate) enum DataRemoval {
+    Set(SetName),
+    /// A change of the set's policy, which may let its objects expire.
+    Policy(SetName),
+    Objects(SetName, Vec<String>),
+}
 
-    match SetQuestion::decode(&postcard::from_bytes::<Bytes>(body).ok()?)? {
-        SetQuestion::Remove(set) => Some(set),
-        _ => None,
+impl DataRemoval {
+    pub(crate) fn of(call: &GatewayUse<'_>) -> Option<Self> {
+        match call {
+            GatewayUse::Request { class: DataQuestions::NAME, body, .. } => {
+                match SetQuestion::decode(&postcard::from_bytes::<Bytes>(body).ok()?)? {
+                    SetQuestion::Remove(set) => Some(Self::Set(set)),
+                    SetQuestion::Create { set, may_change: true, .. } => Some(Self::Policy(set)),
+                    _ => None,
+                }
+            }
+            GatewayUse::Request { class: Copies::NAME, body, .. } => {
+                let Ok(CopyQuestion::Write { of, entries, .. }) = postcard::from_bytes(body) else {
+                    return None;
+                };
+                let removed = entries.iter().filter(|it| it.entry.what == What::Removed);
+                let names = Vec::from_iter(removed.map(|it| it.name.to_string()));
+                (!names.is_empty()).then_some(Self::Objects(of.set, names))
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the set, if the call can delete the files of the batches in it.
+    pub(crate) fn affected_set(&self) -> Option<&SetName> {
+        match self {
+            Self::Set(set) | Self::Policy(set) => Some(set),
+            Self::Objects(set, names) => names.iter().any(|name| name.starts_with("batches/")).then_some(set),
+        }
     }
 }
 
-/// Names the data set or the objects that a call removes, if any.
-pub(crate) fn removed_data(call: &GatewayUse<'_>) -> Option<String> {
-    let GatewayUse::Request { class: Copies::NAME, body, .. } = call else {
-        return removed_set(call).map(|set| set.to_string());
-    };
-    let Ok(CopyQuestion::Write { of, entries, .. }) = postcard::from_bytes(body) else { return None };
-
-    let removed = entries.iter().filter(|it| it.entry.what == What::Removed);
-    let names = Vec::from_iter(removed.map(|it| it.name.to_string()));
-    (!names.is_empty()).then(|| format!("{} {}", of.set, crate::doctor::name_list(&names)))
+impl fmt::Display for DataRemoval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Set(set) => write!(f, "remove data set {set}"),
+            Self::Policy(set) => write!(f, "change the policy of data set {set}"),
+            Self::Objects(set, names) => {
+                write!(f, "remove {} from data set {set}", crate::doctor::name_list(names))
+            }
+        }
+    }
 }
 
 /// Returns whether a call only fetches extra details for a task list. An operator without permission to see

@@ -300,7 +300,13 @@ async fn run_expires_only_once_its_schedule_no_longer_keeps_it() {
     for run in runs {
         apply(
             catalog
-                .instantiate(Transaction::new(), template, run, (&run.to_string(), 0, ""), "ada")
+                .instantiate(
+                    Transaction::new(),
+                    template,
+                    run,
+                    (&run.to_string(), 0, ""),
+                    ("ada", Claimant::User),
+                )
                 .await
                 .unwrap(),
         )

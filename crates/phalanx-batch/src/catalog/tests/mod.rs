@@ -279,8 +279,14 @@ async fn template_is_hidden_and_outlives_its_runs() {
     assert!(catalog.hold_template(Transaction::new(), template, "eve").is_err());
     apply(catalog.hold_template(Transaction::new(), template, "ada").unwrap(), 26).await;
     assert!(catalog.change(template, Change::Remove).await.is_err());
-    apply(catalog.instantiate(Transaction::new(), template, run, ("night", 0, ""), "ada").await.unwrap(), 0)
-        .await;
+    apply(
+        catalog
+            .instantiate(Transaction::new(), template, run, ("night", 0, ""), ("ada", Claimant::User))
+            .await
+            .unwrap(),
+        0,
+    )
+    .await;
     assert_eq!(Vec::from_iter(catalog.groups(|_| true).iter().map(Group::name)), ["b", "night"]);
 
     apply(catalog.release_template(Transaction::new(), template), 3).await;

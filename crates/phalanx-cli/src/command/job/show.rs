@@ -33,7 +33,7 @@ impl Show {
         } else if !job.complete {
             errln!(
                 "phalanx: this job was created through the API and cannot be fully expressed as a job \
-                 file: do not apply this output"
+                 file, or its environment is hidden because it is a colleague's: do not apply this output"
             );
         }
         print(&job.file)

@@ -12,6 +12,7 @@ mod messaging;
 mod objects;
 mod protection;
 mod schedules;
+mod shared_limits;
 mod tasks;
 mod tls;
 #[cfg(feature = "process")]

@@ -12,7 +12,7 @@ use phalanx_base::sorted::SortedMap;
 use phalanx_transport::{Certificate, CertificateKind};
 
 use super::record::{InvalidReason, Record};
-use super::{CHANGES_MAX, CertificateChangeError, CertificateRegistry, Certificates};
+use super::{CHANGES_MAX, CertificateChangeError, CertificateRegistry, Certificates, PASSPORTS};
 use crate::shared::records::{RecordObserver, RecordTable, Write};
 
 /// The adopted login of each name, in the format of a certificate record.
@@ -37,6 +37,10 @@ impl Adoptions {
         self.logins.get(certificate.name.as_str()).is_some_and(|adopted| adopted.key == certificate.key)
     }
 
+    pub(super) fn predates_restore(&self, issued_unix_ms: u64) -> bool {
+        self.restored_unix_ms.is_some_and(|restored| issued_unix_ms < restored)
+    }
+
     /// Validates a certificate whose name has no certificate record.
     pub(super) fn validate(&self, certificate: &Certificate) -> Result<(), InvalidReason> {
         if !is_login(certificate) || self.has(certificate) {
@@ -47,7 +51,7 @@ impl Adoptions {
         if adopted.is_some_and(|adopted| adopted.issued_unix_ms >= certificate.issued_unix_ms) {
             return Err(InvalidReason::Replaced);
         }
-        if self.restored_unix_ms.is_some_and(|restored| certificate.issued_unix_ms < restored) {
+        if self.predates_restore(certificate.issued_unix_ms) {
             return Err(InvalidReason::NotRestored);
         }
         Ok(())
@@ -81,6 +85,10 @@ impl RecordObserver for AdoptionObserver {
 }
 
 impl Certificates {
+    pub(super) fn adopted(&self, name: &str) -> Option<Record> {
+        self.records.get(ADOPTED, name).map(|stored| Record::decode(&stored.value))
+    }
+
     /// Returns the write that adopts a login, and removes expired ones.
     pub(super) fn adopt(&self, login: &Certificate) -> Write {
         let name = login.name.as_str();
@@ -98,14 +106,28 @@ impl Certificates {
         write.put(ADOPTED, name, Record::new(login.clone()).encode())
     }
 
-    /// Records that a snapshot has been restored. The cluster then refuses the earlier logins that it does not list.
+    /// Records that a snapshot has been restored. The cluster then refuses the earlier logins that it does not list. An
+    /// adopted login replaces an older one that the snapshot has for its name.
     ///
     /// # Errors
     /// Fails if the record cannot be written.
     #[doc(hidden)]
     pub async fn note_restore(&self) -> Result<(), CertificateChangeError> {
         let now = Bytes::from(postcard::to_vec(&self.registry.time().0).unwrap_or_default());
-        self.records.update(|| Ok((Write::new().put(ADOPTED, RESTORED, now.clone()), ()))).await
+        let write = || {
+            let mut write = Write::new().put(ADOPTED, RESTORED, now.clone());
+            for (name, adopted) in self.records.list(ADOPTED) {
+                let (Some(restored), revision) = self.current(&name) else { continue };
+                if restored.login().is_some()
+                    && restored.since_unix_ms < Record::decode(&adopted.value).since_unix_ms
+                {
+                    write =
+                        write.if_revision(PASSPORTS, &name, revision).put(PASSPORTS, &name, adopted.value);
+                }
+            }
+            Ok((write, ()))
+        };
+        self.records.update(write).await
     }
 }
 

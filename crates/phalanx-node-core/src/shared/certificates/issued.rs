@@ -216,7 +216,12 @@ impl Certificates {
 
     pub(super) fn validate_token(&self, token: &OperatorToken) -> Result<(), InvalidReason> {
         self.registry.check_token(token)?;
-        self.check_basis(&Claims::Token(token.clone()))
+
+        let claims = Claims::Token(token.clone());
+        if self.registry.is_orphaned(token) && self.recorded(&claims.id()).is_none() {
+            return Err(InvalidReason::NotRestored);
+        }
+        self.check_basis(&claims)
     }
 
     pub(super) fn validate_invitation(&self, invitation: &Certificate) -> Result<(), InvalidReason> {

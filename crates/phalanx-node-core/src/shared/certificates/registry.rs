@@ -189,6 +189,14 @@ impl CertificateRegistry {
         if is_revoked { Err(InvalidReason::Revoked) } else { Ok(()) }
     }
 
+    /// Returns whether a token is older than a restore after which its name has no login.
+    pub(super) fn is_orphaned(&self, token: &OperatorToken) -> bool {
+        let state = self.state();
+        let name = token.name.as_str();
+        let has_login = state.records.contains_key(name) || state.adoptions.logins.contains_key(name);
+        !has_login && state.adoptions.predates_restore(token.issued_unix_ms)
+    }
+
     /// Returns whether the token or invitation with this ID was revoked by itself.
     pub(super) fn has_revocation(&self, id: &str) -> bool {
         self.state().revocations.0.contains(id)

@@ -32,7 +32,7 @@ const EXTENSION_MIN_MS: u64 = DAY_MS / 24;
 
 impl Record {
     /// Returns the record's certificate, if it is the login of an operator who has not been revoked.
-    fn login(&self) -> Option<&Certificate> {
+    pub(super) fn login(&self) -> Option<&Certificate> {
         let is_login = |it: &&Certificate| it.role == Role::Operator && it.kind == CertificateKind::Passport;
         if self.is_revoked { None } else { self.certificate.as_ref().filter(is_login) }
     }
@@ -52,6 +52,13 @@ impl Certificates {
     #[must_use]
     pub fn renews(&self, name: &str) -> bool {
         self.registry.record(name).is_some_and(|record| record.terms.renewal == Renewal::Allowed)
+    }
+
+    /// Returns the time until the login `name` ends, if an admin has chosen that it does.
+    #[must_use]
+    pub fn remaining_lifetime(&self, name: &str) -> Option<Duration> {
+        let record = self.registry.record(name).filter(|record| record.terms.renewal == Renewal::Refused)?;
+        Some(Duration::from_millis(record.login()?.until_unix_ms.saturating_sub(self.registry.time().0)))
     }
 
     /// Renews the certificate that an operator has presented, and returns the certificate with its new expiry time.
@@ -98,7 +105,10 @@ impl Certificates {
     ) -> Result<bool, CertificateChangeError> {
         let name = name.as_str();
         let write = || {
-            let (Some(mut record), revision) = self.current(name) else { return Ok((Write::new(), false)) };
+            let (record, revision) = self.current(name);
+            let Some(mut record) = record.or_else(|| self.adopted(name)) else {
+                return Ok((Write::new(), false));
+            };
             let Some(login) = record.login() else { return Ok((Write::new(), false)) };
             if is_allowed {
                 self.registry.check(login).map_err(|reason| reason.into_error(login))?;

@@ -15,6 +15,7 @@ use super::{DataSetHealth, DataSetView};
 use crate::Calls;
 use crate::api::{ApiOperation, Context, Method, Spec, Text};
 use crate::forms::{ApiError, TimeSpan};
+use crate::permissions::DataRemoval;
 
 /// Interval between checks of a move's progress.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,6 +62,8 @@ impl ApiOperation for CreateDataSet {
 
     async fn run(self, cx: &Context) -> Result<DataSetView, ApiError> {
         if let (true, Ok(control)) = (self.change, cx.control()) {
+            cx.in_node()?.check_data_removal(&DataRemoval::Policy(self.set.0.clone()))?;
+
             // Reject invalid settings here, where the error keeps its category.
             let sets = control.data_sets();
             self.applied_to(sets.known(&self.set).map(|known| known.policy.clone()).unwrap_or_default())?;

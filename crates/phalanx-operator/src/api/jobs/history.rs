@@ -10,6 +10,8 @@ use super::views::JobCount;
 use super::{is_same_definition, not_found};
 use crate::api::{ApiOperation, Context, Requirement, Spec, Text};
 use crate::forms::{ApiError, Code, file_of, program, time};
+use crate::job_environment::hide_environment;
+use crate::service::exclusive_owner;
 
 /// List the last ten versions of a job, newest first.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
@@ -122,6 +124,14 @@ impl ApiOperation for RollBackJob {
                 let message = format!("job {name} has no {wanted}: see `phalanx job history {name}`");
                 ApiError::new(Code::NotFound, message)
             })?;
+
+            // Rolling back would share the environment of a version that its owner has kept private.
+            if hide_environment(&mut spec.clone()) {
+                let change =
+                    format!("restore version {} of job {name}, whose environment is private", spec.version);
+                cx.in_node()?.check_owner(exclusive_owner(&spec), &change)?;
+            }
+
             restored = Some(spec.version);
             Ok(spec.with_ownership_of(current))
         })
