@@ -25,7 +25,8 @@ pub struct EndpointConfig {
     ///
     /// Avoiding them matters because a control node has thousands of these links, and keep-alives would
     /// dominate its idle load. With 10,000 workers, one packet per second on each link costs four times as
-    /// much as the workers' reports.
+    /// much as the workers' reports. An operator's QUIC link uses this interval too, because a thousand commands may
+    /// wait for their batches.
     pub worker_keep_alive_interval: Duration,
     /// The maximum number of concurrent incoming handshakes. Defaults to 64, which even a slow, busy machine
     /// can finish within `handshake_timeout`.

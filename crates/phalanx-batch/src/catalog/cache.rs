@@ -19,6 +19,9 @@ use crate::model::error::BatchError;
 /// The capacity of the queue of callers that wait for an update.
 const WAITERS_MAX: usize = 1_024;
 
+/// The number of signals among which the batches and pipelines are distributed.
+const SIGNALS: usize = 256;
+
 type Waiter = oneshot::Sender<Result<(), StateError>>;
 
 /// Batches by ID. `None` stands for one that does not exist, and an error for one that cannot be decoded.
@@ -40,7 +43,13 @@ pub(super) struct Contents {
 pub(super) struct Cache {
     pub(super) contents: watch::Receiver<Contents>,
     pub(super) entries: watch::Receiver<SortedMap<BatchId, Entry>>,
+    signals: Vec<watch::Receiver<()>>,
     waiters: mpsc::Sender<Waiter>,
+}
+
+/// Returns the number of the signal for a batch, which all steps of a pipeline share.
+fn signal_of(id: BatchId, entry: &Entry) -> usize {
+    (entry.header.spec.group_id(id).0 % SIGNALS as u64) as usize
 }
 
 impl Cache {
@@ -51,12 +60,18 @@ impl Cache {
             changes: cx.control.state.key_changes(),
             contents: watch::Sender::default(),
             entries: watch::Sender::default(),
+            signals: Vec::from_iter((0..SIGNALS).map(|_| watch::Sender::new(()))),
             needs_all: true,
             has_caught_up: false,
         };
         let (contents, entries) = (follower.contents.subscribe(), follower.entries.subscribe());
+        let signals = follower.signals.iter().map(watch::Sender::subscribe).collect();
         cx.spawn(follower.run(queue, cx.control.records.status()));
-        Self { contents, entries, waiters }
+        Self { contents, entries, signals, waiters }
+    }
+
+    pub(super) fn signal(&self, id: BatchId, entry: &Entry) -> watch::Receiver<()> {
+        self.signals[signal_of(id, entry)].clone()
     }
 
     /// Waits until the copy has everything that the local replica had before this call.
@@ -76,6 +91,7 @@ struct Follower {
     changes: KeyChanges,
     contents: watch::Sender<Contents>,
     entries: watch::Sender<SortedMap<BatchId, Entry>>,
+    signals: Vec<watch::Sender<()>>,
     /// Whether any batch may have changed.
     needs_all: bool,
     has_caught_up: bool,
@@ -134,6 +150,8 @@ impl Follower {
 
     fn publish(&self, loaded: Loaded) {
         let (mut changed, mut is_changed) = (Vec::new(), !loaded.is_empty());
+        let mut signals = SortedSet::new();
+
         // A reader that finds `is_known` must also find the entries, so those are locked first.
         self.entries.send_if_modified(|entries| {
             self.contents.send_if_modified(|contents| {
@@ -147,13 +165,18 @@ impl Follower {
                 is_changed
             });
             for (id, entry) in changed {
-                match entry {
+                let earlier = match entry {
                     Some(entry) => entries.insert(id, entry),
                     None => entries.remove(&id),
                 };
+                signals.extend(earlier.as_ref().or(entries.get(&id)).map(|entry| signal_of(id, entry)));
             }
             is_changed
         });
+
+        for signal in signals {
+            self.signals[signal].send_replace(());
+        }
     }
 }
 

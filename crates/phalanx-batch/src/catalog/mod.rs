@@ -187,6 +187,12 @@ impl Catalog {
         self.0.cache.entries.clone()
     }
 
+    /// Returns a watch that is notified when a batch or another step of its pipeline changes. Unlike with
+    /// [`entries`](Self::entries), a change does not wake the thousands of requests that may wait for other batches.
+    pub(crate) fn changes_of(&self, id: BatchId, entry: &Entry) -> watch::Receiver<()> {
+        self.0.cache.signal(id, entry)
+    }
+
     /// Returns whether this node has caught up since it started, so that a missing entry means a removed batch.
     pub(crate) fn is_known(&self) -> bool {
         self.0.cache.contents.borrow().is_known

@@ -230,7 +230,8 @@ impl Driver {
     }
 
     fn activity(&self, only: Option<BatchId>) -> Vec<(BatchId, Activity)> {
-        let ids = self.scopes.keys().filter(|id| only.is_none_or(|only| only == **id));
+        let range = only.map_or(BatchId(0)..=BatchId(u64::MAX), |id| id..=id);
+        let ids = self.scopes.range(range).map(|(id, _)| id);
         let describe = |&id: &BatchId| {
             let mut activity = self.core.activity(Instant::now(), id, &self.me)?;
             let holder = self.core.header(id)?.spec.group_id(id);
@@ -281,8 +282,9 @@ impl Driver {
             if let Some((epoch, header)) = self.core.epoch(id).zip(self.core.header(id)) {
                 // The entry has had this node's claim, so a lower one means that a restore or recovery ended it.
                 let claim = entry.claim.as_ref().map_or(0, |(epoch, _)| *epoch);
-                let is_same = header.round == entry.header.round
-                    && header.spec.revision() == entry.header.spec.revision();
+                let is_same = std::ptr::eq(header, &*entry.header)
+                    || (header.round == entry.header.round
+                        && header.spec.revision() == entry.header.spec.revision());
                 if claim == epoch && is_open && is_same {
                     self.core.handle_header(now, id, &entry.header);
                     continue;

@@ -46,8 +46,11 @@ impl Session {
                 sleep_until(deadline.min(Instant::now() + QUORUM_POLL)).await;
                 continue;
             }
-            let mut entries = catalog.entries();
-            let ready = entries.wait_for(|entries| {
+
+            let entries = catalog.entries();
+            let mut changes = catalog.changes_of(group.id, group.first());
+            let ready = changes.wait_for(|()| {
+                let entries = entries.borrow();
                 group.members.iter().all(|(id, _)| entries.get(id).is_none_or(|entry| is_ready(entry, true)))
             });
             // The replica was current when the request began, so any later version of it is a valid answer.

@@ -119,8 +119,8 @@ fn acceptor_transport(config: &EndpointConfig, discovery: &MtuDiscoveryConfig) -
 
 fn dialler_transport(config: &EndpointConfig, role: Role, discovery: &MtuDiscoveryConfig) -> TransportConfig {
     let keep_alive_interval = match role {
-        Role::Worker => config.worker_keep_alive_interval,
-        Role::Control | Role::Operator => config.keep_alive_interval,
+        Role::Worker | Role::Operator => config.worker_keep_alive_interval,
+        Role::Control => config.keep_alive_interval,
     };
     transport(config, 0, keep_alive_interval, discovery)
 }

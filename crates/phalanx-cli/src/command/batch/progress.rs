@@ -23,13 +23,13 @@ use crate::output::{Format, escape, plural, width_of};
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
 /// The longest interval between two polls of a batch that runs no item.
-const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(4);
+const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The interval between two updates of a transfer.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The time without a status after which the control node is reported as unresponsive.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a status may be overdue before the control node is reported as unresponsive.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// How long items must wait without any result before the reason is shown.
 const STALL_TIME: Duration = Duration::from_secs(3);
@@ -157,8 +157,9 @@ impl Progress {
 
         let mut active_at = Instant::now();
         loop {
-            let mut request = pin!(connection.status(id, idle_interval(INTERVAL, active_at)));
-            let status = match timeout(RESPONSE_TIMEOUT, &mut request).await {
+            let wait = idle_interval(INTERVAL, active_at);
+            let mut request = pin!(connection.status(id, wait));
+            let status = match timeout(wait + RESPONSE_TIMEOUT, &mut request).await {
                 Ok(status) => status?,
                 Err(_) => {
                     let reason =

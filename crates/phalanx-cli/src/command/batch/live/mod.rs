@@ -60,7 +60,7 @@ pub(super) struct LiveReader<'a> {
     attempts: PrintedAttempts,
     /// The notes about delayed output that were printed.
     reported: BTreeSet<String>,
-    /// The last time at which the running items were known.
+    /// The time until which the running items were known.
     known_at: Instant,
     next_poll: Instant,
     /// The last time at which an item was running.
@@ -154,7 +154,7 @@ impl<'a> LiveReader<'a> {
         }
 
         if running.is_known {
-            self.known_at = Instant::now();
+            self.known_at = self.next_poll;
         } else if Instant::now() >= self.known_at + SCHEDULER_WAIT {
             self.note_delay(
                 "the batch's scheduler does not respond, waits for workers, or is too old".to_owned(),
