@@ -5,8 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use phalanx_base::sorted::SortedMap;
 use phalanx_transport::{OperatorRole, Permissions};
 
-use crate::metrics::Families;
-
 /// A user may hold this many times as much as remains available to users.
 const SHARE_FACTOR: u64 = 8;
 
@@ -99,14 +97,9 @@ impl SharedBudget {
         self.usage().by_user.get(user).copied().unwrap_or(0)
     }
 
-    pub(crate) fn collect(&self, name: &str, families: &mut Families) {
-        let usage = self.usage();
-        families.shared_limit(
-            name,
-            self.limit,
-            usage.total,
-            usage.by_user.iter().map(|(user, held)| (user, *held)),
-        );
+    /// Returns the limit, and the amount that each user holds.
+    pub(crate) fn holdings(&self) -> (SharedLimit, SortedMap<String, u64>) {
+        (self.limit, self.usage().by_user.clone())
     }
 }
 

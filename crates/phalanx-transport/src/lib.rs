@@ -6,6 +6,7 @@ pub mod protocol;
 
 mod admit;
 mod auth;
+mod auth_channel;
 mod bind_error;
 mod bulk;
 mod canonical;

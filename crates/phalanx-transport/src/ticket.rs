@@ -13,7 +13,7 @@ use rustls::ClientConfig;
 use serde::{Deserialize, Serialize};
 use tokio_rustls::TlsConnector;
 
-use crate::auth::bulk::{KEY_BYTES, authenticate_incoming, authenticate_outgoing};
+use crate::bulk::auth::{KEY_BYTES, authenticate_incoming, authenticate_outgoing};
 use crate::network::{ByteStream, Tcp};
 use crate::seams::Seams;
 use crate::tcp::{ReadAhead, Secured, TicketAcceptor, export};

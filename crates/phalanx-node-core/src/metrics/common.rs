@@ -22,7 +22,8 @@ pub(super) fn collect_node(families: &mut Families, node: &Node, is_ready: bool)
     families.count(names::WORK_WAITING, &[], threads.waiting);
     families.count(names::OPERATORS, &[], node.operator_counts.connected());
     for (name, budget) in node.operator_counts.budgets() {
-        budget.collect(name, families);
+        let (limit, holdings) = budget.holdings();
+        families.shared_limit(name, limit, holdings.values().sum(), holdings.into_iter());
     }
     let (audit_errors, is_audit_failing) = node.operator_counts.audit_errors();
     families.count(names::AUDIT_WRITE_ERRORS, &[], audit_errors);

@@ -145,9 +145,12 @@ impl fmt::Display for DataRemoval {
         match self {
             Self::Set(set) => write!(f, "remove data set {set}"),
             Self::Policy(set) => write!(f, "change the policy of data set {set}"),
-            Self::Objects(set, names) => {
-                write!(f, "remove {} from data set {set}", crate::doctor::name_list(names))
-            }
+            Self::Objects(set, names) => match &names[..] {
+                [first, _, ..] => {
+                    write!(f, "remove {first} and {} more from data set {set}", names.len() - 1)
+                }
+                _ => write!(f, "remove {} from data set {set}", names.concat()),
+            },
         }
     }
 }

@@ -1,8 +1,6 @@
 //! The I/O driver of the handshake state machine. It sends and receives messages, enforces the timeout, and
 //! closes connections that fail.
 
-pub(crate) mod bulk;
-mod channel;
 mod link_registry;
 
 use std::net::SocketAddr;
@@ -14,8 +12,8 @@ use phalanx_base::{Boot, Entropy, Generation};
 use quinn::{Connection, Incoming};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use self::channel::{BytesChannel, Channel, ChannelError, QuicChannel};
 use crate::admit::Admit;
+use crate::auth_channel::{BytesChannel, Channel, ChannelError, QuicChannel};
 use crate::bulk::{BulkConnector, BulkSlot, SIGNALS_MAX};
 use crate::canonical::canonical;
 use crate::close::CloseReason;

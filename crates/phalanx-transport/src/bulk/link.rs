@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::negotiation::establish;
 use super::task::serve;
 use super::{BulkConnector, ParentLink};
-use crate::auth::bulk::Name;
+use crate::bulk::auth::Name;
 use crate::close::{CloseReason, LinkLost};
 use crate::handshake::End;
 use crate::mux::carrier::{Halves, MuxCarrier};

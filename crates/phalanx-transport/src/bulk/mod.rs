@@ -17,7 +17,7 @@
 //! The name is random and valid for one bulk connection. A tag is an HMAC over the exporter of the bulk
 //! connection's own TLS session, with a key that is derived for that name from the link's TLS session. Only
 //! the two authenticated ends of the link have that key. No other process can therefore attach a connection
-//! to the link or intercept one, and no second handshake or admission is needed. See `auth/bulk.rs`.
+//! to the link or intercept one, and no second handshake or admission is needed. See `auth.rs`.
 //!
 //! On a link over TCP, a large transfer keeps its connection to itself: the next stream opens another one in the
 //! same way. Otherwise a small transfer, such as a program's output, would wait in the proxy's buffer.
@@ -29,6 +29,7 @@
 //! allows only UDP, a proxy allows no further connection, the peer does not listen, or an older peer refuses
 //! the signal stream. The failure is remembered for up to a few minutes, and so is a bulk connection that has timed out.
 
+pub(crate) mod auth;
 mod link;
 mod negotiation;
 mod parent;
@@ -48,9 +49,9 @@ pub(crate) use negotiation::handle_signal;
 pub(crate) use parent::ParentLink;
 pub(crate) use signal::SignalStream;
 
-use crate::auth::Authenticator;
-use crate::auth::bulk::{BulkAuthError, Name, authenticate_incoming, authenticate_outgoing};
+use crate::bulk::auth::{BulkAuthError, Name, authenticate_incoming, authenticate_outgoing};
 use crate::canonical::canonical;
+use crate::config::EndpointConfig;
 use crate::dial_error::DialError;
 use crate::entropy::random_bytes;
 use crate::handshake::End;
@@ -105,17 +106,18 @@ pub(crate) struct BulkConnector {
 impl BulkConnector {
     pub(crate) fn new(
         tcp: &Arc<TcpSide>,
-        authenticator: &Authenticator,
-        listens: bool,
+        role: Role,
+        entropy: Arc<dyn Entropy>,
+        config: &EndpointConfig,
         seams: &Seams<'_>,
     ) -> Self {
         Self {
             tcp: Arc::downgrade(tcp),
-            role: authenticator.local.role,
-            listens,
-            entropy: authenticator.entropy.clone(),
+            role,
+            listens: config.listen_tls,
+            entropy,
             spawn: seams.spawn.clone(),
-            handshake_timeout: authenticator.handshake_timeout,
+            handshake_timeout: config.handshake_timeout,
             expected: Mutex::default(),
         }
     }

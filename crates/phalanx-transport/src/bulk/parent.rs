@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::{BulkSlot, SignalStream};
-use crate::auth::bulk::{KEY_BYTES, Name};
+use crate::bulk::auth::{KEY_BYTES, Name};
 use crate::close::LinkLost;
 use crate::link_error::StreamError;
 use crate::mux::carrier::Route;

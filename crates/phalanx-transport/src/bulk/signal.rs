@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quinn::{RecvStream, SendStream};
 
-use crate::auth::bulk::Name;
+use crate::bulk::auth::Name;
 use crate::mux::carrier::Halves;
 
 /// A signal stream. The end that accepts the bulk connection sends its name, and the other end sends nothing.

@@ -182,9 +182,9 @@ impl Endpoint {
             let entropy = seams.entropy.clone();
             Arc::new(TcpSide::new(tcp, listener, local_addr, &tls.over_tcp, &config, entropy, links))
         });
-        authenticator.bulk_connector = tcp
-            .as_ref()
-            .map(|tcp| Arc::new(BulkConnector::new(tcp, &authenticator, config.listen_tls, seams)));
+        authenticator.bulk_connector = tcp.as_ref().map(|tcp| {
+            Arc::new(BulkConnector::new(tcp, role, authenticator.entropy.clone(), &config, seams))
+        });
 
         let [loopback, probing] = settings.long;
         authenticator.long_datagrams = Some(LongDatagrams { socket: adapter.clone(), loopback, probing });

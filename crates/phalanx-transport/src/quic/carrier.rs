@@ -14,7 +14,7 @@ use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStre
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::auth::bulk::{KEY_BYTES, KEY_LABEL, Name};
+use crate::bulk::auth::{KEY_BYTES, KEY_LABEL, Name};
 use crate::bulk::{BulkSlot, ParentLink, SignalStream, handle_signal};
 use crate::canonical::canonical;
 use crate::close::{CloseReason, LinkLost};

@@ -9,7 +9,7 @@ use phalanx_base::Lane;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use crate::auth::bulk::{KEY_BYTES, LinkSecret, Name};
+use crate::bulk::auth::{KEY_BYTES, LinkSecret, Name};
 use crate::bulk::{BulkSlot, ParentLink, SignalStream, handle_signal};
 use crate::close::{CloseReason, LinkLost};
 use crate::mux::carrier::{Halves, MuxCarrier, Route};

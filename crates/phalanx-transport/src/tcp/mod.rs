@@ -17,7 +17,7 @@ pub(crate) use sockets::Sockets;
 pub(crate) use ticket_listener::TicketAcceptor;
 pub use ticket_listener::TicketListener;
 
-use crate::auth::bulk::LinkSecret;
+use crate::bulk::auth::LinkSecret;
 use crate::handshake::EXPORTER_BYTES;
 use crate::mux::carrier::Route;
 use crate::network::ByteStream;

@@ -17,7 +17,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use super::read_ahead::ReadAhead;
 use super::websocket::{self, Resource, Side, WebSocketStream};
 use super::{Secured, TcpLinks, TicketAcceptor, TicketListener};
-use crate::auth::bulk::LinkSecret;
+use crate::bulk::auth::LinkSecret;
 use crate::canonical::canonical;
 use crate::close::LinkLost;
 use crate::config::EndpointConfig;

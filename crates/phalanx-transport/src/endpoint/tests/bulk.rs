@@ -496,7 +496,7 @@ async fn third_party_cannot_attach_to_a_link() {
         let mut secured = tcp.connect_bulk(parent(&fixture.at_worker).bulk_route()).await.unwrap();
         let key = own.bulk_key(&name).unwrap();
         let exporter = secured.exporter.unwrap();
-        let result = crate::auth::bulk::authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
+        let result = crate::bulk::auth::authenticate_outgoing(&mut secured.io, &name, &key, &exporter).await;
         assert!(result.is_err(), "{result:?}");
         assert!(victim.bulk().current().is_none());
         // The victim's link still works.

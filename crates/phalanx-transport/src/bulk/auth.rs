@@ -6,7 +6,7 @@ use ring::digest::SHA256_OUTPUT_LEN;
 use ring::hmac;
 use rustls::ConnectionCommon;
 
-use super::channel::{BytesChannel, Channel as _, ChannelError};
+use crate::auth_channel::{BytesChannel, Channel as _, ChannelError};
 use crate::handshake::{EXPORTER_BYTES, End};
 use crate::network::ByteStream;
 

@@ -19,7 +19,7 @@ use crate::network::ByteStream;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a handshake message could not be sent or received.
-pub(super) enum ChannelError {
+pub(crate) enum ChannelError {
     /// The peer violated the message framing.
     Malformed,
     /// The connection was lost. If the peer closed it, `peer_close` holds the code and detail bytes.
@@ -27,7 +27,7 @@ pub(super) enum ChannelError {
 }
 
 /// A bidirectional channel of complete handshake messages.
-pub(super) trait Channel: Send {
+pub(crate) trait Channel: Send {
     fn send(&mut self, message: &[u8]) -> impl Future<Output = Result<(), ChannelError>> + Send;
 
     /// Receives the next message. Its length is checked before memory is allocated.
@@ -35,14 +35,14 @@ pub(super) trait Channel: Send {
 }
 
 /// A handshake channel on the first stream of a QUIC connection, which the dialler opens.
-pub(super) struct QuicChannel<'a> {
+pub(crate) struct QuicChannel<'a> {
     end: End,
     connection: &'a Connection,
     streams: Option<(SendStream, RecvStream)>,
 }
 
 impl<'a> QuicChannel<'a> {
-    pub(super) fn new(end: End, connection: &'a Connection) -> Self {
+    pub(crate) fn new(end: End, connection: &'a Connection) -> Self {
         Self { end, connection, streams: None }
     }
 
@@ -120,11 +120,11 @@ impl From<ConnectionError> for ChannelError {
 
 /// A handshake channel at the start of a byte stream. It uses the multiplexer's framing, and accepts only
 /// handshake and close frames.
-pub(super) struct BytesChannel<'a>(pub(super) &'a mut dyn ByteStream);
+pub(crate) struct BytesChannel<'a>(pub(crate) &'a mut dyn ByteStream);
 
 impl BytesChannel<'_> {
     /// Sends a close frame with the reason for the failure, and shuts down the write side.
-    pub(super) async fn close(&mut self, code: u32, detail: &[u8]) -> io::Result<()> {
+    pub(crate) async fn close(&mut self, code: u32, detail: &[u8]) -> io::Result<()> {
         let close = Transmit::close(code, detail);
         self.0.write_all(close.head()).await?;
         if let Content::Bytes(detail) = &close.content {
@@ -134,7 +134,7 @@ impl BytesChannel<'_> {
     }
 
     /// Waits until the peer has closed the connection, discarding any data that it sends.
-    pub(super) async fn closed(&mut self) {
+    pub(crate) async fn closed(&mut self) {
         let mut ignored = [0; 512];
         while self.0.read(&mut ignored).await.is_ok_and(|bytes| bytes > 0) {}
     }
