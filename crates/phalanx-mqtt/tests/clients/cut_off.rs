@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use phalanx_mqtt::{Connect, Packet, Publish, Reason};
+use phalanx_mqtt::{Connect, ConnectionId, Packet, Publish, Reason};
 use phalanx_topics::{Correction, Message, Qos};
 
 use crate::cluster::{Cluster, Device};
@@ -225,28 +225,49 @@ fn withdrawn_message_is_not_logged_when_the_quorum_returns() {
     assert_eq!(world.node(0).texts(reader), ["new"]);
 }
 
+/// Returns a node that has just withdrawn the retained message `old`, and a durable subscriber of its topic.
+fn after_withdrawal() -> (World, ConnectionId) {
+    let mut world = World::new(1);
+    let reader = world.subscriber(0, persistent("reader"), "valve", Qos::AtLeastOnce);
+    let (sender, _) = world.join(0, transient("sender"));
+
+    world.node(0).send(sender, retain("valve", "old"));
+    world.follow(0);
+    world.tick(3_000);
+    world.node(0).lose(sender);
+    world.tick(0);
+    world.fail(0);
+    world.advance_secs(1);
+    (world, reader)
+}
+
 #[test]
 fn withdrawn_retained_message_is_logged_unless_it_was_replaced() {
     for (replacement, expected) in [(None, "old"), (Some("new"), "new")] {
-        let mut world = World::new(1);
-        let reader = world.subscriber(0, persistent("reader"), "valve", Qos::AtLeastOnce);
-        let (sender, _) = world.join(0, transient("sender"));
-
-        world.node(0).send(sender, retain("valve", "old"));
-        world.follow(0);
-        world.tick(3_000);
-        world.node(0).lose(sender);
-        world.tick(0);
-        world.fail(0);
-        world.advance_secs(1);
-
+        let (mut world, reader) = after_withdrawal();
         if let Some(payload) = replacement {
             let (sender, _) = world.join(0, transient("sender"));
             world.exchange(0, sender, retain("valve", payload));
         }
-        world.advance_secs(5);
+
+        world.advance_secs(10);
         assert_eq!(world.node(0).texts(reader), [expected]);
     }
+}
+
+#[test]
+fn value_that_overtakes_a_message_which_is_logged_late_is_repeated() {
+    let (mut world, reader) = after_withdrawal();
+    let (sender, _) = world.join(0, transient("sender"));
+    world.tick(3_000);
+    world.follow(0);
+
+    // The write of `old` is in flight, and a QoS 0 message does not wait for the log.
+    let newer = Publish { retain: true, ..numbered("valve", "new", Qos::AtMostOnce, 0) };
+    world.node(0).send(sender, Packet::Publish(newer));
+    world.advance_secs(10);
+
+    assert_eq!(world.node(0).texts(reader), ["new", "old", "new"]);
 }
 
 #[test]

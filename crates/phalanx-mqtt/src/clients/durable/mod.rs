@@ -31,7 +31,7 @@ use phalanx_topics::{Exchange, Message, Now, Qos, Receipt, SubscriberId, Subscri
 pub(super) use self::connected::DurableState;
 use self::ledger::{Ledger, Session};
 use self::record::{Owner, Position, Record};
-use self::round::{Append, Round};
+use self::round::{Append, Round, Withdrawn};
 use self::schedule::Schedule;
 use self::steps::Action;
 use self::takeover::Connecting;
@@ -132,7 +132,7 @@ pub(super) struct Durable {
     appends: VecDeque<Append>,
     append_bytes: usize,
     /// The last withdrawn message with the retain flag on each topic, and when to decide whether to log them.
-    withdrawn_retained: SortedMap<TopicName, Append>,
+    withdrawn_retained: SortedMap<TopicName, Withdrawn>,
     withdrawn_due: Option<Instant>,
     /// The epochs and packet IDs of the QoS 2 messages in `appends`. A record gets such an ID only with the
     /// message, or a resent message would be discarded as a duplicate of one that was never logged.

@@ -74,6 +74,14 @@ impl Append {
     }
 }
 
+/// A withdrawn message with the retain flag, which may still be its topic's value.
+#[derive(Debug)]
+pub(super) enum Withdrawn {
+    Unlogged(Append),
+    /// The message was still retained, and so was queued again. It must not remain the log's last on a changed topic.
+    LoggedLate(Append),
+}
+
 /// The contents of a transaction.
 #[derive(Debug, Default)]
 pub(super) struct Round {
@@ -288,7 +296,7 @@ impl Durable {
 
         if append.message.retain && append.group.is_none() {
             let append = Append { receipt: None, known_groups: None, ..append };
-            self.withdrawn_retained.insert(append.message.topic.clone(), append);
+            self.withdrawn_retained.insert(append.message.topic.clone(), Withdrawn::Unlogged(append));
             self.postpone_withdrawn_retained(now);
         }
     }
@@ -303,19 +311,39 @@ impl Durable {
         if self.withdrawn_due.is_none_or(|due| now.at < due) {
             return;
         }
-        if self.has_lost_lease(now) || !self.has_majority || !exchange.has_synced_retained() {
+
+        // A message that is logged late has no receipt, and stays first in the queue until it is committed.
+        let is_retrying = self.appends.front().is_some_and(|append| append.receipt.is_none());
+        let has_caught_up = !is_retrying && !self.has_lost_lease(now) && self.has_majority;
+        if !has_caught_up || !exchange.has_synced_retained() {
             return self.postpone_withdrawn_retained(now);
         }
 
-        self.withdrawn_due = None;
-        for (topic, append) in std::mem::take(&mut self.withdrawn_retained) {
-            let is_current = exchange.current_retained(now, topic).payload == append.message.payload;
-            if is_current && !self.has_logged(&append.message) {
-                self.append_bytes += append.message.bytes();
-                // Any queued message on the topic is newer.
-                self.appends.push_front(append);
+        for (topic, withdrawn) in std::mem::take(&mut self.withdrawn_retained) {
+            let current = exchange.current_retained(now, topic.clone());
+            match withdrawn {
+                Withdrawn::Unlogged(append) => {
+                    if current.payload == append.message.payload && !self.has_logged(&append.message) {
+                        self.withdrawn_retained.insert(topic, Withdrawn::LoggedLate(append.clone()));
+                        self.queue_first(append);
+                    }
+                }
+                // A further outage has delayed the write until after that of a newer value.
+                Withdrawn::LoggedLate(append) => {
+                    if current.payload != append.message.payload && self.has_logged(&append.message) {
+                        let message = Message { qos: append.message.qos, ..Message::clone(&current) };
+                        self.queue_first(Append { message, from: None, will_of: None, ..append });
+                    }
+                }
             }
         }
+        self.postpone_withdrawn_retained(now);
+    }
+
+    /// Queues a message before the others, because any of those on its topic is newer.
+    fn queue_first(&mut self, append: Append) {
+        self.append_bytes += append.message.bytes();
+        self.appends.push_front(append);
     }
 
     /// Lets the publisher of a message be acknowledged.
@@ -554,6 +582,9 @@ impl Clients {
         durable.ledger.forget_expected(round.expected);
         durable.pending_since = durable.pending_since.filter(|_| round.is_partial);
         durable.finish_appends(exchange, &round.appends);
+        if round.appends.iter().any(|append| append.receipt.is_none() && append.message.retain) {
+            durable.postpone_withdrawn_retained(now);
+        }
         for (group, count) in round.groups.into_iter().filter_map(|(_, write)| write.dropped) {
             self.counters.overflowed += count as u64;
             self.refusals.record(now, GROUP_FULL, "", &group);
