@@ -31,6 +31,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
     let root = Workspace::load()?.root;
     let before = read(&fs::read_to_string(root.join(TABLE)).unwrap_or_default());
     let mut table = "| hot path | instructions | before | change |\n|---|--:|--:|--:|\n".to_owned();
+    let mut record = "| hot path | instructions |\n|---|--:|\n".to_owned();
+
     for (package, bench, times) in BENCHES {
         let subjects = output(Bench { root: &root, package, bench, runner: None }.command(&["--subjects"]))?;
         for subject in subjects.lines() {
@@ -46,11 +48,12 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
             };
             // Writing to a string never fails.
             let _ = writeln!(table, "| `{name}` | {each} | {old} | {change} |");
+            let _ = writeln!(record, "| `{name}` | {each} |");
         }
     }
     print!("{table}");
     if writes {
-        fs::write(root.join(TABLE), table).map_err(|error| format!("cannot write {TABLE}: {error}"))?;
+        fs::write(root.join(TABLE), record).map_err(|error| format!("cannot write {TABLE}: {error}"))?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -127,8 +130,7 @@ mod tests {
 
     #[test]
     fn recorded_table_is_parsed() {
-        let table =
-            "| hot path | instructions | before | change |\n|---|--:|--:|--:|\n| `a/b` | 12 | – | new |\n";
+        let table = "| hot path | instructions |\n|---|--:|\n| `a/b` | 12 |\n";
         assert_eq!(read(table), BTreeMap::from([("a/b".to_owned(), 12)]));
     }
 }
