@@ -148,7 +148,8 @@ impl Peer {
         if self.received.epoch > 0 { self.outbox.lost() } else { 0 }
     }
 
-    /// Returns whether the peer may have routes of this node. Without any, it forwards every message.
+    /// Returns whether the peer may be forwarding only the messages that match this node's subscriptions. Until it has
+    /// been sent those subscriptions, it forwards every message.
     pub(crate) fn may_filter_messages(&self) -> bool {
         self.is_supported && self.requests_sent > 0
     }

@@ -38,7 +38,8 @@ impl<'a> References<'a> {
         Self { catalog, id, stored, chunks, skips_losses: false }
     }
 
-    /// Goes on after a lost chunk of a file or of a list of files. No reader can reach the chunks that only it names.
+    /// Continues if a chunk of a file or of a list of files is lost. Any chunks that only the lost one refers to are
+    /// unreachable anyway.
     pub(super) fn skipping_losses(self) -> Self {
         Self { skips_losses: true, ..self }
     }
@@ -147,8 +148,10 @@ impl<'a> References<'a> {
         Ok(())
     }
 
-    /// Like [`add_pages`](Self::add_pages), without the inputs of spent items. The pages of such items stay for as long
-    /// as an older item has no result, and that item may be waiting for the space.
+    /// Like [`add_pages`](Self::add_pages), but omits the inputs of spent items, so that they can be deleted.
+    ///
+    /// The page of a spent item is kept for as long as an older item has no result. That older item may be waiting for
+    /// disk space, so it would never finish if the page also kept the inputs.
     pub(super) async fn add_live_pages(
         &mut self,
         series: Series,
@@ -262,7 +265,7 @@ impl<'a> References<'a> {
         }
     }
 
-    /// Adds a content's root chunk before it reads that, so that the set has the chunk whose absence causes an error.
+    /// Adds the chunks of a content. The root chunk is added before it is read, so the set has it even if the read fails.
     async fn add(&mut self, content: &Content) -> Result<(), BatchError> {
         match *content {
             Content::Inline(_) => {}

@@ -75,7 +75,8 @@ impl InPlace {
         self.side_path().unwrap_or(self.path()).join(format!("{MARKER_PREFIX}{:016x}", self.marker))
     }
 
-    /// Returns the path of the file in the marker that a worker creates to show which Unix user will own the results.
+    /// Returns the path of a file inside the marker directory. A worker creates that file, so its owner is the Unix user
+    /// who will own the results.
     #[must_use]
     pub fn owner_path(&self) -> PathBuf {
         self.marker_path().join("owner")

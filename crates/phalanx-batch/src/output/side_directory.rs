@@ -23,7 +23,7 @@ use super::{
 };
 use crate::model::error::BatchError;
 
-/// The name of a side directory inside its output directory, and the end of the name of any other.
+/// The name of a side directory that is inside its output directory. The name of one beside it has this suffix.
 pub(super) const SUFFIX: &str = ".phalanx-kept";
 
 /// The subdirectory of the displaced files.
@@ -171,7 +171,7 @@ impl Directory {
         replaced_path(&self.path, self.side_directory().or(on_demand.as_deref()))
     }
 
-    /// Uses the side directory at `path`, and moves there what earlier runs have kept inside the output directory.
+    /// Uses the side directory at `path`, and moves the files that earlier runs have kept in the output directory into it.
     pub(crate) fn with_side_directory(self, path: &Path) -> Result<Self, BatchError> {
         let failure = |error: io::Error| {
             storage_error(format!(
@@ -185,8 +185,8 @@ impl Directory {
             Self { side: Some(Side { path: path.to_owned(), root }), drops_superseded: true, ..self };
         this.converted = this.convert().map_err(|error| {
             storage_error(format!(
-                "cannot move the files that earlier runs have kept in {}, such as {REPLACED}, to {}: {error}; let their owner \
-                 run the batch once, or move them away",
+                "cannot move the files of earlier runs from {} to {}: {error}; these are hidden entries such as {REPLACED}, \
+                 so let their owner run the batch once, or move them away",
                 this.path.display(),
                 path.display()
             ))

@@ -509,7 +509,7 @@ impl Disk {
         }
     }
 
-    /// Returns the holders that were used most recently, unless the disk has been idle since.
+    /// Returns the holders whose databases are open. These are the most recently used ones, and an idle disk has none.
     pub(super) fn open_holders(&self) -> Vec<BatchId> {
         self.open.iter().map(|(id, _)| *id).collect()
     }

@@ -88,7 +88,7 @@ impl Files {
         }
     }
 
-    /// Waits until the audit has counted all copies. Returns the holders that have enough, and no running batch.
+    /// Waits until the audit has counted all copies. Returns the holders that have enough copies and are not running.
     async fn replicated_holders(&self) -> SortedSet<BatchId> {
         let mut holders = self.holders();
         let mut findings = self.current_findings().await;

@@ -37,7 +37,7 @@ impl Files {
         self.replicas.local.signals.report(holder, Concern::Garbage);
     }
 
-    /// Returns the holders for which a search was requested. The node that sweeps one removes it.
+    /// Returns the set of holders for which a sweep was requested. The node that sweeps a holder removes it from this set.
     pub(crate) fn sweep_requests(&self) -> &watch::Sender<BTreeSet<BatchId>> {
         &self.replicas.local.signals.unswept
     }

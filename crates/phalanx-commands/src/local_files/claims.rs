@@ -12,8 +12,8 @@ use tokio::time::Instant;
 use super::lock;
 use super::store::Output;
 
-/// How long a result may wait for its upload before no further item starts. If the upload never succeeds, the run fails,
-/// and its other results are lost too.
+/// When a result has waited this long for its upload, the run stops starting items. If the upload never succeeds, the run
+/// fails and loses its results, so any further work would be wasted.
 const UPLOAD_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// The purpose for which a batch needs an output.

@@ -71,7 +71,7 @@ fn check_in_place(definition: &Definition, parts: &[Part]) -> Result<(), BatchEr
         if part.source.root.is_some() || part.source.file_columns.is_some() {
             return Err(invalid(format!(
                 "a schedule cannot hash its input files again at each tick: turn the cache off, remove --in-place, or \
-                 take the files from a directory in `each` with the edition {EDITION}"
+                 use the edition {EDITION} and name a directory in `each`"
             )));
         }
     }

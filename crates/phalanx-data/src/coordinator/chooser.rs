@@ -75,7 +75,7 @@ fn is_far_below(load: f64, other: f64) -> bool {
     load * 4.0 < other * 3.0
 }
 
-/// Returns the size of all replicas on a worker, divided by that of one set's.
+/// Returns the size of all replicas on a worker, divided by the size of its replicas of `set`.
 fn set_factor(inventory: &Inventory, set: &SetName) -> f64 {
     let mut all = 0;
     let mut own = 0;

@@ -87,7 +87,7 @@ impl S3Bucket {
     }
 
     /// Checks that the bucket accepts the encryption of new objects. A server decides that when an upload starts, so this
-    /// starts one, provided that the keys may abort it again.
+    /// starts one, but only if the credentials have the permission to abort it.
     async fn probe_encryption(&self, key: &str) -> Result<(), Failure> {
         let abort = async |id: &str| {
             self.client
@@ -105,7 +105,7 @@ impl S3Bucket {
         let create = Request { query: &[("uploads", "")], headers, ..Request::new(Method::POST, key) };
         match self.client.fetch(&create).await {
             Ok(OpenUpload { upload_id, .. }) => {
-                // An upload that stays has no parts, and so costs nothing.
+                // If the abort fails, the remaining upload has no parts, and so costs nothing.
                 let _ = abort(&upload_id).await;
                 Ok(())
             }

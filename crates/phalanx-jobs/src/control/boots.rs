@@ -269,7 +269,7 @@ impl Boots {
         self.absence = None;
     }
 
-    /// Makes the tasks of an absent worker lost at the next timeout, which is due at once.
+    /// Schedules an immediate timeout, at which the tasks of an absent worker end as lost.
     pub(super) fn expire(&mut self) {
         if let Some(absence) = &mut self.absence {
             absence.expire();
@@ -407,7 +407,8 @@ impl Boots {
         self.reset(generation, fx);
     }
 
-    /// Returns the number of tasks of absent or earlier processes whose handlers have yet to finish.
+    /// Counts the tasks whose event handlers have yet to finish. Only tasks of a worker process that has exited or been
+    /// replaced count.
     pub(super) fn backlog(&self) -> usize {
         let exited = match &self.current {
             Some(current) if self.has_exited() => current.backlog(),

@@ -38,7 +38,7 @@ impl WorkerCore {
         self.followed_classes.insert(class);
     }
 
-    /// Returns whether a shutdown refuses the new calls of `class`, and waits for the others.
+    /// Returns whether a shutdown refuses new calls of `class`, and waits for its calls that are already running.
     pub(super) fn is_awaited(&self, class: &ClassId) -> bool {
         !class.name.starts_with(BUILTIN_PREFIX) && !self.followed_classes.contains(class)
     }
@@ -110,7 +110,7 @@ impl WorkerCore {
         self.running.ids_where(|call| matches!(call.kind, CallKind::Request { is_awaited: true, .. }))
     }
 
-    /// Returns the number of requests from before the last stop that still run, and of undelivered entries.
+    /// Counts the undelivered entries, and the requests that started before the last stop and are still running.
     pub(crate) fn unfinished_since_stop(&self, now: Instant) -> usize {
         let requests = self.requests_at_stop.iter().filter(|call| self.running.get(call).is_some());
         requests.count() + self.undelivered_entries(now)

@@ -10,13 +10,13 @@ use tokio::time::Instant;
 /// The number of retention periods within which a result expires and a sweep deletes its files.
 const EXPIRY_PERIODS: u32 = 3;
 
-/// The additional time for the timers of expiry and sweeps.
+/// The time that is added to those periods, because expiry and sweeps each run on a timer.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(30);
 
-/// How long the limit stays after the disks have last refused an output.
+/// How long the limit on running items stays after the disks have last refused an output.
 const LIMIT_LIFETIME: Duration = Duration::from_secs(3_600);
 
-/// A queue whose outputs the disks have refused. The state outlasts the claims of one node.
+/// A queue whose outputs the disks have refused. This state is kept when the node claims the queue again.
 pub(in crate::engine) struct Congestion {
     refused_at: Instant,
     /// The first refusal since a result was recorded or outputs were deleted.

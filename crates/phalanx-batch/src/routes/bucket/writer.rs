@@ -34,7 +34,7 @@ const SHOWN_PATH_BYTES_MAX: usize = 256;
 
 /// Why a strict batch does not upload a result.
 const PROTECTED: &str =
-    "the batch is strict, and an object of that name is not an unchanged result, or the keys may not read it";
+    "a strict batch replaces only results that nobody has changed, and the object of that name is something else or cannot be read";
 
 /// Why a retry or a scheduled run does not upload a result.
 const OUTDATED: &str = "the object of that name is a result of a batch that was submitted later";
@@ -52,7 +52,7 @@ pub(in crate::routes) struct BucketWriter {
     /// The input prefixes below which no result may be written, because it could replace an input. An input prefix is
     /// omitted if the output prefix is nested in it, because its listing skips the output prefix.
     inputs: Vec<S3Url>,
-    /// Why the terms of an upload may keep an object.
+    /// The reason to report if an upload is refused because it may not replace the existing object.
     keeping_reason: String,
     claims: Claims,
     /// The size of each object that this session has saved, if a later change would fail the batch.
@@ -120,7 +120,7 @@ impl BucketWriter {
         })
     }
 
-    /// Claims the names of the files among `outputs`, and returns those that can have theirs.
+    /// Claims the names of the files among `outputs`, and returns the files whose names were free.
     fn claim_all(&mut self, Outputs { batch, destination, outputs }: Outputs) -> Vec<File> {
         let mut files = Vec::new();
         for (index, output) in outputs {
@@ -309,7 +309,7 @@ impl ResultWriter for BucketWriter {
             let report = match self.inspect().await {
                 Ok(report) => report,
                 Err(error) if self.rules.forbids_other_files() => return Err(error.into()),
-                // Keys that may only write cannot list, and the listing would only give a note.
+                // Credentials that may only write cannot list, and the listing would only give a note.
                 Err(_) => DirectoryReport { totals: self.totals, ..DirectoryReport::default() },
             };
             Ok(self.synced(Some(report)))

@@ -28,8 +28,9 @@ use crate::routes::{CALL_BYTES, Cluster, LISTING_BYTES_MAX, Problem, Subject};
 /// The total size of the hashed files at which a page ends.
 const HASHED_BYTES_MAX: u64 = 1 << 30;
 
-/// Records the items of each member that has a directory, unless it has them already. Then lets the group start, or fails it if
-/// a directory cannot be listed. Returns an error only for a temporary problem.
+/// Lists the input directory of each batch in `group` that has not been listed yet, and records the files as its items.
+///
+/// Afterwards the group starts, or it fails if a directory cannot be listed. Returns an error only for a temporary problem.
 pub(in crate::routes) async fn prepare(
     catalog: &Catalog,
     cluster: &Cluster,

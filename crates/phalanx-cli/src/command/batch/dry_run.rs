@@ -16,8 +16,9 @@ use crate::exit::Failure;
 use crate::output::{Format, print_json_while_read, print_while_read};
 use crate::target::Target;
 
-/// Checks a batch or the steps of a pipeline, and prints their commands. The real command would take the
-/// `repeatable_name` over from its earlier run.
+/// Checks a batch or the steps of a pipeline, and prints their commands.
+///
+/// A real run would take `repeatable_name` over from an earlier run, so the check does not treat that name as taken.
 pub(super) async fn run(
     target: &Target,
     definition: &Definition,

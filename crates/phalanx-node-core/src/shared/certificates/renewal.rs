@@ -18,7 +18,7 @@ use crate::shared::releases::Releases;
 /// Logins that renew themselves, or that have a lifetime other than 30 days.
 pub const LOGIN_TERMS: Feature = Feature::new("--lifetime", Release::V0_1_15);
 
-/// The least interval between two searches for lifetimes, each of which visits every invitation.
+/// The minimum interval between two searches for an invitation with a chosen lifetime. Each visits every invitation.
 const SEARCH_PACE: Duration = Duration::from_secs(1);
 
 /// A login counts as in use if its certificate is presented within this time before it expires. This is called a *late use*.
@@ -69,7 +69,7 @@ impl Certificates {
         let name = presented.name.as_str();
         let signer = self.signer_for(presented);
         let write = || {
-            // A connection stays open after its certificate expires, so validate the certificate again.
+            // The certificate may have expired since the connection was opened, so validate the certificate again.
             let (former, revision) = self.current(name);
             let verdict = record::validate(former.as_ref(), presented, Some(self.registry.time().0));
             verdict.map_err(|reason| reason.into_error(presented))?;
@@ -131,8 +131,10 @@ impl Certificates {
         logins.filter(|login| login.until_unix_ms.abs_diff(now) < REPORTED_MS).collect()
     }
 
-    /// Records the use of lifetimes that a node of 0.1.15 has accepted, until the node stops. The search goes on after it has
-    /// succeeded, because such a node drops the record when it restores a snapshot.
+    /// Records the feature [`LOGIN_TERMS`] as in use if any invitation has a chosen lifetime. A node of 0.1.15
+    /// accepts `--lifetime` without recording that.
+    ///
+    /// This runs until the node stops, because a node of 0.1.15 also drops the record when it restores a snapshot.
     pub(crate) async fn record_earlier_lifetimes(self, releases: Releases) {
         let mut changes = self.records.changes();
         self.records.wait_settled().await;

@@ -46,10 +46,10 @@ const LOST_MAX: usize = 65_536;
 /// by then.
 const REMOVAL_KEPT: Duration = Duration::from_secs(120);
 
-/// The number of a worker's earlier processes whose last grants its record keeps.
+/// A worker's record keeps the last grant of each of its earlier processes, up to this many.
 const EARLIER_MAX: usize = 8;
 
-/// What a record's value has in place of an address if the worker has none. No address begins with this byte.
+/// The byte that replaces the address in a record's value if the worker has none. No address begins with this byte.
 const NO_ADDRESS: u8 = 2;
 
 fn key_of(worker: &NodeId) -> Key {

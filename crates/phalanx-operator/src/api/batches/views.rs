@@ -164,7 +164,7 @@ pub struct BatchView {
     /// The stored files. Only the description of a single batch or pipeline has them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub storage: Option<super::StorageView>,
-    /// The worst known problem of the stored files, if there is one. A list, a description and a wait report it.
+    /// The worst known problem of the stored files, if there is one. It is reported when you list, describe or wait for batches.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file_problem: Option<super::FileProblem>,
 }

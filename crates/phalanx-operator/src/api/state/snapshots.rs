@@ -91,7 +91,7 @@ pub struct SnapshotPiece {
 /// The holders of files among some entries of a snapshot.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct FileList {
-    /// The steps of a pipeline repeat their holder.
+    /// The batches, pipelines and artifacts. A pipeline appears once for each of its steps.
     pub(crate) holders: Vec<FileHolder>,
     /// The keys that define a holder, but are damaged or were written by a later version.
     pub(crate) unreadable: Vec<String>,
