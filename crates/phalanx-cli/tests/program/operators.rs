@@ -59,7 +59,10 @@ fn operator_logs_in_is_limited_by_role_and_is_revoked() {
     assert_eq!((&denied["object"], &denied["result"]), (&"hello".into(), &"denied".into()));
     assert!(denied["from"].as_str().unwrap().starts_with("127.0.0.1:") && denied["node"] == "control-1");
     assert_eq!(entry("login").unwrap()["result"], "done");
-    assert_eq!(audit.as_array().unwrap().len(), 3, "read-only requests must not be audited: {audit}");
+
+    // The refusal of the used invitation has an entry too, but is not a request.
+    let requests = audit.as_array().unwrap().iter().filter(|entry| entry["action"] != "connect");
+    assert_eq!(requests.count(), 3, "read-only requests must not be audited: {audit}");
 
     let mistyped = agent.cli(&["revoke", "nihgt"]).exits_with(3);
     assert!(mistyped.err.contains("nothing was revoked"), "{mistyped:?}");
