@@ -124,7 +124,9 @@ async fn large_snapshot_moves_through_a_socket_into_another_cluster() {
     assert!(refused.message.contains("--force"), "{refused}");
     assert!(restore(&cx, true, Cursor::new(&file)).await.unwrap().revision > saved.revision);
     assert_eq!(control.state().get("2").await.unwrap().unwrap().value, vec![2; 600_000]);
-    assert_eq!(save(&cx, false, Vec::new()).await.unwrap().keys, 3);
+
+    // The fourth key is the time of the restore.
+    assert_eq!(save(&cx, false, Vec::new()).await.unwrap().keys, 4);
 
     for data_hex in ["7", "zz", "\u{e9}"] {
         let stage = StageSnapshot { cursor: None, data_hex: data_hex.into(), force: false };
