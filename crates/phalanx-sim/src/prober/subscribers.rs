@@ -26,6 +26,8 @@ struct Subscriber {
     at: Boot,
     filter: TopicFilter,
     messages: TopicSubscriber<Bytes>,
+    /// The payload of the last message on each topic.
+    last_payloads: BTreeMap<TopicName, Bytes>,
 }
 
 /// The number of subscribers of each filter on one control node.
@@ -48,7 +50,9 @@ impl Subscribers {
             unreachable!("a subscriber is only added with a `Subscribed` entry")
         };
         history.record_topic(subscribed);
-        self.lock().insert(*subscriber, Subscriber { at: at.clone(), filter: filter.clone(), messages });
+        let state =
+            Subscriber { at: at.clone(), filter: filter.clone(), messages, last_payloads: BTreeMap::new() };
+        self.lock().insert(*subscriber, state);
         *subscriber
     }
 
@@ -69,6 +73,15 @@ impl Subscribers {
                     history.record_topic(&TopicEntry::Unsubscribed { subscriber: *number });
                     return false;
                 };
+
+                // After an older message or a removal has arrived late, a node restores the topic's retained value. That
+                // copy is not a duplicate, because it changes the subscriber's value.
+                let last =
+                    subscriber.last_payloads.insert(message.topic().clone(), message.payload().clone());
+                if message.is_retained() && last.is_some_and(|last| last != message.payload()) {
+                    continue;
+                }
+
                 // A payload without publisher and message numbers only clears the retained message, and is
                 // not recorded.
                 if let Some((publisher, message_number)) = numbers(message.payload()) {

@@ -20,6 +20,9 @@ const DELAY: Duration = Duration::from_secs(1);
 /// How long queued messages are expected after an outage or a sync.
 const REPLAY_TIME: Duration = Duration::from_secs(15);
 
+/// How long after a refused update the retained messages count as outdated. The sender repeats the update sooner.
+const REFUSAL_TIME: Duration = Duration::from_secs(5);
+
 /// The maximum number of topics in each of the maps.
 const TOPICS_MAX: usize = 2 * super::CAPS.messages;
 
@@ -44,6 +47,14 @@ enum Sync {
     NeverCompleted,
 }
 
+/// The last retained message that subscribers have received on a topic.
+#[derive(Debug)]
+struct Delivered {
+    hash: u64,
+    /// The node that has forwarded the message, unless it came from this one.
+    from: Option<NodeId>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Backfill {
     /// The other known nodes.
@@ -56,8 +67,9 @@ pub(super) struct Backfill {
     /// The topics to compare, each with the time of its last change and whether a first sync changed it.
     pending: SortedMap<TopicName, (Instant, bool)>,
     pending_by_time: SortedSet<(Instant, TopicName)>,
-    /// The content hash of the last retained message that subscribers have received on each topic.
-    delivered: SortedMap<TopicName, u64>,
+    delivered: SortedMap<TopicName, Delivered>,
+    /// When this node last refused an update, as it does while its clock is far behind.
+    refused_at: Option<Instant>,
 }
 
 impl Backfill {
@@ -73,6 +85,10 @@ impl Backfill {
 
     pub(super) fn note_outage(&mut self, now: Instant) {
         self.replay_until = Some(now + REPLAY_TIME);
+    }
+
+    pub(super) fn note_refusal(&mut self, now: Instant) {
+        self.refused_at = Some(now);
     }
 
     pub(super) fn begin_update(&mut self, is_reachable: impl Fn(&NodeId) -> bool) {
@@ -109,7 +125,8 @@ impl Backfill {
         }
 
         if self.delivered.len() < TOPICS_MAX || self.delivered.contains_key(&message.topic) {
-            self.delivered.insert(message.topic.clone(), message.content_hash());
+            let delivered = Delivered { hash: message.content_hash(), from: from.cloned() };
+            self.delivered.insert(message.topic.clone(), delivered);
         }
 
         let Some(from) = from else { return };
@@ -142,20 +159,34 @@ impl Backfill {
     }
 
     /// Returns the next correction that is due. `current` returns a topic's retained message, or an empty one.
+    /// `is_syncing` returns whether a node is alive, and has yet to send some of its retained messages.
     pub(super) fn poll(
         &mut self,
         now: Instant,
         current: impl Fn(TopicName) -> Arc<Message>,
+        is_syncing: impl Fn(&NodeId) -> bool,
     ) -> Option<Correction> {
+        let is_refusing = self.refused_at.is_some_and(|at| now < at + REFUSAL_TIME);
+
         while self.pending_by_time.first().is_some_and(|(at, _)| *at + DELAY <= now) {
             let (_, topic) = self.pending_by_time.pop_first()?;
             let (at, is_first_sync) = self.pending.remove(&topic)?;
             let message = current(topic);
 
-            if self.delivered.get(&message.topic) != Some(&message.content_hash()) {
-                self.handle_delivered(now, None, &message);
-                return Some(Correction { message, at, is_first_sync });
+            let delivered = self.delivered.get(&message.topic);
+            if delivered.is_some_and(|delivered| delivered.hash == message.content_hash()) {
+                continue;
             }
+
+            // The forwarded message may be the newer one, whose write this node has not received yet.
+            let sender = delivered.and_then(|delivered| delivered.from.as_ref());
+            if sender.is_some_and(|sender| is_refusing || is_syncing(sender)) {
+                self.schedule(now, &message.topic, is_first_sync);
+                continue;
+            }
+
+            self.handle_delivered(now, None, &message);
+            return Some(Correction { message, at, is_first_sync });
         }
         None
     }

@@ -328,7 +328,11 @@ impl Retained {
         self.backfill.begin_update(|node| node == from || self.peers.contains_key(node));
         let is_accepted = phalanx_metadata::Message::decode(message)
             .is_ok_and(|message| self.metadata.handle_message(now.at, now.unix_ms, from, message).is_ok());
-        self.refused += u64::from(!is_accepted);
+        if !is_accepted {
+            self.refused += 1;
+            self.backfill.note_refusal(now.at);
+        }
+
         // Even a rejected update may have been applied in part.
         self.apply_events(now);
         self.backfill.end_update(now.at, |node| self.metadata.has_synced_with(node));
@@ -348,7 +352,9 @@ impl Retained {
 
     pub(crate) fn poll_backfill(&mut self, now: Now) -> Option<Correction> {
         let mut backfill = std::mem::take(&mut self.backfill);
-        let correction = backfill.poll(now.at, |topic| self.current(now, topic));
+        let is_syncing =
+            |node: &NodeId| self.peers.contains_key(node) && !self.metadata.has_synced_with(node);
+        let correction = backfill.poll(now.at, |topic| self.current(now, topic), is_syncing);
         self.backfill = backfill;
         correction
     }

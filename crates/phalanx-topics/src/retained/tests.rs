@@ -295,3 +295,24 @@ fn restarted_node_waits_for_the_newer_messages_that_a_peer_has_restored() {
     }
     assert!(cluster.nodes[0].is_synced());
 }
+
+#[test]
+fn forwarded_value_is_not_corrected_while_its_write_is_refused() {
+    let mut cluster = Cluster::new(2);
+    cluster.set(0, "valve", "old");
+    cluster.advance(Duration::from_secs(1));
+
+    let sender = cluster.nodes[1].me.node.clone();
+    let mut now = cluster.now;
+    let node = &mut cluster.nodes[0];
+    node.note_outage(now);
+    node.handle_forwarded(now, &sender, &message("valve", "new"));
+    node.handle_message(now, &sender, b"an update that this node cannot accept");
+
+    now.at += Duration::from_secs(2);
+    assert_eq!(node.poll_backfill(now), None);
+
+    // Without a further refusal, the forwarded value must have been the older one.
+    now.at += Duration::from_secs(5);
+    assert_eq!(node.poll_backfill(now).unwrap().message.payload, "old");
+}
