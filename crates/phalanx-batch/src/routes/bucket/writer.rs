@@ -33,7 +33,7 @@ const FILES_IN_FLIGHT: usize = 16;
 const SHOWN_PATH_BYTES_MAX: usize = 256;
 
 /// Why a strict batch does not upload a result.
-const PROTECTED: &str = "a strict batch replaces only results that nobody has changed, and the object of that name is something else or cannot be read";
+const PROTECTED: &str = "a strict batch replaces only unchanged results, and the object of that name is something else or cannot be read";
 
 /// Why a retry or a scheduled run does not upload a result.
 const OUTDATED: &str = "the object of that name is a result of a batch that was submitted later";
