@@ -13,7 +13,10 @@ use super::test_code::{module_files, test_regions};
 const DIRECTORIES: &[&str] = &["crates", "examples", "fuzz", "tests", "xtask"];
 
 /// The names of directories that tools generate, which are skipped.
-const GENERATED: &[&str] = &["target", "corpus", "artifacts", "__pycache__"];
+const GENERATED: &[&str] = &["target", "corpus", "__pycache__"];
+
+/// The directory in which the fuzzer saves failing inputs. Its name is also that of a module.
+const FUZZ_ARTIFACTS: &str = "fuzz/artifacts";
 
 /// All Rust files of the project, sorted by path.
 #[derive(Debug)]
@@ -131,7 +134,8 @@ pub(super) fn list_files(root: &Path, directory: &Path, paths: &mut Vec<String>)
         if path.is_dir() {
             let hidden =
                 name.starts_with('.') && !matches!(name.as_str(), ".cargo" | ".ci" | ".config" | ".github");
-            if !hidden && !path.is_symlink() && !GENERATED.contains(&name.as_str()) {
+            let is_generated = GENERATED.contains(&name.as_str()) || path.ends_with(FUZZ_ARTIFACTS);
+            if !hidden && !path.is_symlink() && !is_generated {
                 list_files(root, &path, paths)?;
             }
         } else {
