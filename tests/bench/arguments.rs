@@ -7,18 +7,7 @@ use crate::report::{Report, markdown, plot};
 use crate::{Failure, selection};
 
 /// The help text.
-pub(crate) const USAGE: &str = "cargo xtask bench [--all | --row NAME…] [OPTION…]
-  compares Phalanx with alternatives and prints a table
-    --all           run every row, instead of those in tests/bench/selection.rs
-    --row NAME      run the rows whose name starts with NAME; repeatable
-    --rounds N      number of rounds per row (default: 3)
-    --workers N     size of the cluster in items_10k, kill_control and join_control (default: 10000)
-    --json FILE     also write the rows to FILE as JSON
-    --docs DIR      also write the table and a plot to DIR
-    --check         exit with 1 if a row misses its target
-    --program PATH  measure this phalanx executable in the batch, files, python, exec and cp rows
-    --released PATH the executable of version 0.1.13, which is the baseline of files_cpu/large
-";
+pub(crate) const USAGE: &str = include_str!("usage.txt");
 
 /// The default number of rounds. The median of three tolerates one disturbed round, and a row whose result
 /// is close gets more.

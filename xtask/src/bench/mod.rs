@@ -5,12 +5,19 @@ use std::process::{Command, ExitCode};
 use crate::Workspace;
 use crate::cargo::{self, cargo, exec, without_package_variables};
 
+/// The benchmark's help text, which is printed without the long build.
+const USAGE: &str = include_str!("../../../tests/bench/usage.txt");
+
 /// The groups of rows that run the `phalanx` program. The default rows include some of them.
 const CLI_GROUPS: [&str; 5] = ["batch", "files", "python", "exec", "cp"];
 
 /// Builds and runs the benchmark with `arguments`. On Unix this replaces the process, and returns only on
 /// error.
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode, String> {
+    if has(arguments, "--help") || has(arguments, "-h") {
+        print!("{USAGE}");
+        return Ok(ExitCode::SUCCESS);
+    }
     let Workspace { root, target, .. } = Workspace::load()?;
     if measures_only_given_program(arguments) {
         // These flags share the libraries of the tests.
