@@ -15,12 +15,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns whether a task is an instance of a per-node job. Such a task supports the node's other work, so it
 /// never blocks the node's removal.
+#[doc(hidden)]
 #[must_use]
 pub fn is_per_node(node: &NodeId, task: &TaskInfo) -> bool {
     task.instance.as_ref().is_some_and(|instance| instance.name() == node.as_str())
 }
 
 /// Returns whether a worker with these job classes can store replicas.
+#[doc(hidden)]
 #[must_use]
 pub fn stores_replicas(classes: &[ClassId]) -> bool {
     classes.iter().any(|class| &*class.name == Copies::NAME)
@@ -30,6 +32,7 @@ pub fn stores_replicas(classes: &[ClassId]) -> bool {
 ///
 /// This is a trait so that the agent can supply the drain of `phalanx node drain`. That drain also moves replicas, and is
 /// implemented in a higher layer than this crate.
+#[doc(hidden)]
 pub trait Drainer: Send + Sync + 'static {
     /// Makes the worker refuse new tasks, waits up to `limit` until it has no work left, and stops the tasks of its
     /// per-node jobs.

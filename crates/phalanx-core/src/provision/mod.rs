@@ -42,13 +42,10 @@ mod survey;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
-#[doc(hidden)]
 pub use self::drain::{Drainer, is_per_node, stores_replicas};
 use self::driver::Problems;
 pub use self::kind::WorkerKind;
-#[doc(hidden)]
-pub use self::provider::{FailureKind, Offer};
-pub use self::provider::{MachineStatus, Provider, ProvisionError};
+pub use self::provider::{FailureKind, MachineStatus, Offer, Provider, ProvisionError};
 use crate::Control;
 
 impl Control {

@@ -71,6 +71,7 @@ pub enum MachineStatus {
 }
 
 /// The properties of a provider's future workers.
+#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 pub struct Offer {
     /// The resources of each worker.
@@ -80,6 +81,7 @@ pub struct Offer {
 }
 
 /// How a start has failed, which determines whether a machine may exist.
+#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
     /// No machine was requested.
