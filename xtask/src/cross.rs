@@ -12,6 +12,8 @@ use crate::cargo::{self, cargo, without_package_variables};
 /// Exact versions keep a release reproducible.
 const ZIG_PACKAGES: [&str; 2] = ["ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 
+const RUST_VERSION: &str = env!("CARGO_PKG_RUST_VERSION");
+
 pub(crate) const MACOS: &str = "aarch64-apple-darwin";
 
 /// The tools that compile for one target. They are installed below `target/cross`.
@@ -26,14 +28,13 @@ pub(crate) struct Toolchain {
 
 impl Toolchain {
     pub(crate) fn install(workspace: &Workspace, target: &str) -> Result<Self, String> {
-        let directory = workspace.target.join("cross");
-        let zig = install_zig(&directory.join("zig"))
+        let zig = install_zig(&workspace.target.join("cross/zig"))
             .map_err(|error| format!("cannot install zig, which needs python3 with venv and pip: {error}"))?;
 
         let mut rust = None;
         if !has_standard_library(target) {
-            rust = Some(install_rust(&directory.join("rust")).map_err(|error| {
-                format!("cannot compile for {target}: run `rustup target add {target}`, or install micromamba ({error})")
+            rust = Some(install_rust(&rust_prefix(workspace)).map_err(|error| {
+                format!("cannot compile for {target}: run `rustup target add {target}`. Installing Rust {RUST_VERSION} with micromamba failed: {error}")
             })?);
         }
         Ok(Self { root: workspace.root.clone(), zig, rust })
@@ -80,12 +81,18 @@ pub(crate) fn check_macos(arguments: &[String]) -> Result<ExitCode, String> {
 }
 
 /// Returns why this machine cannot get a toolchain for `target`, if that is known without installing anything.
-pub(crate) fn missing_prerequisite(target: &str) -> Option<String> {
+pub(crate) fn missing_prerequisite(workspace: &Workspace, target: &str) -> Option<String> {
     let succeeds = |command: &mut Command| command.output().is_ok_and(|output| output.status.success());
     if !succeeds(Command::new("python3").args(["-c", "import ensurepip"])) {
         return Some("zig cannot be installed (it needs python3 with venv and pip)".to_owned());
     }
-    if !has_standard_library(target) && !succeeds(Command::new("micromamba").arg("--version")) {
+
+    // conda-forge may not have this version of Rust yet.
+    let can_install_rust = || {
+        let prefix = rust_prefix(workspace);
+        has_rust_source(&prefix) || succeeds(create_rust(&prefix).arg("--dry-run"))
+    };
+    if !has_standard_library(target) && !can_install_rust() {
         return Some(format!("the target is missing (rustup target add {target})"));
     }
     None
@@ -107,14 +114,25 @@ fn install_zig(environment: &Path) -> Result<PathBuf, String> {
     Ok(programs)
 }
 
-fn install_rust(directory: &Path) -> Result<PathBuf, String> {
-    let version = env!("CARGO_PKG_RUST_VERSION");
-    let prefix = directory.join(version);
-
-    if !prefix.join("lib/rustlib/src").exists() {
-        let mut create = Command::new("micromamba");
-        create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(&prefix);
-        cargo::run(create.args([format!("rust={version}"), format!("rust-src={version}")]))?;
+fn install_rust(prefix: &Path) -> Result<PathBuf, String> {
+    if !has_rust_source(prefix) {
+        cargo::run(&mut create_rust(prefix))?;
     }
     Ok(prefix.join("bin"))
+}
+
+fn rust_prefix(workspace: &Workspace) -> PathBuf {
+    workspace.target.join("cross/rust").join(RUST_VERSION)
+}
+
+fn has_rust_source(prefix: &Path) -> bool {
+    prefix.join("lib/rustlib/src").exists()
+}
+
+/// Returns the command that installs Rust and the source of its standard library in `prefix`.
+fn create_rust(prefix: &Path) -> Command {
+    let mut create = Command::new("micromamba");
+    create.args(["create", "--yes", "--quiet", "--channel", "conda-forge", "--prefix"]).arg(prefix);
+    create.args([format!("rust={RUST_VERSION}"), format!("rust-src={RUST_VERSION}")]);
+    create
 }

@@ -23,8 +23,8 @@ pub(super) struct Tools {
     nemesis_skip_reason: Option<&'static str>,
     /// The same for `cargo xtask lab`.
     lab_skip_reason: Option<&'static str>,
-    /// The same for `cargo xtask check-macos`.
-    macos_skip_reason: Option<String>,
+    /// The same for `cargo xtask check-macos`. This probe can use the network, so only a full run calls it.
+    macos_skip_reason: fn(&Workspace) -> Option<String>,
     /// The version on which `cargo xtask python` runs, if it can.
     python: Option<Version>,
     has_oldest_python: bool,
@@ -37,7 +37,7 @@ impl Tools {
             semver_checks: succeeds(cargo(&workspace.root).args(["semver-checks", "--version"])),
             nemesis_skip_reason: crate::nemesis::missing_prerequisite(),
             lab_skip_reason: crate::lab::missing_prerequisite(),
-            macos_skip_reason: crate::cross::missing_prerequisite(crate::cross::MACOS),
+            macos_skip_reason: |workspace| crate::cross::missing_prerequisite(workspace, crate::cross::MACOS),
             python: python::Suite::Complete.version(workspace),
             has_oldest_python: python::Suite::Oldest.version(workspace).is_some(),
         }
@@ -128,7 +128,7 @@ pub(super) fn full(workspace: &Workspace, tools: &Tools) -> Vec<Step> {
     }
 
     let [.., latest] = RELEASED;
-    let macos = tools.macos_skip_reason.clone().map_or(run("xtask check-macos"), Action::Skip);
+    let macos = (tools.macos_skip_reason)(workspace).map_or(run("xtask check-macos"), Action::Skip);
     steps.extend([
         step(Foreground, "machines all", machines(workspace, "")),
         step(Foreground, &format!("compat {latest}"), run(&format!("xtask compat {latest} --without-tests"))),
@@ -284,7 +284,7 @@ mod tests {
     const ALL: Tools = Tools {
         semver_checks: true,
         lab_skip_reason: None,
-        macos_skip_reason: None,
+        macos_skip_reason: |_| None,
         nemesis_skip_reason: None,
         python: Some(Version::NEWEST),
         has_oldest_python: true,
@@ -292,7 +292,7 @@ mod tests {
     const NONE: Tools = Tools {
         semver_checks: false,
         lab_skip_reason: Some("no tap"),
-        macos_skip_reason: None,
+        macos_skip_reason: |_| None,
         nemesis_skip_reason: Some("no iptables"),
         python: None,
         has_oldest_python: false,
