@@ -19,6 +19,8 @@ enum Difference {
     Wording,
     /// The test expects a wrong result. The changelog names the correction with this text.
     Correction(&'static str),
+    /// The test expects something not to exist that has since been added. The changelog names it with this text.
+    Addition(&'static str),
 }
 
 /// The tests of the latest release that fail with the current executable. After each release, keep only the
@@ -31,6 +33,12 @@ const DIFFERENCES: &[(&str, Difference)] = &[
     (
         "in_place::staged_file_is_not_published_after_an_edit_that_keeps_its_size_and_time",
         Difference::Correction("`batch retry` no longer saves all results again"),
+    ),
+    ("edition::flags_override_the_steps_of_a_file", Difference::Wording),
+    ("edition::definitions_without_one_meaning_are_refused", Difference::Addition("the new [edition 2028]")),
+    (
+        "operators::operator_logs_in_is_limited_by_role_and_is_revoked",
+        Difference::Addition("The audit log names removed objects and refused logins"),
     ),
 ];
 
@@ -103,9 +111,10 @@ fn judge(different: &[String], known: &[(&str, Difference)], changelog: &str) ->
     for name in different {
         match known.iter().find(|(known, _)| known == name) {
             Some((_, Difference::Wording)) => {}
-            Some((_, Difference::Correction(text))) if unreleased.contains(text) => {}
-            Some((_, Difference::Correction(text))) => {
-                problems.push(format!("{name}: the changelog's first section lacks {text:?}"));
+            Some((_, Difference::Correction(text) | Difference::Addition(text))) => {
+                if !unreleased.contains(text) {
+                    problems.push(format!("{name}: the changelog's first section lacks {text:?}"));
+                }
             }
             None => problems.push(format!("{name}: passes only with the released executable")),
         }
@@ -115,7 +124,7 @@ fn judge(different: &[String], known: &[(&str, Difference)], changelog: &str) ->
         return Ok(());
     }
     Err(format!(
-        "{}\nRestore the released behavior. If only wording has changed, or a wrong result is corrected, add the test to \
+        "{}\nRestore the released behavior. If the difference is only wording, a correction or an addition, add the test to \
          DIFFERENCES in {}",
         problems.join("\n"),
         file!()
