@@ -13,7 +13,7 @@ pub struct Threads {
     /// The number of times that another thread took over the framework's work because application code
     /// blocked the framework's thread.
     pub reliefs: u64,
-    /// The number of spare threads started because application code blocked the others.
+    /// The number of spare threads that are in use because application code blocks the others.
     pub spare: u64,
     /// The number of application work items that are waiting for a thread.
     pub waiting: u64,

@@ -136,11 +136,13 @@ impl UserThreads {
         self.shared.queue().active.clone()
     }
 
-    /// Returns the number of spare threads and of queued tasks.
+    /// Returns the number of spare threads in use and of queued tasks.
     pub(crate) fn threads(&self) -> Threads {
+        let queue = self.shared.queue();
         let mut threads = Threads::default();
-        threads.waiting = self.shared.queue().waiting.len() as u64;
-        threads.spare = self.shared.pools().len().saturating_sub(1) as u64;
+        threads.waiting = queue.waiting.len() as u64;
+        // The active pool is the first responsive one. Later pools are only kept for the next stall.
+        threads.spare = queue.active_index as u64;
         threads
     }
 

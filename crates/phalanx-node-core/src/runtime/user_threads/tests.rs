@@ -36,6 +36,7 @@ async fn tasks_run_on_spare_threads_while_all_threads_block() {
         threads.shared.pools()[0].polls_if_all_busy().is_some(),
         "the blocking must be attributed to handlers"
     );
+    assert!(threads.threads().spare > 0);
     drop(release);
     for _ in 0..cores + 2 {
         let last = tokio::time::timeout(TIMEOUT, ended.recv()).await.unwrap();
@@ -45,6 +46,7 @@ async fn tasks_run_on_spare_threads_while_all_threads_block() {
         threads.shared.queue().active_index == 0 && !threads.shared.is_watched.load(Ordering::Relaxed)
     })
     .await;
+    assert_eq!(threads.threads().spare, 0, "a stall that has ended must not be reported");
 }
 
 /// Simulates an overloaded machine: the threads do not reach the queued tasks, but are not running user code
