@@ -9,7 +9,7 @@ use futures_util::future::try_join_all;
 use phalanx::prelude::*;
 use phalanx::{Batch, BatchErrorKind, ItemError, ItemState, StateMode};
 use phalanx_commands::results::{ItemLister, ItemQuery};
-use tests::{Cluster, soon};
+use tests::{Cluster, soon, until};
 use tokio::time::Instant;
 
 use super::{add_worker, wait_for};
@@ -129,7 +129,18 @@ async fn waiting_retries_hold_back_no_fresh_item() {
     let queue = cluster.control("a").batch::<Halve>([]).retries(1).retry_delay(HOUR).open().await.unwrap();
     queue.add(std::iter::repeat_n(1, 12_000)).await.unwrap();
 
-    assert_eq!(halve(&queue, 6).await, 3);
+    // The time for all first attempts depends on the machine's load, so only a lack of progress counts as a hang.
+    let fresh = queue.push(6).await.unwrap();
+    let mut output = std::pin::pin!(fresh.output());
+    let output = loop {
+        let before = attempts.load(Ordering::Relaxed);
+        tokio::select! {
+            output = &mut output => break output,
+            () = until("another item runs", async || attempts.load(Ordering::Relaxed) > before) => {}
+        }
+    };
+
+    assert_eq!(output.unwrap().unwrap(), 3);
     wait_for(&queue.item(0), ItemState::Waiting).await;
     assert!(attempts.load(Ordering::Relaxed) > 11_000);
 }
