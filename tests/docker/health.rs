@@ -54,14 +54,15 @@ async fn container_that_fails_its_health_check_is_stopped() {
 #[ignore = "needs: docker"]
 async fn hanging_health_check_fails_and_is_not_started_again() {
     let fixture = Fixture::start().await;
-    let hangs = check("echo x >> /looks; sleep 100000", Duration::from_millis(200));
-    let script = "trap 'cat /looks; exit 5' TERM; while :; do sleep 0.05; done";
-    let container = fixture.run(shell(script).health_check(&hangs).unwrap()).await;
+    // A second command would exit at once, and its exit code would become the result of the last check. The test does
+    // not count the commands, because a slow daemon may stop the container before it has started the first one.
+    let hangs = check("mkdir /running || exit 9; sleep 100000", Duration::from_millis(200));
+    let container = fixture.run(shell(TRAPS_SIGNALS).health_check(&hangs).unwrap()).await;
+
     let why = failure_reason(&fixture, &container).await;
-    assert!(why.starts_with("its health check command has failed"), "{why}");
+    assert_eq!(why, "its health check command has failed 2 times in a row");
     let details = fixture.worker().task_details(container.task().id()).await.unwrap().unwrap();
     let still_running = "the previous health check command is still running: no response within 200ms";
     assert!(details.log.iter().any(|line| line.ends_with(still_running)), "{details:?}");
-    assert_eq!(details.log.iter().filter(|line| *line == "x").count(), 1, "{details:?}");
     fixture.shutdown().await;
 }
