@@ -1,9 +1,16 @@
 """Checks a test cluster against its OpenAPI document with schemathesis. The check changes the cluster.
 
-    conformance.py URL ADMIN_TOKEN LISTEN_ADDRESS
+    conformance.py STAGE URL ADMIN_TOKEN LISTEN_ADDRESS
 
-Random requests rarely succeed, so valid ones come first. Each is sent with the role that the document
-names, and must get a successful response that matches its schema. Their values then seed the fuzzer.
+Run the stages in this order, in one directory:
+
+    populate   Sends valid requests, because random ones rarely succeed. Each is sent with the role that the
+               document names, and must get a successful response that matches its schema. Their values
+               seed the fuzzer.
+    apart      Fuzzes the routes that could revoke the fuzzer's token or stop the worker.
+    coverage   Sends boundary values to the other routes.
+    fuzzing    Sends random values to the other routes.
+    stop       Stops the cluster.
 """
 
 import importlib
@@ -225,8 +232,8 @@ class Cluster:
             assert time.monotonic() < deadline, f"{path} is not empty"
             time.sleep(0.1)
 
-    def fuzz(self) -> None:
-        config = []
+    def save_fuzzer_inputs(self) -> None:
+        config = ['hooks = "conformance_hooks"']
         for operation, values in filter(lambda item: item[1], self.values.items()):
             config += ["[[operations]]", f'include-operation-id = "{operation}"']
             for name in values:
@@ -234,33 +241,50 @@ class Cluster:
                 config.append(f'parameters."{name}" = {binding}')
             for name, value in values.items():
                 config += [f'[dictionaries."{operation}-{name}"]', f"values = [{json.dumps(value)}]"]
+
         Path("schemathesis.toml").write_text("\n".join(config))
         Path("openapi.json").write_text(json.dumps(self.document))
-        operations = [operation for path in self.document["paths"].values() for operation in path.values()]
-        streams = [it["operationId"] for it in operations if "text/event-stream" in str(it["responses"])]
-        command = [str(Path(sys.executable).with_name("schemathesis")), "run", "openapi.json"]
-        command += ["--url", self.url, "--header", f"Authorization: Bearer {self.tokens['admin']}"]
-        command += ["--checks", "all", "--exclude-checks", EXCLUDED_CHECKS, "--phases", "coverage,fuzzing"]
-        command += ["--max-examples", "10", "--seed", "1", "--generation-database", "none", "--no-shrink"]
-        command += ["--request-timeout", "120", "--max-response-time", "120"]
-        command += ["--suppress-health-check", "all", "--warnings", "off"]
-        command += ["--continue-on-failure", "--report", "har", "--report-har-path", "requests.har"]
-        apart = [f"--include-operation-id={name}" for name in FUZZED_APART]
-        others = [f"--exclude-operation-id={name}" for name in streams + NOT_FUZZED + FUZZED_APART]
-        for selection in [apart, others]:
-            result = subprocess.run(command + selection, check=False)
-            assert result.returncode == 0, "schemathesis reports failures"
 
 
-def main(url: str, admin: str, listen: str) -> None:
-    cluster = Cluster(url, admin, listen)
-    cluster.send(POPULATE)
-    cluster.send(USE)
-    cluster.wait_until_removed("jobs")
-    cluster.send(POPULATE)
-    cluster.fuzz()
-    # This also shows that the token was valid to the end: the fuzzer accepts status 401.
-    cluster.send(LAST)
+def other_routes() -> list[str]:
+    """Returns the arguments that select the routes which are fuzzed together."""
+    paths = json.loads(Path("openapi.json").read_text())["paths"]
+    operations = [operation for path in paths.values() for operation in path.values()]
+    streams = [it["operationId"] for it in operations if "text/event-stream" in str(it["responses"])]
+    return [f"--exclude-operation-id={name}" for name in streams + NOT_FUZZED + FUZZED_APART]
+
+
+def fuzz(url: str, admin: str, phases: str, selection: list[str]) -> None:
+    command = [str(Path(sys.executable).with_name("schemathesis")), "run", "openapi.json"]
+    command += ["--url", url, "--header", f"Authorization: Bearer {admin}"]
+    command += ["--checks", "all", "--exclude-checks", EXCLUDED_CHECKS, "--phases", phases]
+    command += ["--max-examples", "10", "--seed", "1", "--generation-database", "none", "--no-shrink"]
+    command += ["--request-timeout", "120", "--max-response-time", "120"]
+    command += ["--suppress-health-check", "all", "--warnings", "off"]
+    command += ["--continue-on-failure", "--report", "har", "--report-har-path", "requests.har"]
+
+    result = subprocess.run(command + selection, check=False)
+    assert result.returncode == 0, "schemathesis reports failures"
+
+
+def main(stage: str, url: str, admin: str, listen: str) -> None:
+    match stage:
+        case "populate":
+            cluster = Cluster(url, admin, listen)
+            cluster.send(POPULATE)
+            cluster.send(USE)
+            cluster.wait_until_removed("jobs")
+            cluster.send(POPULATE)
+            cluster.save_fuzzer_inputs()
+        case "apart":
+            fuzz(url, admin, "coverage,fuzzing", [f"--include-operation-id={name}" for name in FUZZED_APART])
+        case "coverage" | "fuzzing":
+            fuzz(url, admin, stage, other_routes())
+        case "stop":
+            # This also shows that the token was valid to the end: the fuzzer accepts status 401.
+            Cluster(url, admin, listen).send(LAST)
+        case _:
+            sys.exit(__doc__)
 
 
 if __name__ == "__main__":

@@ -96,9 +96,11 @@ fn schemathesis_reports_nothing() {
     let worker = env.agent("worker-1", &[&role[..], &["--labels", "core", "--discover", &listen]].concat());
     worker.wait_until_ready();
     fs::write(env.path("conformance.py"), include_str!("conformance.py")).unwrap();
-    run_python(
-        &env,
-        "python",
-        &["conformance.py", &format!("http://{}/v1", site.address), &site.token, &listen],
-    );
+    fs::write(env.path("conformance_hooks.py"), include_str!("conformance_hooks.py")).unwrap();
+
+    // Each stage is a command of its own, because together they can take longer than the timeout of one.
+    let url = format!("http://{}/v1", site.address);
+    for stage in ["populate", "apart", "coverage", "fuzzing", "stop"] {
+        run_python(&env, "python", &["conformance.py", stage, &url, &site.token, &listen]);
+    }
 }
