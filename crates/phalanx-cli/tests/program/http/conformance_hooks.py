@@ -7,8 +7,8 @@ from typing import Any
 def filter_case(_context: Any, case: Any) -> bool:
     """Rejects a negative case that gives a single value for a query parameter that is a list.
 
-    The fuzzer expects the server to refuse such a case. But the query `node=true` also encodes the valid
-    list `["true"]`, so the server cannot tell the two apart.
+    The fuzzer expects the server to refuse such a case. But a single value has the same encoding as a list
+    with one element: `node=true` is the valid list `["true"]`, which the server must accept.
     """
     if not case.meta.generation.mode.is_negative:
         return True
