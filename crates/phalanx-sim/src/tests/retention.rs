@@ -160,7 +160,7 @@ fn expiry_makes_room_for_held_items_and_the_cluster_then_rests() {
 }
 
 #[test]
-#[ignore = "slow: takes several minutes"]
+#[ignore = "slow: takes an hour of CPU time"]
 fn further_seeds_make_room_and_rest() {
     std::thread::scope(|scope| {
         for first in [1_000, 1_050] {
