@@ -3,8 +3,8 @@
 use std::future::pending;
 use std::time::Duration;
 
-use phalanx_batch::internal::Status;
-use phalanx_commands::local_files::{LocalFiles, is_disk_full, space_hint};
+use phalanx_batch::internal::{Activity, Status};
+use phalanx_commands::local_files::{is_disk_full, space_hint};
 use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
 
@@ -21,25 +21,27 @@ const STALLED_S3_CHECKS: u32 = 60;
 
 /// Returns an error once a fault has stalled the run. Never returns for a batch on an ordinary cluster.
 pub(super) async fn stalled(connection: &Connection, id: BatchId, uses_s3: bool) -> Failure {
-    match &connection.local_files {
-        _ if connection.is_local && uses_s3 => stalled_on_s3(connection, id).await,
-        Some(files) if connection.is_local => stalled_on_disk(connection, id, files).await,
-        _ => pending().await,
+    if !connection.is_local {
+        return pending().await;
     }
+    if uses_s3 { stalled_on_s3(connection, id).await } else { stalled_on_disk(connection, id).await }
 }
 
-async fn stalled_on_disk(connection: &Connection, id: BatchId, files: &LocalFiles) -> Failure {
+async fn stalled_on_disk(connection: &Connection, id: BatchId) -> Failure {
+    let files = connection.local_files.as_deref();
     let mut checks = 0;
     let mut succeeded = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
-        if files.claims.has_running_items() {
+        if files.is_some_and(|files| files.claims.has_running_items()) {
             checks = 0;
             continue;
         }
 
         let fault = match timeout(CHECK_INTERVAL, connection.status(id, Duration::ZERO)).await {
             Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
+            // An in-place run has no local files, so items may be running whose end resolves any other fault.
+            Ok(Ok(status)) if !status.is_stale && files.is_none() && !is_held(&status) => None,
             Ok(Ok(status)) if !status.is_stale => fault(&status),
             _ => is_disk_full().then(|| "the disk is full".to_owned()),
         };
@@ -71,8 +73,16 @@ async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
     }
 }
 
+fn activities(status: &Status) -> impl Iterator<Item = &Activity> {
+    status.steps.iter().chain([status]).flat_map(|it| &it.activity)
+}
+
+/// Returns whether a result waits for space in the node's store.
+fn is_held(status: &Status) -> bool {
+    activities(status).any(Activity::is_held)
+}
+
 fn fault(status: &Status) -> Option<String> {
-    let mut reasons =
-        status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
+    let mut reasons = activities(status).flat_map(|it| &it.waiting);
     reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
 }
