@@ -34,7 +34,7 @@ use phalanx_jobs::items::{
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
 use rustix::io::Errno;
 
-use self::access::Access;
+use self::access::{Access, Inheritance};
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 pub use self::file_hashes::{FileHashes, FileLookup, HashKind};
 use self::manifest::Manifest;
@@ -174,8 +174,9 @@ pub struct Directory {
     /// The record of the saved results, if the batch keeps one.
     manifest: Option<RefCell<Manifest>>,
     names: TemporaryNames,
-    /// The owners, permissions and ACLs of a new file in the delegation's scratch directory, by requested mode.
-    scratch_access: RefCell<SortedMap<RawMode, Access>>,
+    /// The owners, permissions and ACLs of a new file in the delegation's scratch directory, by the inheritance of its
+    /// final directory and by requested mode.
+    scratch_access: RefCell<SortedMap<(Inheritance, RawMode), Access>>,
     /// Set if a worker saves the files on behalf of the batch's submitter.
     delegation: Option<Delegation>,
     /// The files that are neither replaced nor retired.
@@ -333,8 +334,17 @@ impl Directory {
 
     /// Creates a file that can be renamed into `parent`.
     fn create_temporary<'a>(&'a self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
-        let temporary = self.names.create(self.scratch_for(parent)?.unwrap_or(parent), mode)?;
-        if let Some(Delegation { umask, .. }) = &self.delegation {
+        let Some(Delegation { umask, .. }) = &self.delegation else { return self.names.create(parent, mode) };
+
+        let inheritance = Inheritance::of(parent)?;
+        let temporary = match self.scratch_for(parent)? {
+            Some(scratch) if Inheritance::of(scratch)? == inheritance => self.names.create(scratch, mode)?,
+            // A file gets its group and its ACL from the directory in which it is created.
+            Some(scratch) => self.names.create(parent, mode)?.move_to(scratch)?,
+            None => self.names.create(parent, mode)?,
+        };
+
+        if inheritance.uses_umask() {
             // Some file systems have no modes.
             let _ = rustix::fs::fchmod(&temporary.file, Mode::from_raw_mode(mode & !*umask as RawMode));
         }
@@ -364,7 +374,7 @@ impl Directory {
 
         // A probe for each file would cost as much as a copy of a small one.
         let mut known = self.scratch_access.borrow_mut();
-        let access = match known.entry(mode) {
+        let access = match known.entry((Inheritance::of(parent)?, mode)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => entry.insert(probe()?),
         };
@@ -383,7 +393,9 @@ impl Directory {
         }
 
         let directory = open_directory(parent, name)?;
-        if let Some(Delegation { umask, .. }) = &self.delegation {
+        if let Some(Delegation { umask, .. }) = &self.delegation
+            && Inheritance::of(parent)?.uses_umask()
+        {
             let inherited = rustix::fs::fstat(&directory)?.st_mode & Mode::SGID.bits();
             let set_mode = |special| {
                 rustix::fs::fchmod(&directory, Mode::from_raw_mode(special | (0o777 & !*umask as RawMode)))

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use phalanx_base::Entropy;
-use rustix::fs::{AtFlags, Mode, OFlags, RawMode, openat, unlinkat};
+use rustix::fs::{AtFlags, Mode, OFlags, RawMode, openat, renameat, unlinkat};
 
 const PREFIX: &str = ".phalanx-";
 const SUFFIX: &str = ".part";
@@ -61,7 +61,14 @@ pub(super) struct Temporary<'a> {
     pub(super) file: File,
 }
 
-impl Temporary<'_> {
+impl<'a> Temporary<'a> {
+    /// Moves the file to another directory, under the same name.
+    pub(super) fn move_to(mut self, directory: &'a OwnedFd) -> io::Result<Self> {
+        renameat(self.parent, &self.name, directory, &self.name)?;
+        self.parent = directory;
+        Ok(self)
+    }
+
     /// Shows other runs that the file is in use, however long it stays unchanged. Some file systems have no locks.
     pub(super) fn lock(&self) {
         let _ = self.file.try_lock();

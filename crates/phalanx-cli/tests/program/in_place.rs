@@ -77,6 +77,50 @@ fn outputs_that_wait_for_their_sync_stay_within_the_limit_on_open_files() {
     assert_eq!(names(&env, "out").iter().filter(|name| !name.starts_with('.')).count(), 120 * 8);
 }
 
+/// Makes a directory setgid for `group`, and gives it the default ACL `u::rwx,g::rwx,o::---` if its file system has ACLs.
+fn share_with_group(directory: &Path, group: u32) {
+    use rustix::fs::{XattrFlags, setxattr};
+    use rustix::io::Errno;
+
+    std::os::unix::fs::chown(directory, None, Some(group)).unwrap();
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o2770)).unwrap();
+
+    // Linux encodes the version, and then each entry's tag, permissions and ID.
+    let mut acl = vec![2, 0, 0, 0];
+    for (tag, permissions) in [(0x01, 7), (0x04, 7), (0x20, 0)] {
+        acl.extend([tag, 0, permissions, 0, 0xff, 0xff, 0xff, 0xff]);
+    }
+    let set = setxattr(directory, "system.posix_acl_default", &acl, XattrFlags::empty());
+    assert!(matches!(set, Ok(()) | Err(Errno::NOTSUP)), "{set:?}");
+}
+
+#[test]
+#[ignore = "needs: root"]
+fn results_get_the_group_and_the_default_acl_of_their_directory() {
+    const GROUP: u32 = 4_242;
+
+    let env = inputs();
+    fs::create_dir(env.path("in/sub/new")).unwrap();
+    env.write("in/sub/new/small", "small").unwrap();
+
+    for (out, flag) in [("copied", ""), ("in-place", "--in-place")] {
+        fs::create_dir_all(env.path(out).join("sub")).unwrap();
+        share_with_group(&env.path(out).join("sub"), GROUP);
+
+        let line = format!("batch run --local {flag} --each in --out {out} --stdout {{}} -- cat {{in}}");
+        env.run(&Vec::from_iter(line.split_whitespace())).exits_with(0);
+    }
+
+    let access = |out: &str, name: &str| {
+        let metadata = env.path(out).join(name).metadata().unwrap();
+        (metadata.gid(), metadata.mode())
+    };
+    for name in ["a b", "sub/large", "sub/new", "sub/new/small"] {
+        assert_eq!(access("in-place", name), access("copied", name), "{name}");
+        assert_eq!(access("in-place", name).0 == GROUP, name.starts_with("sub"), "{name}");
+    }
+}
+
 #[test]
 fn detached_batch_reads_the_real_files_and_stores_none_in_the_cluster() {
     let site = Site::new();
