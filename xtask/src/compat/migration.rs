@@ -263,7 +263,7 @@ impl<'a> Migration<'a> {
     /// Checks that a control node of the earlier version cannot join, and that the reason is reported.
     fn check_node_refusal(&mut self) -> Result<(), String> {
         let mut old = self.cluster.start(SPARE_CONTROL, false)?;
-        wait_until_logged(&self.nodes, "refused a control node that is older")?;
+        wait_until_logged(&self.nodes, "control nodes before 0.1.13 cannot join this cluster")?;
         // 0.1.0 has no notices.
         if self.has_all_tables {
             self.expect(&self.cluster.programs.old, old.name, "status", |status| {
