@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use phalanx::{NodeStatus, OperatorRole, Permissions, Secret, SystemEntropy};
 use phalanx_commands::local_files::{LocalCache, LocalFiles};
+use phalanx_jobs::items::LocalRoute;
 use phalanx_operator::{Client, Door, Server, Visitor};
 use tokio::sync::{Mutex, Notify, OnceCell};
 use tokio::time::{sleep, timeout};
 
+use super::attempt_counter::AttemptCounter;
 use super::node::Node;
 use super::personal::Personal;
 use super::scratch::{POLL_INTERVAL, Scratch, unusable};
@@ -35,6 +37,8 @@ pub(crate) struct Embedded {
     docker: Option<PathBuf>,
     /// The files that bypass the node's store.
     pub(crate) files: Option<Arc<LocalFiles>>,
+    /// Set for a run in place, which has no `files`.
+    attempts: Option<Arc<AttemptCounter>>,
     cache: Option<LocalCache>,
     /// The address at which other workers join. The node then runs no items itself.
     listen: Option<Ipv4Addr>,
@@ -60,6 +64,11 @@ impl Embedded {
         files: Option<Arc<LocalFiles>>,
     ) -> Self {
         Self { cores_min, docker, cache, files, ..Self::default() }
+    }
+
+    /// Makes a cluster without `files` track [whether items are running](Self::has_running_items).
+    pub(crate) fn counting_attempts(self) -> Self {
+        Self { attempts: Some(Arc::default()), ..self }
     }
 
     /// Returns a cluster that leaves all items to the workers that join it.
@@ -104,7 +113,7 @@ impl Embedded {
         }
         super::files::raise_limit();
         let secret = NodeCredential::Shared(Secret::generate(&SystemEntropy::new()).into());
-        let node = Node::start(&settings, secret, &Traces::none(), self.files.clone()).await?;
+        let node = Node::start(&settings, secret, &Traces::none(), self.route()).await?;
         if let Node::Control(control) = &node {
             cache.into_iter().for_each(|cache| control.set_result_store(Arc::new(cache)));
             // Until the node's own worker has joined, a batch that it would refuse is accepted and waits.
@@ -120,6 +129,21 @@ impl Embedded {
         *self.server.lock().await = self.listen.map(|_| Server::start(node.operated(NAME), None));
         let door = Door::new(node.operated(NAME));
         Ok((node, door))
+    }
+
+    fn route(&self) -> Option<Arc<dyn LocalRoute>> {
+        match &self.files {
+            Some(files) => Some(files.clone()),
+            None => Some(self.attempts.clone()?),
+        }
+    }
+
+    /// Returns whether an item is running, or `None` if this cluster does not track that.
+    pub(crate) fn has_running_items(&self) -> Option<bool> {
+        match &self.files {
+            Some(files) => Some(files.claims.has_running_items()),
+            None => Some(self.attempts.as_ref()?.has_running_items()),
+        }
     }
 
     /// Waits until the programs of a batch that has ended are gone.

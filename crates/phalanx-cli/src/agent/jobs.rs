@@ -16,7 +16,7 @@ use crate::exit::Failure;
 /// The worker-side handlers of the enabled drivers, ready to be registered.
 #[derive(Default)]
 pub(super) struct Handlers {
-    pub(super) local_files: Option<std::sync::Arc<phalanx_commands::local_files::LocalFiles>>,
+    pub(super) local_route: Option<std::sync::Arc<dyn phalanx_jobs::items::LocalRoute>>,
     pub(super) data: Option<phalanx::DataServer>,
     #[cfg(feature = "kv")]
     pub(super) kv: Option<drivers::kv::KvStore>,
@@ -54,7 +54,7 @@ impl Handlers {
             None => (None, None),
         };
         Ok(Self {
-            local_files: None,
+            local_route: None,
             #[cfg(all(feature = "process", target_os = "linux"))]
             python,
             data: allowed.data.as_ref().map(|allowed| data(allowed, &settings.cluster)).transpose()?,
@@ -449,8 +449,8 @@ macro_rules! with_jobs {
         if let Some(python) = handlers.python {
             builder = builder.job::<phalanx_drivers::process::Python>(python);
         }
-        if let Some(files) = handlers.local_files {
-            builder = builder.local_route(files);
+        if let Some(route) = handlers.local_route {
+            builder = builder.local_route(route);
         }
         #[cfg(feature = "s3")]
         if let Some(endpoints) = handlers.s3 {

@@ -5,6 +5,7 @@
 //! second signal exits immediately.
 
 mod allocation;
+mod attempt_counter;
 mod audit;
 mod dns;
 mod embedded;

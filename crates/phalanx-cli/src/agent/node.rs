@@ -12,7 +12,7 @@ use phalanx::{
     MemberEvent, Role, SecretChangeError, StartError, StoreError, SystemMeter, Worker,
 };
 use phalanx_batch::internal::Allocation;
-use phalanx_commands::local_files::LocalFiles;
+use phalanx_jobs::items::LocalRoute;
 use phalanx_operator::Operated;
 use tokio::time::{sleep, timeout};
 
@@ -77,10 +77,10 @@ impl Node {
         settings: &Settings,
         node_credential: NodeCredential,
         traces: &Traces,
-        local_files: Option<Arc<LocalFiles>>,
+        local_route: Option<Arc<dyn LocalRoute>>,
     ) -> Result<Self, Failure> {
         let cluster = settings.cluster.as_str();
-        let handlers = Handlers { local_files, ..Handlers::open(settings).await? };
+        let handlers = Handlers { local_route, ..Handlers::open(settings).await? };
         let start_worker = |builder: phalanx::WorkerBuilder| {
             builder.peer_transfers(settings.peer_transfers).store_files(settings.store_files).start()
         };

@@ -10,6 +10,7 @@ use phalanx_commands::staging::uplink::{Store, TransferMeter, Uplink};
 use phalanx_jobs::items::BatchId;
 use phalanx_operator::api::Context;
 
+use crate::agent::Embedded;
 use crate::exit::Failure;
 use crate::target::Target;
 
@@ -19,6 +20,7 @@ pub(super) struct Connection {
     pub(super) cx: Context,
     /// Whether the cluster ends with this process, so that no hint may name another command.
     pub(super) is_local: bool,
+    pub(super) embedded: Option<Arc<Embedded>>,
     pub(super) local_files: Option<Arc<LocalFiles>>,
     pub(super) batches: Batches,
 }
@@ -30,6 +32,7 @@ impl Connection {
             batches: cx.batches(),
             cx,
             is_local: target.is_embedded(),
+            embedded: target.embedded(),
             local_files: target.local_files(),
         })
     }

@@ -47,6 +47,7 @@ pub(super) struct Options<'a> {
     pub(super) has_image: bool,
     /// Whether files bypass the node's store. The command must then release each result that it has read.
     pub(super) has_files: bool,
+    pub(super) is_in_place: bool,
     /// Whether the run uses the result cache in the user's cache directory.
     pub(super) has_cache: bool,
 }
@@ -148,12 +149,13 @@ impl Local {
             false => LocalFiles::default(),
         };
         let files = Arc::new(files);
-        let cluster = Arc::new(Embedded::new(
+        let cluster = Embedded::new(
             options.parallelism.unwrap_or(0) as usize,
             docker,
             LocalCache::of(&files),
             options.has_files.then_some(files),
-        ));
+        );
+        let cluster = Arc::new(if options.is_in_place { cluster.counting_attempts() } else { cluster });
         target.embed(cluster.clone());
         Ok(Self { cluster, ..Self::default() })
     }

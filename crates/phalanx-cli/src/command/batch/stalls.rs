@@ -3,12 +3,13 @@
 use std::future::pending;
 use std::time::Duration;
 
-use phalanx_batch::internal::{Activity, Status};
+use phalanx_batch::internal::Status;
 use phalanx_commands::local_files::{is_disk_full, space_hint};
 use phalanx_jobs::items::BatchId;
 use tokio::time::{sleep, timeout};
 
 use super::connection::Connection;
+use crate::agent::Embedded;
 use crate::exit::Failure;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -21,27 +22,27 @@ const STALLED_S3_CHECKS: u32 = 60;
 
 /// Returns an error once a fault has stalled the run. Never returns for a batch on an ordinary cluster.
 pub(super) async fn stalled(connection: &Connection, id: BatchId, uses_s3: bool) -> Failure {
-    if !connection.is_local {
-        return pending().await;
+    match &connection.embedded {
+        Some(_) if uses_s3 => stalled_on_s3(connection, id).await,
+        Some(cluster) => stalled_on_disk(connection, id, cluster).await,
+        None => pending().await,
     }
-    if uses_s3 { stalled_on_s3(connection, id).await } else { stalled_on_disk(connection, id).await }
 }
 
-async fn stalled_on_disk(connection: &Connection, id: BatchId) -> Failure {
-    let files = connection.local_files.as_deref();
+async fn stalled_on_disk(connection: &Connection, id: BatchId, cluster: &Embedded) -> Failure {
     let mut checks = 0;
     let mut succeeded = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
-        if files.is_some_and(|files| files.claims.has_running_items()) {
+
+        // The end of a running item may free space.
+        if cluster.has_running_items() != Some(false) {
             checks = 0;
             continue;
         }
 
         let fault = match timeout(CHECK_INTERVAL, connection.status(id, Duration::ZERO)).await {
             Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
-            // An in-place run has no local files, so items may be running whose end resolves any other fault.
-            Ok(Ok(status)) if !status.is_stale && files.is_none() && !is_held(&status) => None,
             Ok(Ok(status)) if !status.is_stale => fault(&status),
             _ => is_disk_full().then(|| "the disk is full".to_owned()),
         };
@@ -73,16 +74,8 @@ async fn stalled_on_s3(connection: &Connection, id: BatchId) -> Failure {
     }
 }
 
-fn activities(status: &Status) -> impl Iterator<Item = &Activity> {
-    status.steps.iter().chain([status]).flat_map(|it| &it.activity)
-}
-
-/// Returns whether a result waits for space in the node's store.
-fn is_held(status: &Status) -> bool {
-    activities(status).any(Activity::is_held)
-}
-
 fn fault(status: &Status) -> Option<String> {
-    let mut reasons = activities(status).flat_map(|it| &it.waiting);
+    let mut reasons =
+        status.steps.iter().chain([status]).flat_map(|it| &it.activity).flat_map(|it| &it.waiting);
     reasons.find(|reason| reason.is_stalled).map(|reason| reason.text.trim_end_matches('.').to_owned())
 }
