@@ -396,10 +396,15 @@ impl Directory {
         if let Some(Delegation { umask, .. }) = &self.delegation
             && Inheritance::of(parent)?.uses_umask()
         {
-            let inherited = rustix::fs::fstat(&directory)?.st_mode & Mode::SGID.bits();
-            let set_mode = |special| {
-                rustix::fs::fchmod(&directory, Mode::from_raw_mode(special | (0o777 & !*umask as RawMode)))
-            };
+            let present = rustix::fs::fstat(&directory)?.st_mode;
+            let wanted = 0o777 & !*umask as RawMode;
+
+            // Any change of the mode clears the setgid bit, unless the user is in the directory's group.
+            if present & 0o777 == wanted {
+                return Ok(directory);
+            }
+            let inherited = present & Mode::SGID.bits();
+            let set_mode = |special| rustix::fs::fchmod(&directory, Mode::from_raw_mode(special | wanted));
 
             // systemd's `RestrictSUIDSGID` refuses a mode with that bit. Some file systems refuse every change.
             let _ = set_mode(inherited).or_else(|_| set_mode(0));

@@ -122,6 +122,23 @@ fn results_get_the_group_and_the_default_acl_of_their_directory() {
 }
 
 #[test]
+#[ignore = "needs: root"]
+fn new_directory_stays_setgid_for_a_user_outside_its_group() {
+    const GROUP: u32 = 4_242;
+
+    let env = TestEnv::new();
+    fs::create_dir(env.path("out")).unwrap();
+    std::os::unix::fs::chown(env.path("out"), None, Some(GROUP)).unwrap();
+    fs::set_permissions(env.path("out"), fs::Permissions::from_mode(0o2775)).unwrap();
+
+    // Without this capability, root loses the setgid bit as other users do.
+    let outsider = env.wrapped(&["setpriv", "--bounding-set", "-fsetid", "--inh-caps", "-fsetid"]);
+    let script = r#"mkdir "$outdir/new"; echo text > "$outdir/new/file""#;
+    outsider.run(&arguments("--local --out out ::: 1", script)).exits_with(0);
+    assert_eq!(env.path("out/new/file").metadata().unwrap().gid(), GROUP);
+}
+
+#[test]
 fn detached_batch_reads_the_real_files_and_stores_none_in_the_cluster() {
     let site = Site::new();
     let script = r#"stat -Lc %i "$in" > "$out"; cat "$in" >> "$out""#;
