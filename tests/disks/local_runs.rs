@@ -72,3 +72,28 @@ fn result_waits_for_the_space_of_a_running_item() {
     let arguments = Vec::from_iter(line.split(' ').chain([&script, ":::", "large", "printing"]));
     disk.attach(&launcher).run(&arguments).exits_with(0);
 }
+
+#[test]
+#[ignore = "slow: the worker's backoff must outlast the checks for a stall; needs: mounts"]
+fn run_continues_once_the_disk_has_space_again() {
+    const PIPELINE: &str = r#"
+        edition = 2028
+        [steps.fill]
+        script = 'sleep 1; cat /dev/zero > scratch || true; truncate -s -500000 scratch; sleep 21; rm scratch; echo > $out'
+        [steps.first]
+        script = 'sleep 3; echo > $out'
+        [steps.second]
+        after = ["first"]
+        script = 'echo > $out'
+    "#;
+
+    for flags in ["--local", "--local --in-place"] {
+        let mut launcher = Launcher::temporary(program());
+        let disk = Disk::mount(&launcher.path("disk"), "64m");
+        launcher.variables.push(("TMPDIR", launcher.path("disk").display().to_string()));
+        launcher.write("pipeline.toml", PIPELINE).unwrap();
+
+        let line = format!("run {flags} --cores 0.5 --out out -f pipeline.toml");
+        disk.attach(&launcher).run(&Vec::from_iter(line.split(' '))).exits_with(0);
+    }
+}

@@ -20,6 +20,10 @@ const STALLED_CHECKS: u32 = 3;
 /// The same for a run that uses S3. The limit is higher, so that the run survives a restart of the S3 server.
 const STALLED_S3_CHECKS: u32 = 60;
 
+/// The number of checks that may report a fault after a full disk has space again, until the next item succeeds. A
+/// worker counts as faulty until its next trial item, which can be a minute away.
+const RECOVERY_CHECKS: u32 = 90;
+
 /// Returns an error once a fault has stalled the run. Never returns for a batch on an ordinary cluster.
 pub(super) async fn stalled(connection: &Connection, id: BatchId, uses_s3: bool) -> Failure {
     match &connection.embedded {
@@ -32,8 +36,12 @@ pub(super) async fn stalled(connection: &Connection, id: BatchId, uses_s3: bool)
 async fn stalled_on_disk(connection: &Connection, id: BatchId, cluster: &Embedded) -> Failure {
     let mut checks = 0;
     let mut succeeded = 0;
+    let mut has_been_full = false;
+    let mut recovery_checks = 0;
     loop {
         sleep(CHECK_INTERVAL).await;
+        let is_full = is_disk_full();
+        has_been_full |= is_full;
 
         // The end of a running item may free space.
         if cluster.has_running_items() != Some(false) {
@@ -42,14 +50,25 @@ async fn stalled_on_disk(connection: &Connection, id: BatchId, cluster: &Embedde
         }
 
         let fault = match timeout(CHECK_INTERVAL, connection.status(id, Duration::ZERO)).await {
-            Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => None,
+            Ok(Ok(status)) if std::mem::replace(&mut succeeded, status.totals.succeeded) < succeeded => {
+                recovery_checks = 0;
+                None
+            }
             Ok(Ok(status)) if !status.is_stale => fault(&status),
-            _ => is_disk_full().then(|| "the disk is full".to_owned()),
+            _ => is_full.then(|| "the disk is full".to_owned()),
         };
-        checks = if fault.is_some() { checks + 1 } else { 0 };
-        if let Some(fault) = fault
-            && checks >= STALLED_CHECKS
-        {
+        let Some(fault) = fault else {
+            checks = 0;
+            continue;
+        };
+
+        if has_been_full && !is_full && recovery_checks < RECOVERY_CHECKS {
+            recovery_checks += 1;
+            continue;
+        }
+
+        checks += 1;
+        if checks >= STALLED_CHECKS {
             return Failure::failed(format!("the batch cannot continue: {fault}")).with_hint(&space_hint());
         }
     }
