@@ -37,7 +37,7 @@ pub(crate) struct Embedded {
     docker: Option<PathBuf>,
     /// The files that bypass the node's store.
     pub(crate) files: Option<Arc<LocalFiles>>,
-    /// Set for a run in place, which has no `files`.
+    /// Counts the running items if there are no `files`, which count them otherwise.
     attempts: Option<Arc<AttemptCounter>>,
     cache: Option<LocalCache>,
     /// The address at which other workers join. The node then runs no items itself.

@@ -92,7 +92,7 @@ impl Arguments {
             has_image: false,
             has_cache: false,
             has_files: false,
-            is_in_place: false,
+            detects_stalls: false,
         };
         let local = self.local.then(|| Local::prepare(&mut self.target, &options)).transpose()?;
         let serving = Box::pin(serve(&self.target, socket));

@@ -47,7 +47,8 @@ pub(super) struct Options<'a> {
     pub(super) has_image: bool,
     /// Whether files bypass the node's store. The command must then release each result that it has read.
     pub(super) has_files: bool,
-    pub(super) is_in_place: bool,
+    /// Whether the command fails once a fault has stalled its batch.
+    pub(super) detects_stalls: bool,
     /// Whether the run uses the result cache in the user's cache directory.
     pub(super) has_cache: bool,
 }
@@ -155,7 +156,7 @@ impl Local {
             LocalCache::of(&files),
             options.has_files.then_some(files),
         );
-        let cluster = Arc::new(if options.is_in_place { cluster.counting_attempts() } else { cluster });
+        let cluster = Arc::new(if options.detects_stalls { cluster.counting_attempts() } else { cluster });
         target.embed(cluster.clone());
         Ok(Self { cluster, ..Self::default() })
     }

@@ -225,7 +225,7 @@ impl Run {
             ],
             parallelism: form.max_running.filter(|_| !form.needs.contains_key("cores")),
             has_files: !form.local.in_place,
-            is_in_place: form.local.in_place,
+            detects_stalls: true,
             has_cache: form.uses_cache(),
             has_image: form.steps.values().chain([form]).any(|step| step.image.is_some()),
         };
