@@ -37,7 +37,7 @@ impl JobHandler<Clock> for Ticking {
     }
 }
 
-/// A slow event handler that stores the last number as its state.
+/// A slow event handler whose state is the last number of an unbroken sequence from 1.
 struct SlowHandler {
     delay: Duration,
     ended_after: std::sync::Arc<std::sync::Mutex<Vec<u64>>>,
@@ -48,7 +48,11 @@ impl EventHandler<Clock> for SlowHandler {
 
     async fn event(&self, _: &EventContext, last: &mut u64, tick: u64) {
         tokio::time::sleep(self.delay).await;
-        *last = tick;
+
+        // A later event must not make up for a state that has been lost.
+        if tick == *last + 1 {
+            *last = tick;
+        }
     }
 
     async fn ended(&self, _: &EventContext, last: &mut u64, _: Result<(), TaskError<String>>) {
