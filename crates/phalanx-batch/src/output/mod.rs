@@ -1,6 +1,7 @@
 //! Writes the files of items below an output directory. Workers choose the names, so they are not trusted.
 
 mod access;
+mod creation;
 mod destination;
 mod earlier_files;
 mod file_hashes;
@@ -31,10 +32,11 @@ use phalanx_base::sorted::{Entry, SortedMap, SortedSet};
 use phalanx_jobs::items::{
     CHUNK_BYTES, ChunkHash, ChunkStore, Content, ContentError, NamedFile, file_name_key,
 };
-use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, mkdirat, openat, renameat, statat};
+use rustix::fs::{AtFlags, FileType, Mode, OFlags, RawMode, openat, renameat, statat};
 use rustix::io::Errno;
 
 use self::access::{Access, Inheritance};
+pub(crate) use self::creation::Delegation;
 pub use self::destination::{Destination, Listed, Output, SaveError, SaveTime, list_outputs};
 pub use self::file_hashes::{FileHashes, FileLookup, HashKind};
 use self::manifest::Manifest;
@@ -189,13 +191,6 @@ pub struct Directory {
 
 phalanx_base::opaque_debug!(Directory);
 
-/// The terms on which a worker writes to the directory.
-pub(crate) struct Delegation {
-    /// The place of incomplete files. A worker that takes over deletes it, so that this one can save no further file.
-    pub(crate) scratch: OwnedFd,
-    pub(crate) umask: u32,
-}
-
 /// The ways in which file systems such as APFS and exFAT differ from a worker's.
 #[derive(Clone, Copy)]
 struct FileSystem {
@@ -330,86 +325,6 @@ impl Directory {
     /// Returns the current time of the directory's file system.
     fn now(&self) -> io::Result<SystemTime> {
         self.create_temporary(&self.root, 0o666)?.file.metadata()?.modified()
-    }
-
-    /// Creates a file that can be renamed into `parent`.
-    fn create_temporary<'a>(&'a self, parent: &'a OwnedFd, mode: RawMode) -> io::Result<Temporary<'a>> {
-        let Some(Delegation { umask, .. }) = &self.delegation else { return self.names.create(parent, mode) };
-
-        let inheritance = Inheritance::of(parent)?;
-        let temporary = match self.scratch_for(parent)? {
-            Some(scratch) if Inheritance::of(scratch)? == inheritance => self.names.create(scratch, mode)?,
-            // A file gets its group and its ACL from the directory in which it is created.
-            Some(scratch) => self.names.create(parent, mode)?.move_to(scratch)?,
-            None => self.names.create(parent, mode)?,
-        };
-
-        if inheritance.uses_umask() {
-            // Some file systems have no modes.
-            let _ = rustix::fs::fchmod(&temporary.file, Mode::from_raw_mode(mode & !*umask as RawMode));
-        }
-        Ok(temporary)
-    }
-
-    /// Returns the delegation's scratch directory, if its files can be renamed into `parent`.
-    fn scratch_for(&self, parent: &OwnedFd) -> io::Result<Option<&OwnedFd>> {
-        let Some(Delegation { scratch, .. }) = &self.delegation else { return Ok(None) };
-        let is_same_device = rustix::fs::fstat(scratch)?.st_dev == rustix::fs::fstat(parent)?.st_dev;
-        Ok(is_same_device.then_some(scratch))
-    }
-
-    /// Like [`create_temporary`](Self::create_temporary), but the file is a link to `output`.
-    fn link_temporary<'a>(
-        &'a self,
-        output: &WholeFile,
-        parent: &'a OwnedFd,
-        mode: RawMode,
-    ) -> io::Result<Temporary<'a>> {
-        // Only a new file shows what the umask and the directory's default ACL make of the mode.
-        let probe = || Access::of(&self.create_temporary(parent, mode)?.file);
-        let Some(scratch) = self.scratch_for(parent)? else {
-            let access = probe()?;
-            return self.names.add(parent, |name| output.link(&access, parent, name));
-        };
-
-        // A probe for each file would cost as much as a copy of a small one.
-        let mut known = self.scratch_access.borrow_mut();
-        let access = match known.entry((Inheritance::of(parent)?, mode)) {
-            Entry::Occupied(entry) => entry.into_mut(),
-            Entry::Vacant(entry) => entry.insert(probe()?),
-        };
-        self.names.add(scratch, |name| output.link(access, scratch, name))
-    }
-
-    /// Opens a subdirectory, which is created if necessary and must not be a link.
-    fn enter(&self, parent: &OwnedFd, name: &[u8]) -> io::Result<OwnedFd> {
-        match open_directory(parent, name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            opened => return opened,
-        }
-        match mkdirat(parent, name, Mode::from_raw_mode(0o777)) {
-            Ok(()) | Err(Errno::EXIST) => {}
-            Err(error) => return Err(error.into()),
-        }
-
-        let directory = open_directory(parent, name)?;
-        if let Some(Delegation { umask, .. }) = &self.delegation
-            && Inheritance::of(parent)?.uses_umask()
-        {
-            let present = rustix::fs::fstat(&directory)?.st_mode;
-            let wanted = 0o777 & !*umask as RawMode;
-
-            // Any change of the mode clears the setgid bit, unless the user is in the directory's group.
-            if present & 0o777 == wanted {
-                return Ok(directory);
-            }
-            let inherited = present & Mode::SGID.bits();
-            let set_mode = |special| rustix::fs::fchmod(&directory, Mode::from_raw_mode(special | wanted));
-
-            // systemd's `RestrictSUIDSGID` refuses a mode with that bit. Some file systems refuse every change.
-            let _ = set_mode(inherited).or_else(|_| set_mode(0));
-        }
-        Ok(directory)
     }
 
     /// Creates and opens a subdirectory. Its path may be empty.

@@ -77,21 +77,48 @@ fn outputs_that_wait_for_their_sync_stay_within_the_limit_on_open_files() {
     assert_eq!(names(&env, "out").iter().filter(|name| !name.starts_with('.')).count(), 120 * 8);
 }
 
-/// Makes a directory setgid for `group`, and gives it the default ACL `u::rwx,g::rwx,o::---` if its file system has ACLs.
-fn share_with_group(directory: &Path, group: u32) {
+/// Gives a directory the default ACL `u::rwx,g::rwx,o::r-x`, if its file system has ACLs.
+fn set_default_acl(directory: &Path) {
     use rustix::fs::{XattrFlags, setxattr};
     use rustix::io::Errno;
 
-    std::os::unix::fs::chown(directory, None, Some(group)).unwrap();
-    fs::set_permissions(directory, fs::Permissions::from_mode(0o2770)).unwrap();
-
     // Linux encodes the version, and then each entry's tag, permissions and ID.
     let mut acl = vec![2, 0, 0, 0];
-    for (tag, permissions) in [(0x01, 7), (0x04, 7), (0x20, 0)] {
+    for (tag, permissions) in [(0x01, 7), (0x04, 7), (0x20, 5)] {
         acl.extend([tag, 0, permissions, 0, 0xff, 0xff, 0xff, 0xff]);
     }
     let set = setxattr(directory, "system.posix_acl_default", &acl, XattrFlags::empty());
     assert!(matches!(set, Ok(()) | Err(Errno::NOTSUP)), "{set:?}");
+}
+
+/// Makes a directory setgid for `group`, and lets that group write to new files.
+fn share_with_group(directory: &Path, group: u32) {
+    std::os::unix::fs::chown(directory, None, Some(group)).unwrap();
+    fs::set_permissions(directory, fs::Permissions::from_mode(0o2770)).unwrap();
+    set_default_acl(directory);
+}
+
+#[test]
+fn default_acl_exposes_no_result_that_the_umask_hides() {
+    let env = inputs();
+    fs::create_dir(env.path("in/sub/new")).unwrap();
+    env.write("in/sub/new/small", "small").unwrap();
+
+    for (umask, hidden) in [("077", 0o077), ("027", 0o007)] {
+        let out = env.path(umask);
+        fs::create_dir_all(out.join("sub")).unwrap();
+        set_default_acl(&out.join("sub"));
+
+        let masked = env.wrapped(&["sh", "-c", r#"umask "$0"; exec "$@""#, umask]);
+        let line =
+            format!("batch run --local --in-place --each in --out {umask} --stdout {{}} -- cat {{in}}");
+        masked.run(&Vec::from_iter(line.split_whitespace())).exits_with(0);
+
+        for name in ["sub/large", "sub/new", "sub/new/small"] {
+            let mode = out.join(name).metadata().unwrap().mode();
+            assert_eq!(mode & hidden, 0, "{name} has the mode {mode:o} under the umask {umask}");
+        }
+    }
 }
 
 #[test]
