@@ -44,7 +44,6 @@ use super::earlier_batches::{Unfinished, attach};
 use super::held_items::{HeldItems, Python};
 use super::interpreters::Interpreters;
 use super::local::{Local, Options};
-use crate::agent::Embedded;
 use crate::exit::Failure;
 use crate::target::Target;
 
@@ -239,7 +238,6 @@ struct Bridge {
     connection: Connection,
     /// The handle for all requests, because each one continues the work of a running script.
     batches: Batches,
-    embedded: Option<Arc<Embedded>>,
     /// The leased batches and those that have not been started.
     owned: Mutex<SortedMap<BatchId, Ending>>,
     held: Arc<HeldItems>,
@@ -256,7 +254,6 @@ async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
         interpreters: Interpreters::default(),
         input_hashes: InputHashes::default(),
         connection,
-        embedded: target.embedded(),
         owned: Mutex::default(),
     };
     let (input, output) = socket.into_split();
@@ -278,7 +275,7 @@ async fn serve(target: &Target, socket: UnixStream) -> Result<(), Failure> {
         ended = requests => ended,
         () = bridge.renew_leases() => Ok(()),
     };
-    if !bridge.connection.is_local {
+    if !bridge.connection.is_local() {
         let ending = bridge.for_each_owned(|id, end| bridge.batches.change(id, end));
         tokio::join!(ending, bridge.interpreters.dismiss(&bridge.connection));
     }
@@ -516,7 +513,7 @@ impl Bridge {
 
     /// Turns the result cache on for a batch.
     async fn use_cache(&self, spec: &mut Spec, salt: &str) -> Result<(), BatchError> {
-        if let Some(cluster) = &self.embedded {
+        if let Some(cluster) = &self.connection.embedded {
             cluster.open_cache().await.map_err(invalid)?;
         }
         spec.fields.set(&CacheSalt::new(salt)).and_then(|()| spec.fields.set(&ItemKeys)).map_err(invalid)

@@ -18,8 +18,6 @@ use crate::target::Target;
 #[derive(Clone)]
 pub(super) struct Connection {
     pub(super) cx: Context,
-    /// Whether the cluster ends with this process, so that no hint may name another command.
-    pub(super) is_local: bool,
     pub(super) embedded: Option<Arc<Embedded>>,
     pub(super) local_files: Option<Arc<LocalFiles>>,
     pub(super) batches: Batches,
@@ -28,13 +26,12 @@ pub(super) struct Connection {
 impl Connection {
     pub(super) async fn open(target: &Target) -> Result<Self, Failure> {
         let cx = target.context().await?;
-        Ok(Self {
-            batches: cx.batches(),
-            cx,
-            is_local: target.is_embedded(),
-            embedded: target.embedded(),
-            local_files: target.local_files(),
-        })
+        Ok(Self { batches: cx.batches(), cx, embedded: target.embedded(), local_files: target.local_files() })
+    }
+
+    /// Returns whether the cluster ends with this process, so that no hint may name another command.
+    pub(super) fn is_local(&self) -> bool {
+        self.embedded.is_some()
     }
 
     /// Returns a batch's status once it is finished, or after `wait`.

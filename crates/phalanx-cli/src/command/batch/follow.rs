@@ -267,7 +267,7 @@ impl<'a> Reader<'a> {
             counts.unlisted = (bytes as f64 * rest) as u64;
         }
 
-        let is_local = self.connection.is_local;
+        let is_local = self.connection.is_local();
         let mut on_error = |error: SaveError| {
             self.errors += 1;
             let text = describe_save_error(&error);

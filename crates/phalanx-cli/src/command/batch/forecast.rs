@@ -29,7 +29,9 @@ pub(super) async fn run(
     let _marker = parts[0].marker.clone();
     let commands: Vec<_> = parts
         .iter()
-        .map(|part| (part.spec.clone(), part.command.clone(), reason(definition, part, connection.is_local)))
+        .map(|part| {
+            (part.spec.clone(), part.command.clone(), reason(definition, part, connection.is_local()))
+        })
         .collect();
     let (mut interrupts, start) = (Interrupts::listen()?, Some(Start { is_open: false }));
     submit(&connection, (id, &name), (parts, start), format, &mut interrupts).await?;
@@ -45,7 +47,7 @@ pub(super) async fn run(
         signal = interrupts.next() => Err(signalled(signal, "the dry run was interrupted")),
         result = report => result,
     };
-    if !connection.is_local && !connection.batches.withdraw(id).await {
+    if !connection.is_local() && !connection.batches.withdraw(id).await {
         errln!("phalanx: warning: cannot remove the temporary batch; run `phalanx batch rm {name}`");
     }
     result

@@ -134,7 +134,7 @@ pub(super) async fn summarize(
         lines.push("the workers may not have saved the files of all items that have succeeded".to_owned());
     }
     let is_unlisted = status.parts().iter().any(|part| listing_failure(part).is_some());
-    if !connection.is_local && (is_unlisted || (!is_spent && !cannot_save)) {
+    if !connection.is_local() && (is_unlisted || (!is_spent && !cannot_save)) {
         if batch.failed > 0 {
             lines.push(format!(
                 "see their output with `{}`",
@@ -183,7 +183,7 @@ async fn failures(connection: &Connection, status: &Status) -> Vec<String> {
 pub(super) fn check_downloads(connection: &Connection, errors: u64) -> Result<(), Failure> {
     let hint =
         "; unless the files are lost or deleted, try again with `phalanx batch get` or `phalanx batch logs`";
-    let hint = if connection.is_local { "" } else { hint };
+    let hint = if connection.is_local() { "" } else { hint };
     if errors == 0 {
         Ok(())
     } else {
@@ -249,7 +249,7 @@ pub(super) fn report_files(
             format!("; download those of another step with `phalanx batch get {name}:STEP DIR`"),
         ),
     };
-    errln!("{reason}{}", if connection.is_local { "" } else { hint.as_str() });
+    errln!("{reason}{}", if connection.is_local() { "" } else { hint.as_str() });
 }
 
 /// Returns the filter for the item with this number.

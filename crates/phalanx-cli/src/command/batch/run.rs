@@ -551,7 +551,7 @@ impl Run {
         };
         // A file that could not be saved has its own message.
         let is_unfinished = saved != Outcome::Complete && errors == 0;
-        if connection.is_local && is_unfinished && !matches!(delivery, Delivery::Stored) {
+        if connection.is_local() && is_unfinished && !matches!(delivery, Delivery::Stored) {
             let remedy =
                 if form.uses_cache() { "" } else { "; with --cache, a repetition skips the finished items" };
             errln!("the saved results are incomplete: repeat the command to finish them{remedy}");
@@ -564,11 +564,11 @@ impl Run {
             Ok(Err(failure)) if failure.is_broken_pipe() => {
                 return Err(signalled(Signal::PIPE.as_raw(), &continues));
             }
-            Ok(Err(failure)) if failure.exit() == Exit::NotFound || connection.is_local => {
+            Ok(Err(failure)) if failure.exit() == Exit::NotFound || connection.is_local() => {
                 return Err(failure);
             }
             Ok(Err(failure)) => return Err(failure.with_hint(&continues)),
-            Err(signal) if signal == Signal::INT.as_raw() && !connection.is_local => {
+            Err(signal) if signal == Signal::INT.as_raw() && !connection.is_local() => {
                 return Err(signalled(signal, &cancel(connection, (id, name), &advice, interrupts).await));
             }
             Err(signal) => return Err(signalled(signal, &continues)),
@@ -609,7 +609,7 @@ impl Run {
 
         // A sync would delay the cancellation of an interrupted run. It is needed only to write the manifest, or if no
         // lasting cluster has the files.
-        let needs_sync = outcome != Outcome::Partial || connection.is_local || directory.is_tracked();
+        let needs_sync = outcome != Outcome::Partial || connection.is_local() || directory.is_tracked();
         let report = if needs_sync {
             finish_directory(directory, outcome).await?
         } else {
@@ -672,7 +672,7 @@ pub(super) async fn follow_until_signal(
         failure = Box::pin(stalled(connection, id, uses_s3)) => Ok(Err(failure)),
     };
     let cancel = connection.batches.change(id, Change::Cancel);
-    match (&outcome, connection.is_local) {
+    match (&outcome, connection.is_local()) {
         (Err(_), true) => drop(tokio::join!(biased; cancel, following)),
         (Ok(Err(_)), true) => drop(timeout(CLEANUP_TIMEOUT, cancel).await),
         _ => {}

@@ -45,7 +45,7 @@ pub(super) async fn submit(
 
     match sent {
         Ok(items) => Ok(items),
-        Err(failure) if !is_created || connection.is_local => Err(failure),
+        Err(failure) if !is_created || connection.is_local() => Err(failure),
         Err(failure) if is_interrupted && abandon(connection, id).await => Err(failure),
         Err(failure) if connection.batches.withdraw(id).await => Err(failure),
         Err(failure) => Err(failure
