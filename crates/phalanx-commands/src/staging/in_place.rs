@@ -62,7 +62,9 @@ impl Marker {
         fs::create_dir(&marker.path)?;
 
         let metadata = marker.path.metadata()?;
-        settings.umask = !metadata.mode() & 0o777;
+        // The side directory may still have a default ACL that the user has since removed from `out`.
+        let mode = mode_of_new_directory(&out.join(marker.path.file_name().unwrap_or_default()));
+        settings.umask = !mode.unwrap_or(metadata.mode()) & 0o777;
         settings.submitted_at = Some(metadata.mtime());
         let current = std::env::current_dir().ok().filter(|current| current.starts_with(&out));
         settings.current_directory = current.as_deref().map(bytes);
@@ -108,6 +110,14 @@ impl Drop for Marker {
             let _ = self.created.iter().try_for_each(fs::remove_dir);
         }
     }
+}
+
+/// Returns the mode that a new directory gets at `path`, unless none can be created there.
+fn mode_of_new_directory(path: &Path) -> Option<u32> {
+    fs::create_dir(path).ok()?;
+    let metadata = path.metadata();
+    let _ = fs::remove_dir(path);
+    Some(metadata.ok()?.mode())
 }
 
 fn bytes(path: &Path) -> Bytes {
