@@ -1,9 +1,9 @@
-//! The owners, the mode and the access control lists of a file, which a linked output takes from a new file.
+//! The owners, the mode and the access control lists of files and directories.
 
 use std::fs::{File, Metadata, Permissions};
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, fchown};
 
 use rustix::fs::Mode;
 
@@ -71,6 +71,20 @@ impl Inheritance {
     pub(super) fn uses_umask(&self) -> bool {
         self.default_acl.is_none()
     }
+}
+
+/// If only its owner may use the directory `model`, restricts `directory` to that user too, as far as this process may.
+///
+/// Other permissions are not copied. Several users can share such a directory, and a copy that belongs to one of them
+/// could lock out the others.
+pub(super) fn copy_privacy(model: &OwnedFd, directory: &OwnedFd) -> io::Result<()> {
+    let status = rustix::fs::fstat(model)?;
+
+    if status.st_mode & 0o077 == 0 {
+        let _ = rustix::fs::fchmod(directory, Mode::RWXU);
+        let _ = fchown(directory, Some(status.st_uid), None);
+    }
+    Ok(())
 }
 
 /// Gives `file` the access control lists of `model`, or removes its own if `model` has none.

@@ -10,6 +10,7 @@ use phalanx_base::sorted::SharedSort;
 use rustix::fs::{AtFlags, FileType, renameat, statat, unlinkat};
 use rustix::io::Errno;
 
+use super::access::copy_privacy;
 use super::manifest::{Manifest, Version};
 use super::names::{FirstName, first_free, link_to_free, move_to_free};
 use super::side_directory::create_side_directory;
@@ -173,15 +174,23 @@ impl Directory {
         Ok(unlinkat(scratch, DISPLACED, AtFlags::empty())?)
     }
 
-    /// Creates and opens a directory among the displaced files.
+    /// Creates and opens a directory among the displaced files. A private directory among the results may be all that
+    /// protects a file, so its counterpart here becomes private too.
     pub(super) fn create_aside(&self, directory: &[u8]) -> io::Result<OwnedFd> {
         let mut target = self.open_aside()?;
+        let mut source = Some(self.root.try_clone()?);
+
         for part in directory.split(|byte| *byte == b'/').filter(|part| !part.is_empty()) {
             let check = |name: &[u8]| match file_type(&target, name) {
                 Ok(Some(kind)) if kind != FileType::Directory => Err(Errno::EXIST),
                 _ => Ok(()),
             };
             target = self.enter(&target, &first_free(part, FirstName::Plain, check)?)?;
+
+            source = source.and_then(|parent| open_directory(&parent, part).ok());
+            if let Some(source) = &source {
+                copy_privacy(source, &target)?;
+            }
         }
         Ok(target)
     }

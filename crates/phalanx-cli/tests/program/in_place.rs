@@ -122,6 +122,42 @@ fn default_acl_exposes_no_result_that_the_umask_hides() {
 }
 
 #[test]
+fn default_acl_that_only_the_side_directory_has_does_not_replace_the_umask() {
+    let env = TestEnv::new();
+    fs::create_dir(env.path("out")).unwrap();
+    fs::create_dir_all(env.path(".out.phalanx-kept/files")).unwrap();
+    set_default_acl(&env.path(".out.phalanx-kept"));
+
+    let masked = env.wrapped(&["sh", "-c", r#"umask 077; exec "$@""#, "sh"]);
+    let line = "run --local --in-place --range 1..1 --out out --stdout {} -- echo";
+    masked.run(&Vec::from_iter(line.split_whitespace())).exits_with(0);
+
+    assert_eq!(env.path("out/1").metadata().unwrap().mode() & 0o777, 0o600);
+}
+
+#[test]
+fn displaced_file_stays_private_without_locking_out_a_team() {
+    let env = TestEnv::new();
+    let team_member = env.wrapped(&["sh", "-c", r#"umask 002; exec "$@""#, "sh"]);
+
+    for (out, flag) in [("copied", ""), ("in-place", "--in-place")] {
+        let directory = env.path(out).join("sub");
+        let counterpart = env.path(&format!(".{out}.phalanx-kept/files/sub"));
+        fs::create_dir_all(&directory).unwrap();
+
+        // The counterpart stays writable for the group, until the directory becomes private.
+        for (mode, wanted) in [(0o750, 0o775), (0o700, 0o700)] {
+            fs::set_permissions(&directory, fs::Permissions::from_mode(mode)).unwrap();
+            fs::write(directory.join("1"), "the user's own file").unwrap();
+
+            let line = format!("run --local {flag} --range 1..1 --out {out} --stdout sub/{{}} -- echo");
+            team_member.run(&Vec::from_iter(line.split_whitespace())).exits_with(0);
+            assert_eq!(counterpart.metadata().unwrap().mode() & 0o777, wanted, "{out}");
+        }
+    }
+}
+
+#[test]
 #[ignore = "needs: root"]
 fn results_get_the_group_and_the_default_acl_of_their_directory() {
     const GROUP: u32 = 4_242;
