@@ -34,6 +34,10 @@ impl Node {
         let secret = Secret::generate(&SystemEntropy::new());
         let builder = Control::builder("media", &secret).id("control-1").listen("127.0.0.1:0");
         let control = builder.config(Config::local()).start().await.unwrap();
+
+        let mut readiness = Operated::from(&control).watch_readiness();
+        while !readiness.next().await.expect("the node keeps running").ready {}
+
         let directory = tempfile::tempdir().unwrap();
         let server =
             Server::start(&control, Some(Socket::bind(directory.path().join("media.sock")).await.unwrap()));
@@ -241,7 +245,8 @@ async fn connections_are_limited_and_closing_one_frees_a_slot() {
             }
         }
     };
-    assert!(timeout(TIMEOUT, served).await.unwrap().ready);
+    let status = timeout(TIMEOUT, served).await.unwrap();
+    assert!(status.ready, "{}", status.explanation);
 }
 
 #[tokio::test]
