@@ -115,8 +115,9 @@ fn terminal_is_restored_after_any_failure() {
     let mut cluster = Cluster::start(&env);
     let screen = Screen::open();
     let before = screen.modes().local_modes;
-    let ignores_term = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
-    let mut running = screen.exec(&env, ignores_term);
+    // If both signals are pending at once, the CLI may receive either of them first, and forwards that one.
+    let ignores_signals = "trap '' TERM HUP; echo ready; while :; do sleep 0.05; done";
+    let mut running = screen.exec(&env, ignores_signals);
     screen.wait_for_text("ready");
     running.signal(Signal::TERM);
     // Send two different signals, because two of the same kind may be merged.
